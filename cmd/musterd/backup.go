@@ -30,6 +30,7 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 				return err
 			}
 			s, err := control.Backup(ctx, *cfg, args[0], recipients, keep)
+			// Expired archives are deleted first, so they are reported even if the backup then failed.
 			for _, name := range s.Pruned {
 				fmt.Fprintf(stdout, "Deleted the expired archive %s.\n", name)
 			}
@@ -38,7 +39,9 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 				return err
 			}
 			if len(s.Missing) > 0 {
-				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, and that replicas share it; images can be added again", args[0], strings.Join(s.Missing, ", "))
+				return fmt.Errorf("wrote %s, but it lacks %s; "+
+					"check that --blobs is the same as for the musterd service, and that replicas share it; "+
+					"images can be added again", args[0], strings.Join(s.Missing, ", "))
 			}
 			_, err = fmt.Fprintf(stdout, "Wrote %s (%s): %s.\n", args[0], display.BinarySize(s.Bytes), describeContents(s))
 			return err

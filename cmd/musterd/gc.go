@@ -6,13 +6,20 @@ import (
 	"runtime/metrics"
 )
 
-// gcPercent returns how far a heap with that many live bytes may grow before the next collection.
+// gcPercent returns the GOGC value for a heap with the given number of live bytes.
+//
 // Most of a large heap belongs to agents' connections, so Go's default of 100 would double the
-// memory of each. A small heap keeps the default, because it would be collected constantly.
-// In between, the heap grows by the headroom, which therefore adds to the peak of a flood.
+// memory that each connection costs. A small heap keeps the default, because a lower value would
+// make the collector run constantly. A heap of medium size may grow by a fixed headroom between
+// collections, so a flood of requests raises its peak by that much.
 func gcPercent(live uint64) int {
-	const headroom, least, most = 32 << 20, 35, 100
-	return int(min(max(100*headroom/max(live, 1), least), most))
+	const (
+		headroom   = 32 << 20
+		minPercent = 35
+		maxPercent = 100
+	)
+	percent := 100 * headroom / max(live, 1)
+	return int(min(max(percent, minPercent), maxPercent))
 }
 
 // tuneGC applies gcPercent now and after every collection. A timer would be too late, because a few
@@ -24,5 +31,6 @@ func tuneGC(current int) {
 	if percent != current {
 		debug.SetGCPercent(percent)
 	}
-	runtime.AddCleanup(new(*int), tuneGC, percent) // the next collection frees the object
+	// Nothing refers to this object, so the next collection frees it and thereby calls tuneGC again.
+	runtime.AddCleanup(new(*int), tuneGC, percent)
 }

@@ -1,8 +1,7 @@
 // Command musterd runs the muster control plane.
 //
 // This package handles flags, environment variables, signals and exit codes; package
-// control does the rest. It prints a secret only when a command explicitly requests
-// one.
+// control does the rest. musterd prints a secret only when that is the purpose of the command.
 package main
 
 import (
@@ -50,6 +49,7 @@ func main() {
 // A commandError is an error from running a command, as opposed to a usage error.
 type commandError struct{ error }
 
+// run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	cmd := newRootCommand(stdout, stderr)
 	cmd.SetArgs(args)
@@ -69,13 +69,18 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 // connectionString matches an argument that may hold a database password.
 var connectionString = regexp.MustCompile(`(?i)password\s*=|postgres(ql)?:`)
 
-var errStrayConnectionString = errors.New("an unexpected argument looks like part of a connection string; pass the whole string to --store in quotes, or set MUSTER_STORE")
+var errStrayConnectionString = errors.New("an unexpected argument looks like part of a connection string; " +
+	"pass the whole string to --store in quotes, or set MUSTER_STORE")
 
-// hideConnectionString replaces a usage error that quotes such an argument.
+// hideConnectionString returns errStrayConnectionString in place of a usage error that quotes an
+// argument which may hold a database password. It returns any other error unchanged.
 func hideConnectionString(err error, args []string) error {
 	for _, arg := range args {
+		if !connectionString.MatchString(arg) {
+			continue
+		}
 		escaped := strings.Trim(strconv.Quote(arg), `"`)
-		if connectionString.MatchString(arg) && (strings.Contains(err.Error(), arg) || strings.Contains(err.Error(), escaped)) {
+		if strings.Contains(err.Error(), arg) || strings.Contains(err.Error(), escaped) {
 			return errStrayConnectionString
 		}
 	}
@@ -111,7 +116,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 				return errStrayConnectionString
 			}
 			if cmd.Name() == "version" || cmd.Name() == "ca" || cmd.Name() == "help" {
-				return nil
+				return nil // these commands do not open the database
 			}
 			return cfg.CheckStore()
 		},
@@ -128,43 +133,71 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	}
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
+
+	// These flags also apply to the subcommands.
 	all := cmd.PersistentFlags()
 	all.StringVar(&cfg.Dir, "dir", statedir.Default(), "state directory")
-	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "PostgreSQL connection string (postgres://… or 'host=… dbname=…') or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
+	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"),
+		"PostgreSQL connection string (postgres://… or 'host=… dbname=…') or the path of a SQLite file "+
+			"(default DIR/muster.db; environment MUSTER_STORE)")
 	all.Lookup("store").DefValue = "" // --help would print the password
-	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"), "s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables (default: in DIR; environment MUSTER_BLOBS)")
-	all.StringVar(&cfg.MasterKeyFile, "master-key-file", masterKeyCredential(), "file that holds the master key (default: the systemd credential master.key, or else DIR/master.key)")
+	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"),
+		"s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables "+
+			"(default: in DIR; environment MUSTER_BLOBS)")
+	all.StringVar(&cfg.MasterKeyFile, "master-key-file", masterKeyCredential(),
+		"file that holds the master key (default: the systemd credential master.key, or else DIR/master.key)")
+
+	// These flags apply only to the server.
 	own := cmd.Flags()
 	own.StringVar(&cfg.Listen, "listen", "127.0.0.1:8443", "address to serve HTTPS on")
-	own.StringVar(&cfg.Advertise, "advertise", "", "URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")
+	own.StringVar(&cfg.Advertise, "advertise", "",
+		"URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")
 	own.StringArrayVar(&cfg.Names, "name", nil, "host name or address to include in the server certificate; may be repeated")
 	own.StringArrayVar(&ips, "ip", nil, "IP address to include in the server certificate; same as --name")
-	own.StringVar(&cfg.Site.CertFile, "tls-cert", "", "PEM file with the site's certificate chain for browsers, served on --tls-listen and reloaded when it changes")
+	own.StringVar(&cfg.Site.CertFile, "tls-cert", "",
+		"PEM file with the site's certificate chain for browsers, served on --tls-listen and reloaded when it changes")
 	own.StringVar(&cfg.Site.KeyFile, "tls-key", "", "PEM file with the key of --tls-cert")
 	own.StringVar(&cfg.Site.Listen, "tls-listen", "", "address to serve --tls-cert on (default: port 443 on the host of --listen)")
-	own.StringVar(&cfg.Site.URL, "console-url", "", "URL (https://HOST[:PORT]) at which browsers reach the console (default: derived from --tls-cert, or else the advertised URL)")
+	own.StringVar(&cfg.Site.URL, "console-url", "",
+		"URL (https://HOST[:PORT]) at which browsers reach the console (default: derived from --tls-cert, or else the advertised URL)")
 	own.StringVar(&cfg.SSO.Issuer, "oidc-issuer", "", "issuer URL of the OpenID Connect provider for single sign-on")
 	own.StringVar(&cfg.SSO.ClientID, "oidc-client-id", "", "client ID registered with the identity provider")
 	own.StringVar(&cfg.SSO.ClientSecretFile, "oidc-client-secret-file", "", "file that contains the client secret (omit for a public client)")
 	own.StringArrayVar(&cfg.SSO.AdminGroups, "oidc-admin-group", nil, "group whose members get the role admin; may be repeated")
-	own.StringArrayVar(&cfg.SSO.MaintainerGroups, "oidc-maintainer-group", nil, "group whose members get the role maintainer, as GROUP or 'GROUP where SELECTOR'; may be repeated")
-	own.StringArrayVar(&cfg.SSO.ViewerGroups, "oidc-viewer-group", nil, "group whose members get the role viewer, as GROUP or 'GROUP where SELECTOR'; may be repeated")
+	own.StringArrayVar(&cfg.SSO.MaintainerGroups, "oidc-maintainer-group", nil,
+		"group whose members get the role maintainer, as GROUP or 'GROUP where SELECTOR'; may be repeated")
+	own.StringArrayVar(&cfg.SSO.ViewerGroups, "oidc-viewer-group", nil,
+		"group whose members get the role viewer, as GROUP or 'GROUP where SELECTOR'; may be repeated")
 	own.StringVar(&cfg.SSO.GroupsClaim, "oidc-groups-claim", sso.DefaultGroupsClaim, "claim that lists a person's groups")
 	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the identity provider's certificate (default: the system roots)")
-	own.Func("bmc-allow", "loopback, link-local or metadata `network` (CIDR) in which BMCs may be; may be repeated", appendNetwork(&cfg.BMCAllow))
-	own.Func("provider-allow", "loopback, link-local or metadata `network` (CIDR) in which RabbitMQ and S3 providers may be; may be repeated", appendNetwork(&cfg.ProviderAllow))
-	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
-	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
-	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", events.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
-	own.Func("outage-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.outage_began (default %v)", delivery.DefaultOutageAfter), func(text string) (err error) {
-		if cfg.OutageAfter, err = api.ParseDuration(text); err != nil || cfg.OutageAfter < delivery.MinOutageAfter {
-			return fmt.Errorf("want a duration of at least %v, such as 15m or 2h", delivery.MinOutageAfter)
-		}
-		return nil
-	})
+	own.Func("bmc-allow", "loopback, link-local or metadata `network` (CIDR) in which BMCs may be; may be repeated",
+		appendNetwork(&cfg.BMCAllow))
+	own.Func("provider-allow", "loopback, link-local or metadata `network` (CIDR) in which RabbitMQ and S3 providers may be; may be repeated",
+		appendNetwork(&cfg.ProviderAllow))
+	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated",
+		appendNetwork(&cfg.WebhookAllow))
+	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated",
+		appendNetwork(&cfg.ProxyFrom))
+	own.Func("audit-retention",
+		fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", events.DefaultAuditRetention/day),
+		setDays(&cfg.AuditRetention))
+	own.Func("outage-after",
+		fmt.Sprintf("`duration` of silence after which a node raises the event node.outage_began (default %v)", delivery.DefaultOutageAfter),
+		setOutageAfter(&cfg.OutageAfter))
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
-	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr), newPrepareDatabaseCommand(&cfg, stdout), newReadyCommand(&cfg))
+
+	cmd.AddCommand(
+		newVersionCommand(stdout),
+		newCACommand(&cfg, stdout),
+		newResetPasswordCommand(&cfg, stdout),
+		newKeyCommand(&cfg, stdout),
+		newAdoptMasterKeyCommand(&cfg, stdout),
+		newRotateMasterKeyCommand(&cfg, stdout),
+		newBackupCommand(&cfg, stdout, stderr),
+		newRestoreCommand(&cfg, stdout, stderr),
+		newPrepareDatabaseCommand(&cfg, stdout),
+		newReadyCommand(&cfg),
+	)
 	return cmd
 }
 
@@ -182,14 +215,32 @@ func appendNetwork(list *[]netip.Prefix) func(string) error {
 
 const day = 24 * time.Hour
 
-// setDays returns a flag's parser for a number of days.
+// setDays returns the parser of a flag that stores a number of days in d.
 func setDays(d *time.Duration) func(string) error {
+	invalid := errors.New("want a number of days from 1 to 32767")
 	return func(text string) error {
 		days, err := strconv.ParseInt(text, 10, 16)
-		if err != nil || days < 1 {
-			return errors.New("want a number of days from 1 to 32767")
+		if err != nil {
+			return invalid
+		}
+		if days < 1 {
+			return invalid
 		}
 		*d = time.Duration(days) * day
+		return nil
+	}
+}
+
+// setOutageAfter returns the parser of --outage-after, which stores the duration in d.
+func setOutageAfter(d *time.Duration) func(string) error {
+	invalid := fmt.Errorf("want a duration of at least %v, such as 15m or 2h", delivery.MinOutageAfter)
+	return func(text string) (err error) {
+		if *d, err = api.ParseDuration(text); err != nil {
+			return invalid
+		}
+		if *d < delivery.MinOutageAfter {
+			return invalid
+		}
 		return nil
 	}
 }
@@ -216,7 +267,8 @@ func newCACommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 
 func newResetPasswordCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "reset-password NAME", Short: "reset an operator's password and print the new one",
-		Long: "Resets the password directly in the database, so the owner of this host can always regain access. The password is\nprinted once, and the operator's tokens are revoked.",
+		Long: "Resets the password directly in the database, so the owner of this host can always regain access. The password is\n" +
+			"printed once, and the operator's tokens are revoked.",
 		Args: cobra.ExactArgs(1),
 		RunE: runE(func(ctx context.Context, args []string) error {
 			password, err := control.ResetPassword(ctx, *cfg, args[0])

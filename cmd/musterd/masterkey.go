@@ -13,11 +13,15 @@ import (
 	"muster.internal/internal/control"
 )
 
-// masterKeyCredential returns the path of the master key if systemd passes it as a credential.
+// masterKeyCredential returns the path of the master key if systemd passes it as a credential,
+// and otherwise "".
 func masterKeyCredential() string {
 	dir := os.Getenv("CREDENTIALS_DIRECTORY")
+	if dir == "" {
+		return ""
+	}
 	path := filepath.Join(dir, control.MasterKeyName)
-	if _, err := os.Stat(path); dir == "" || err != nil {
+	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
 	return path
@@ -35,8 +39,13 @@ func newAdoptMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Comm
 		Args: cobra.NoArgs,
 		RunE: runE(func(ctx context.Context, _ []string) error {
 			newCA, err := control.AdoptMasterKey(ctx, *cfg)
-			if err == nil && newCA {
-				_, err = fmt.Fprintln(stdout, "The CA's key was lost with the old master key, so a new CA was added. Keep the tls directory until muster admin ca show reports that nothing needs the old one, then run muster admin ca retire.")
+			if err != nil {
+				return err
+			}
+			if newCA {
+				_, err = fmt.Fprintln(stdout, "The CA's key was lost with the old master key, so a new CA was added. "+
+					"Keep the tls directory until muster admin ca show reports that nothing needs the old one, "+
+					"then run muster admin ca retire.")
 			}
 			return err
 		})}

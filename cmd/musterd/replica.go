@@ -21,7 +21,9 @@ import (
 
 // bootID returns the machine's boot ID as its agent reports it, or "" on a system that has none.
 func bootID() string {
-	if id, err := uuid.Parse(os.Getenv("MUSTER_BOOT_ID")); err == nil { // see musterd.service
+	// musterd.service passes the ID in this variable, because in a container the service's private
+	// /proc shows the boot ID of the container's host.
+	if id, err := uuid.Parse(os.Getenv("MUSTER_BOOT_ID")); err == nil {
 		return id.String()
 	}
 	text, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -40,9 +42,10 @@ func newPrepareDatabaseCommand(cfg *control.Config, stdout io.Writer) *cobra.Com
 				return errors.New("no server is given; set MUSTER_STORE to postgres://SUPERUSER@HOST/postgres")
 			}
 			url, err := selfhost.PrepareDatabase(ctx, cfg.Store, args[0])
-			if err == nil {
-				_, err = fmt.Fprintln(stdout, url)
+			if err != nil {
+				return err
 			}
+			_, err = fmt.Fprintln(stdout, url)
 			return err
 		})}
 }

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"filippo.io/age"
@@ -45,34 +44,43 @@ type BackupSummary struct {
 // are older than keep; see backup.Prune.
 func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient, keep time.Duration) (BackupSummary, error) {
 	b := &backupJob{cfg: cfg, recipients: to}
-	if err := b.run(ctx, file, keep); errors.Is(err, db.ErrNoDatabase) {
+	err := b.run(ctx, file, keep)
+	switch {
+	case errors.Is(err, db.ErrNoDatabase):
 		return b.BackupSummary, fmt.Errorf("cannot back up: %w at %s; use the same --dir and --store as the musterd service", err, cfg.storeLocation())
-	} else if errors.As(err, new(*diskspace.ReserveError)) {
+	case errors.As(err, new(*diskspace.ReserveError)):
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w; free space, lower --keep, or write to another disk", file, err)
-	} else if err != nil {
+	case err != nil:
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
 	}
 	if len(b.Missing) > 0 {
 		return b.BackupSummary, nil
 	}
-	if !b.currentSchema {
+	if !b.hasCurrentSchema {
 		b.Warnings = append(b.Warnings, "the backup was not recorded in the database, because an older musterd uses it")
-	} else if err := withDatabase(ctx, cfg, func(f *Features) error { return f.Core.RecordBackup(ctx, time.Now(), Local, b.Seq, b.Bytes) }); err != nil {
+		return b.BackupSummary, nil
+	}
+	err = withDatabase(ctx, cfg, func(f *Features) error {
+		return f.Core.RecordBackup(ctx, time.Now(), Local, b.Seq, b.Bytes)
+	})
+	if err != nil {
 		b.Warnings = append(b.Warnings, "the backup was not recorded in the database: "+err.Error())
 	}
 	return b.BackupSummary, nil
 }
 
+// A backupJob is the state of one call of Backup.
 type backupJob struct {
 	BackupSummary
-	cfg           Config
-	recipients    []age.Recipient
-	storage       *blob.Storage
-	currentSchema bool
-	used          []string               // the digests that images and packages refer to
-	blobs         map[string][]blob.Info // by store
+	cfg              Config
+	recipients       []age.Recipient
+	storage          *blob.Storage
+	hasCurrentSchema bool                   // the database has all migrations that this program knows
+	used             []string               // the digests that images and packages refer to
+	blobs            map[string][]blob.Info // the blobs to copy, by the name of their store
 }
 
+// run deletes the expired archives and writes the new one.
 func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (err error) {
 	if keep < 0 {
 		return errors.New("--keep must not be negative")
@@ -86,7 +94,8 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	if b.storage, err = blob.Open(b.cfg.Dir, b.cfg.Blobs); err != nil {
 		return err
 	}
-	// A mistyped --dir must not cost any archive. Other failures of the database may be for lack of space.
+	// Check that the database exists before pruning, so that a mistyped --dir deletes no archive. Do
+	// not open it yet: that can fail on a full disk, where pruning is what frees the space.
 	if db.IsMissingFile(b.cfg.storeURL()) {
 		return db.ErrNoDatabase
 	}
@@ -96,7 +105,10 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	for range maxBackupAttempts {
 		b.Bytes, err = backup.WriteFile(file, func(out io.Writer) (bool, error) {
 			err := b.write(ctx, out)
-			lacksBlob := errors.Is(err, fs.ErrNotExist) || err == nil && len(b.Missing) > 0
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return false, err
+			}
+			lacksBlob := errors.Is(err, fs.ErrNotExist) || len(b.Missing) > 0
 			if lacksBlob && b.sawRemoval(ctx) {
 				return false, errRemovedMeanwhile
 			}
@@ -109,25 +121,31 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	return err
 }
 
-// A removal deletes blobs at once, even those that a running backup needs. The backup then starts over.
+// maxBackupAttempts limits how often a backup starts over. Removing an image or a package deletes its
+// blobs immediately, even if a running backup still has to copy them.
 const maxBackupAttempts = 3
 
 var errRemovedMeanwhile = errors.New("images or packages kept being removed while they were copied; try again")
 
-// sawRemoval reports whether an image or package of the snapshot has been removed since.
+// sawRemoval reports whether an image or package has been removed since the backup took its snapshot
+// of the database. It reports false if the database cannot be read.
 func (b *backupJob) sawRemoval(ctx context.Context) (removed bool) {
 	err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) error {
 		used, err := usedBlobs(e)
 		removed = slices.ContainsFunc(b.used, func(digest string) bool { return used[digest] == "" })
 		return err
 	})
-	return err == nil && removed
+	if err != nil {
+		return false
+	}
+	return removed
 }
 
+// write writes one complete archive to out.
 func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 	var w *backup.Writer
 	b.Rows, b.Blobs = 0, 0
-	// Blobs never change, so the snapshot need not stay open while they are copied.
+	// Blobs never change, so the database snapshot is closed before they are copied.
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if err := b.describe(ctx, e); err != nil {
 			return err
@@ -149,28 +167,32 @@ func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 	return w.Close()
 }
 
-// describe fills in the manifest and selects the blobs.
+// describe fills in the manifest and selects the blobs to copy. It lists in b.Missing the blobs that
+// the database refers to and the storage lacks.
 func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
-	if b.currentSchema, err = db.CheckMigrations(e.Migrations); err != nil {
+	if b.hasCurrentSchema, err = db.CheckMigrations(e.Migrations); err != nil {
 		return err
 	}
 	b.Manifest = backup.Manifest{Version: api.Build, CreatedAt: time.Now().UTC().Truncate(time.Second), Migrations: e.Migrations}
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
 	}
-	if b.Seq == 0 { // no server has ever used it
+	if b.Seq == 0 { // the audit log is empty, so no server has ever used this database
 		return db.ErrNoDatabase
 	}
 	used, err := usedBlobs(e)
 	if err != nil {
 		return err
 	}
-	b.used, b.blobs = slices.Collect(maps.Keys(used)), map[string][]blob.Info{}
+	b.used = slices.Collect(maps.Keys(used))
+	b.blobs = map[string][]blob.Info{}
 	for _, name := range blob.Names {
 		if b.blobs[name], err = b.storage.Store(name).List(ctx); err != nil {
 			return err
 		}
 	}
+
+	// Skip the image blobs that nothing refers to. Those that are left in used afterwards are missing.
 	b.blobs[blob.Images] = slices.DeleteFunc(b.blobs[blob.Images], func(i blob.Info) bool { return used[i.Digest] == "" })
 	for _, stored := range b.blobs[blob.Images] {
 		delete(used, stored.Digest)
@@ -182,32 +204,42 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
 // usedBlobs returns the digests that images and packages refer to, each with a description.
 func usedBlobs(e *db.Export) (map[string]string, error) {
 	used, err := images.ImageBlobs(e)
+	if err != nil {
+		return nil, err
+	}
 	for digest, name := range used {
 		used[digest] = "files of image " + name
 	}
-	if err != nil {
-		return used, err
-	}
 	packages, err := images.PackageBlobs(e)
+	if err != nil {
+		return nil, err
+	}
 	for digest, name := range packages {
 		used[digest] = "package " + name
 	}
-	return used, err
+	return used, nil
 }
 
+// findMissingAuditArchives adds one line to b.Missing if the storage lacks any of the audit archives
+// that the database lists.
 func (b *backupJob) findMissingAuditArchives(e *db.Export) error {
 	archives, err := e.AuditArchives()
-	missing := slices.DeleteFunc(archives, func(a db.Archive) bool {
-		_, stored := slices.BinarySearchFunc(b.blobs[blob.Audit], a.Digest, func(i blob.Info, digest string) int { return strings.Compare(i.Digest, digest) })
-		return stored
-	})
-	if len(missing) > 0 {
-		b.Missing = append(b.Missing, fmt.Sprintf("%s between entries %d and %d", api.Count(len(missing), "audit archive"), missing[0].First, missing[len(missing)-1].Last))
+	if err != nil {
+		return err
 	}
-	return err
+	stored := map[string]bool{}
+	for _, info := range b.blobs[blob.Audit] {
+		stored[info.Digest] = true
+	}
+	missing := slices.DeleteFunc(archives, func(a db.Archive) bool { return stored[a.Digest] })
+	if len(missing) > 0 {
+		first, last := missing[0].First, missing[len(missing)-1].Last
+		b.Missing = append(b.Missing, fmt.Sprintf("%s between entries %d and %d", api.Count(len(missing), "audit archive"), first, last))
+	}
+	return nil
 }
 
-// writeState writes the files and the database.
+// writeState writes the master key, the other files of the state directory, and the database.
 func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
 	masters, err := keys.ReadMasterKeys(b.cfg.keyFile())
 	if err != nil {
@@ -218,15 +250,19 @@ func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
 	}
 	for _, name := range backedUpFiles {
 		content, err := os.ReadFile(filepath.Join(b.cfg.Dir, name))
-		if err == nil {
-			err = w.AddFile(name, content)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err != nil {
+			return err
+		}
+		if err := w.AddFile(name, content); err != nil {
 			return err
 		}
 	}
 	return e.EachChunk(func(c db.Chunk) error {
-		// Checking the snapshot itself also catches a rotation of the key during the backup.
+		// Check that the archive has every master key that the database uses. Checking the rows of the
+		// snapshot itself also catches a rotation of the key during the backup.
 		if err := store.CheckExportedMasterKeys(c, masters); err != nil {
 			return err
 		}
@@ -243,7 +279,8 @@ func (b *backupJob) writeBlob(ctx context.Context, w *backup.Writer, name string
 	}
 	defer content.Close()
 	b.Blobs++
-	if err = w.AddBlob(ctx, name, info, content); api.IsCode(err, api.CodeInvalid) {
+	err = w.AddBlob(ctx, name, info, content)
+	if api.IsCode(err, api.CodeInvalid) {
 		return fmt.Errorf("blob %s in %s is damaged; replace it with a good copy, or delete it", info.Digest, from)
 	}
 	return err

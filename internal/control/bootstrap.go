@@ -24,8 +24,11 @@ func CheckSSHKeys(keys ...string) error {
 // written first, so a crash cannot leave an operator whose password is unknown.
 func (c *Control) createFirstOperator(ctx context.Context) error {
 	ops, err := c.Auth.Operators(ctx)
-	if err != nil || len(ops) > 0 {
+	if err != nil {
 		return err
+	}
+	if len(ops) > 0 {
+		return nil
 	}
 	password, err := auth.NewPassword()
 	if err != nil {
@@ -34,18 +37,20 @@ func (c *Control) createFirstOperator(ctx context.Context) error {
 	if err := c.writeFirstLogin(password); err != nil {
 		return err
 	}
-	made, err := c.Auth.CreateFirstOperator(ctx, c.Core.Now(), statedir.FirstOperator, password)
-	if err == nil && !made { // another replica created the operator first
+	created, err := c.Auth.CreateFirstOperator(ctx, c.Core.Now(), statedir.FirstOperator, password)
+	if err != nil {
+		return err
+	}
+	if !created { // another replica created the operator first
 		return removeFirstLogin(c.cfg.Dir, statedir.FirstOperator)
 	}
-	if err == nil {
-		c.cfg.Log.Info("created the first operator", "operator", statedir.FirstOperator, "password_in", statedir.FirstLoginFile(c.cfg.Dir))
-	}
-	return err
+	c.cfg.Log.Info("created the first operator", "operator", statedir.FirstOperator, "password_in", statedir.FirstLoginFile(c.cfg.Dir))
+	return nil
 }
 
 func (c *Control) writeFirstLogin(password string) error {
-	b, err := json.MarshalIndent(statedir.FirstLogin{URL: c.Core.URL, Operator: statedir.FirstOperator, Password: password, CA: string(c.CA())}, "", "  ")
+	login := statedir.FirstLogin{URL: c.Core.URL, Operator: statedir.FirstOperator, Password: password, CA: string(c.CA())}
+	b, err := json.MarshalIndent(login, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -59,8 +64,11 @@ func (c *Control) updateFirstLoginURL() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil || l.URL == c.Core.URL {
+	if err != nil {
 		return err
+	}
+	if l.URL == c.Core.URL {
+		return nil
 	}
 	return c.writeFirstLogin(l.Password)
 }
@@ -73,6 +81,7 @@ func (c Config) passwordChanged(operator string) {
 	}
 }
 
+// removeFirstLogin deletes the first-login file if it exists and holds this operator's password.
 func removeFirstLogin(dir, operator string) error {
 	if operator != statedir.FirstOperator {
 		return nil

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,13 +32,14 @@ type Config struct {
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
 	Names     []string // names and addresses for the server certificate, in addition to loopback
 	Log       *slog.Logger
-	// MasterKeyFile holds the master key, and is never created. The default is DIR/master.key.
+	// MasterKeyFile is an existing file that holds the master key. If it is empty, DIR/master.key is
+	// used, and created if necessary.
 	MasterKeyFile string
 	// BootID is the kernel's boot ID, by which the control plane recognizes the node on which it
-	// runs. If it is empty, it runs on none.
+	// runs. If it is empty, the control plane assumes that it does not run on any of its nodes.
 	BootID string
-	// Now replaces the control plane's clock, for simulations. By default that clock starts at
-	// SystemClock, whose default is time.Now, and ignores its steps.
+	// Now replaces the control plane's clock, for simulations. If Now is nil, the clock starts at the
+	// time of SystemClock and then ignores any jumps of SystemClock, whose default is time.Now.
 	Now, SystemClock func() time.Time
 	// Site configures the certificate and address for browsers.
 	Site SiteConfig
@@ -48,7 +50,7 @@ type Config struct {
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
 	HeartbeatInterval time.Duration
-	// OutageAfter is how long a node must be silent for that to be an outage, which raises the
+	// OutageAfter is how long a node must be silent before the control plane raises the
 	// event node.outage_began. The default is delivery.DefaultOutageAfter.
 	OutageAfter time.Duration
 	// Budget is the disruption budget until an operator sets one. The default is
@@ -83,6 +85,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// storeURL returns the connection string of the database, or the URL of the default SQLite file.
 func (c Config) storeURL() string {
 	if c.Store == "" {
 		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
@@ -109,19 +112,20 @@ func (c Config) resolveURL() (advertised string, names []string, err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("listen address %q is not HOST:PORT: %w", c.Listen, err)
 	}
-	names = append([]string(nil), c.Names...)
-	best := "127.0.0.1"
+	names = slices.Clone(c.Names)
+	defaultHost := "127.0.0.1"
 	if len(names) > 0 {
-		best = names[0]
+		defaultHost = names[0]
 	}
-	if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
+	ip := net.ParseIP(host) // nil for a host name, which is neither unspecified nor loopback
+	if host != "" && !ip.IsUnspecified() {
 		names = append(names, host)
-		if ip == nil || !ip.IsLoopback() || len(c.Names) == 0 {
-			best = host // a specific listen address is known to be reachable
+		if !ip.IsLoopback() || len(c.Names) == 0 {
+			defaultHost = host // a specific listen address is known to be reachable
 		}
 	}
 	if c.Advertise == "" {
-		advertised = "https://" + net.JoinHostPort(strings.Trim(best, "[]"), port)
+		advertised = "https://" + net.JoinHostPort(strings.Trim(defaultHost, "[]"), port)
 		return advertised, names, checkServerNames(names)
 	}
 	u, ok := parseOrigin(c.Advertise)
@@ -136,13 +140,23 @@ func (c Config) resolveURL() (advertised string, names []string, err error) {
 // parseOrigin parses a URL of the form https://HOST[:PORT].
 func parseOrigin(rawURL string) (u *url.URL, ok bool) {
 	u, err := url.Parse(rawURL)
-	return u, err == nil && u.Scheme == "https" && u.Hostname() != "" && (u.Path == "" || u.Path == "/") &&
-		u.User == nil && u.RawQuery == "" && !u.ForceQuery && u.Fragment == "" && validPort(u.Port())
+	if err != nil {
+		return nil, false
+	}
+	if u.Scheme != "https" || u.Hostname() == "" || u.User != nil {
+		return nil, false
+	}
+	hasPath := u.Path != "" && u.Path != "/"
+	hasQuery := u.RawQuery != "" || u.ForceQuery
+	if hasPath || hasQuery || u.Fragment != "" {
+		return nil, false
+	}
+	return u, u.Port() == "" || validPort(u.Port())
 }
 
 func validPort(port string) bool {
 	n, err := strconv.ParseUint(port, 10, 16)
-	return port == "" || err == nil && n > 0
+	return err == nil && n > 0
 }
 
 var dnsName = regexp.MustCompile(`^([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
@@ -151,7 +165,9 @@ var dnsName = regexp.MustCompile(`^([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)
 // whole certificate if one name is invalid.
 func checkServerNames(names []string) error {
 	for _, n := range names {
-		if n = strings.Trim(n, "[]"); net.ParseIP(n) == nil && (len(n) > 253 || !dnsName.MatchString(n)) {
+		n = strings.Trim(n, "[]")
+		isHostName := len(n) <= 253 && dnsName.MatchString(n)
+		if net.ParseIP(n) == nil && !isHostName {
 			return fmt.Errorf("%.80q is neither an address nor a host name (use letters, digits, hyphens and dots; write international names as xn--…)", n)
 		}
 	}

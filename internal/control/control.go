@@ -37,8 +37,8 @@ type Control struct {
 
 	databaseCheck, blobCheck sharedCheck // see Ready
 
-	closing sync.Once
-	closed  error
+	closing  sync.Once
+	closeErr error
 }
 
 // Open opens the database and state directory. On first start it creates the CA, the
@@ -56,6 +56,7 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	return c, nil
 }
 
+// openState locks the state directory, opens and migrates the database, and creates the features.
 func (c *Control) openState(ctx context.Context) error {
 	if err := c.cfg.CheckStore(); err != nil {
 		return err
@@ -90,12 +91,14 @@ func (c *Control) openState(ctx context.Context) error {
 		c.cfg.Log.Warn("cannot set aside the room for logins on a full disk", "error", err)
 	}
 	c.Features = NewFeatures(s, c.cfg)
-	c.Core.URL, c.Core.SiteURL, c.Core.SiteCert = advertised, c.cfg.Site.URL, siteCert
+	c.Core.URL = advertised
+	c.Core.SiteURL = c.cfg.Site.URL
+	c.Core.SiteCert = siteCert
 	return c.openFeatures(ctx, names)
 }
 
-// openFeatures gives the features what they need from outside the database. names are those of the
-// server certificate.
+// openFeatures opens the keys, certificates, blob storage and other state that the features need, and
+// creates the first operator. names are the host names and addresses for the server certificate.
 func (c *Control) openFeatures(ctx context.Context, names []string) error {
 	if err := c.Keys.AcceptOffers(); err != nil {
 		return err
@@ -140,21 +143,21 @@ func (c *Control) close(flush bool) error {
 			}
 			c.Core.Stop()
 			if flush && c.Core.Outdated() == nil { // an outdated replica's writes would be refused
-				c.closed = c.flush()
+				c.closeErr = c.flush()
 			}
-			c.closed = errors.Join(c.closed, c.Core.Close(), c.Recovery.CloseLocalHistory(flush))
+			c.closeErr = errors.Join(c.closeErr, c.Core.Close(), c.Recovery.CloseLocalHistory(flush))
 		}
 		for _, l := range c.locks {
-			c.closed = errors.Join(c.closed, l.Close())
+			c.closeErr = errors.Join(c.closeErr, l.Close())
 		}
 	})
-	return c.closed
+	return c.closeErr
 }
 
 // flush saves the buffered writes.
 func (c *Control) flush() error {
 	if c.Core.IsDiskFull() {
-		return nil // they would be refused, and are only bookkeeping
+		return nil // the writes would be refused, and they are only bookkeeping
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()

@@ -33,7 +33,8 @@ import (
 	"muster.internal/internal/control/webhooks"
 )
 
-// Features are the services of the control plane over one store. Each may use only those before it.
+// Features are the services of the control plane over one store. A service may use only the services
+// that are listed before it.
 type Features struct {
 	Core *core.Core
 
@@ -65,8 +66,8 @@ type Features struct {
 	Confinement  *confinement.Service
 }
 
-// NewFeatures wires the services together. It reads and writes nothing, and starts no task. What
-// needs the CA, the blob storage or the state directory works only in a Control.
+// NewFeatures wires the services together. It reads and writes nothing, and starts no task.
+// Operations that need the CA, the blob storage or the state directory work only if Open has set those up.
 func NewFeatures(s *store.Store, cfg Config) *Features {
 	cfg = cfg.withDefaults()
 	c := core.New(s, cfg.Dir, core.NewClock(cfg.Now, cfg.SystemClock), cfg.Log)
@@ -106,7 +107,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	return f
 }
 
-// The aliases give the fields of operations distinct names.
+// These aliases let the struct operations embed many types that are all named Operations or Service.
 type (
 	replicasOperations     = *replicas.Service
 	authOperations         = auth.Operations

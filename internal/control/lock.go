@@ -11,7 +11,7 @@ import (
 )
 
 // takeLock locks the file at path. It fails if another process, or another Control in
-// this process, holds the lock.
+// this process, holds the lock. what names the locked directory or file in that error.
 func takeLock(path, what string) (*flock.Lock, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -19,9 +19,9 @@ func takeLock(path, what string) (*flock.Lock, error) {
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		by, _ := os.ReadFile(path) // the PID is only informational
+		pid, _ := os.ReadFile(path) // the PID is only informational
 		return nil, fmt.Errorf("another musterd (process %.32s) is using %s; stop it first. "+
-			"To run several replicas, use a shared PostgreSQL store and a separate directory for each", strings.TrimSpace(string(by)), what)
+			"To run several replicas, use a shared PostgreSQL store and a separate directory for each", strings.TrimSpace(string(pid)), what)
 	} else if err != nil {
 		return nil, err
 	}

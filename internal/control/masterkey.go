@@ -17,9 +17,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// The CA is stored in the database, with its key encrypted under the master key. The state
-// directory has a copy of its certificate, which ties the directory to the database.
-
+// tlsDir returns the directory with the server certificate and a copy of the CA certificate. The CA itself
+// is stored in the database, so the copy shows which database the state directory belongs to.
 func (c Config) tlsDir() string { return filepath.Join(c.Dir, "tls") }
 
 // MasterKeyName is the name of the master key's file, in the state directory or among
@@ -33,8 +32,8 @@ func (c Config) keyFile() string {
 	return filepath.Join(c.Dir, MasterKeyName)
 }
 
-// expectsMasterKey reports whether the state directory belongs to a database that has recorded
-// its master key.
+// expectsMasterKey reports whether the state directory has been used with a database before. That database
+// has a master key, so a database without one must be the wrong database.
 func (c Config) expectsMasterKey() bool {
 	_, err := os.Stat(filepath.Join(c.tlsDir(), pki.CertificateFile))
 	return err == nil
@@ -42,41 +41,44 @@ func (c Config) expectsMasterKey() bool {
 
 // openStore opens the database with the master key. It creates a key only in the state
 // directory, and only for a database that has none.
-func openStore(ctx context.Context, cfg Config, o store.Options) (f *store.Store, err error) {
+func openStore(ctx context.Context, cfg Config, o store.Options) (*store.Store, error) {
 	if err := checkRestored(cfg.Dir); err != nil && !o.Importing {
 		return nil, err
 	}
 	if db.IsMissingFile(cfg.storeURL()) && cfg.expectsMasterKey() { // opening would create the file
 		return nil, keys.ErrUnusedDatabase(cfg.tlsDir())
 	}
-	path, created := cfg.keyFile(), false
+	path := cfg.keyFile()
+	createdKey := false
 	o.URL = cfg.storeURL()
 	o.LoadMasterKeys = func(databaseHasKey bool) ([][]byte, error) {
 		if !databaseHasKey && cfg.expectsMasterKey() {
 			return nil, keys.ErrUnusedDatabase(cfg.tlsDir())
 		}
-		switch keys, err := keys.ReadMasterKeys(path); {
-		case !errors.Is(err, fs.ErrNotExist):
-			return keys, err
+		masters, err := keys.ReadMasterKeys(path)
+		if !errors.Is(err, fs.ErrNotExist) {
+			return masters, err
+		}
+		switch {
 		case databaseHasKey:
 			return nil, fmt.Errorf("%s is missing, and the database is encrypted with it; %s", path, store.MasterKeyAdvice)
 		case cfg.MasterKeyFile != "":
 			return nil, fmt.Errorf("%s is missing; create it with: (umask 077; openssl rand -hex 32 >%[1]s)", path)
 		}
-		created = true
+		createdKey = true
 		if err := keys.CreateMasterKey(path); err != nil {
 			return nil, err
 		}
 		return keys.ReadMasterKeys(path)
 	}
-	f, err = store.Open(ctx, o, selfhost.Guard{})
+	s, err := store.Open(ctx, o, selfhost.Guard{})
 	if errors.Is(err, store.ErrWrongMasterKey) {
-		if created { // another replica was first
+		if createdKey { // another replica registered its own new key first, so this key is useless
 			os.Remove(path)
 		}
 		err = fmt.Errorf("%s: %w", path, err)
 	}
-	return f, err
+	return s, err
 }
 
 // RotateMasterKey switches the database to the newest key in the master key file, and encrypts
@@ -91,13 +93,17 @@ func RotateMasterKey(ctx context.Context, cfg Config) (done store.Reencrypted, e
 		if errors.Is(err, store.ErrNoNewMasterKey) {
 			return fmt.Errorf("%w in %s, and no rotation is unfinished; to start one, add a key with: openssl rand -hex 32 >>%[2]s", err, path)
 		}
-		if err == nil && !unfinished {
-			if err = ctxtime.Sleep(ctx, keys.ObjectionTime); err == nil {
-				err = f.Core.SwitchMasterKey(ctx, time.Now(), Local)
-			}
-		}
 		if err != nil {
 			return err
+		}
+		if !unfinished {
+			// Give the running replicas time to report that they lack the new key.
+			if err := ctxtime.Sleep(ctx, keys.ObjectionTime); err != nil {
+				return err
+			}
+			if err := f.Core.SwitchMasterKey(ctx, time.Now(), Local); err != nil {
+				return err
+			}
 		}
 		if done, err = f.Core.Reencrypt(ctx, time.Now, Local); err != nil {
 			return fmt.Errorf("the rotation is unfinished: %w; keep both keys, and run this command again", err)
@@ -112,6 +118,6 @@ func syncFile(path string) error {
 	if err != nil {
 		return err
 	}
-	f.Sync() // fails on read-only file systems, which have nothing to write
+	f.Sync() // the error is ignored: this fails on read-only file systems, which have nothing to flush
 	return f.Close()
 }

@@ -63,9 +63,9 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 	return m
 }
 
-// addTransitions selects the audit actions that count as transitions. The others are not
-// labeled, because a module can name one. Each series starts at zero, because
-// increase() misses the first increment of one that starts at 1.
+// addTransitions selects the audit actions that muster_transitions_total counts. The list is fixed because
+// other actions can contain a name that a module chose, which would make the label values unbounded. Each
+// series is created at zero, because PromQL's increase() misses the first increment of a new series.
 func (m *replicaMetrics) addTransitions() {
 	add := func(object, action string) {
 		m.isTransition[action] = true
@@ -117,23 +117,32 @@ func (m *replicaMetrics) observeCommit(s db.CommitStats) {
 }
 
 var (
-	databaseUp          = metrics.Gauge("muster_database_up", "1 if the database responds and accepts writes, and the state directory has free space. /readyz also checks the image storage.")
+	databaseUp = metrics.Gauge("muster_database_up",
+		"1 if the database responds and accepts writes, and the state directory has free space. /readyz also checks the image storage.")
 	databaseSize        = metrics.Gauge("muster_database_size_bytes", "Size of the database, including the space of deleted rows, which it reuses.")
 	databasePending     = metrics.Gauge("muster_database_pending_writes", "Write transactions that are queued or running.")
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
-	openConnections     = metrics.Gauge("muster_connections", "Open connections, by state: connecting (before the TLS handshake), anonymous or authenticated.", "state")
-	evictedConnections  = metrics.Counter("muster_connections_evicted_total", "Connections that were closed because a budget was exceeded, by state.", "state")
-	lagGauge            = metrics.Gauge("muster_lag_seconds", "How far this replica is behind, or 0, by cause: stalled (it or its database did not respond), queue (agents wait for their turn) or planning (a pass is slow).", "cause")
-	archivedEntries     = metrics.Gauge("muster_audit_archived_entries", "Audit entries that have moved from the database to archives.")
-	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
-	lastBackupGauge     = metrics.Gauge("muster_last_backup_timestamp_seconds", "When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
-	certificateExpiry   = metrics.Gauge("muster_certificate_expiry_timestamp_seconds", "When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
+	openConnections     = metrics.Gauge("muster_connections",
+		"Open connections, by state: connecting (before the TLS handshake), anonymous or authenticated.", "state")
+	evictedConnections = metrics.Counter("muster_connections_evicted_total",
+		"Connections that were closed because a budget was exceeded, by state.", "state")
+	lagGauge = metrics.Gauge("muster_lag_seconds", "How far this replica is behind, or 0, by cause: "+
+		"stalled (it or its database did not respond), queue (agents wait for their turn) or planning (a pass is slow).", "cause")
+	archivedEntries  = metrics.Gauge("muster_audit_archived_entries", "Audit entries that have moved from the database to archives.")
+	clockOffsetGauge = metrics.Gauge("muster_clock_offset_seconds",
+		"How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
+	lastBackupGauge = metrics.Gauge("muster_last_backup_timestamp_seconds",
+		"When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
+	certificateExpiry = metrics.Gauge("muster_certificate_expiry_timestamp_seconds",
+		"When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
 )
 
+// collectReplica adds this replica's gauges to a scrape. It leaves out a value that cannot be read from
+// the database.
 func (c *Control) collectReplica(ctx context.Context, s metrics.Scrape) {
-	now, delays := c.Core.Now(), map[lag.Cause]float64{}
-	for _, p := range c.Core.Presence.Lag.Own(now) {
+	delays := map[lag.Cause]float64{}
+	for _, p := range c.Core.Presence.Lag.Own(c.Core.Now()) {
 		delays[p.Cause] = p.Delay.Seconds()
 	}
 	for _, cause := range lag.Causes {

@@ -50,10 +50,10 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	err = withDatabase(ctx, cfg, func(f *Features) error {
 		return f.Auth.ResetPassword(ctx, time.Now(), Local, name, password)
 	})
-	if err == nil {
-		err = removeFirstLogin(cfg.Dir, name)
+	if err != nil {
+		return password, err
 	}
-	return password, err
+	return password, removeFirstLogin(cfg.Dir, name)
 }
 
 // CreateKey creates an API key directly in the database. Before the first start, it creates
@@ -86,10 +86,14 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 		func(version int64) (store.Authority, error) { return keys.NewStoredCA(version, time.Now()) })
 }
 
-// checkDatabaseExists keeps a command that lacks --store from creating an empty SQLite file.
+// checkDatabaseExists returns an error if the configured SQLite file does not exist, or cannot be used.
+// Without this check, a command whose --store was forgotten would create an empty database.
 func (c Config) checkDatabaseExists() error {
-	if err := errors.Join(c.CheckStore(), checkRestored(c.Dir)); err != nil || !db.IsMissingFile(c.storeURL()) {
+	if err := errors.Join(c.CheckStore(), checkRestored(c.Dir)); err != nil {
 		return err
+	}
+	if !db.IsMissingFile(c.storeURL()) {
+		return nil
 	}
 	return fmt.Errorf("%w at %s; use the same --dir and --store as the musterd service", db.ErrNoDatabase, c.storeLocation())
 }

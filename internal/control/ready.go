@@ -23,10 +23,14 @@ const (
 // Ready implements httpapi.Service. Recovery mode does not affect it: a load balancer must
 // still let an admin through.
 func (c *Control) Ready(ctx context.Context) error {
-	if err := c.databaseReady(ctx); err != nil || !c.Core.Blobs.Shared {
+	if err := c.databaseReady(ctx); err != nil {
 		return err
 	}
+	if !c.Core.Blobs.Shared {
+		return nil // the images are in the state directory, which databaseReady has checked
+	}
 	return c.blobCheck.run(ctx, "the image storage", func(ctx context.Context) error {
+		// No blob has this digest. The check is only that the server answers.
 		if _, err := blob.Exists(ctx, c.Core.Blobs.Images, "sha256:"+strings.Repeat("0", 64)); err != nil {
 			c.cfg.Log.Warn("cannot reach the image storage", "error", err)
 			return api.Problemf(api.CodeUnavailable, "the image storage is unreachable; see the musterd log for the cause")
@@ -45,7 +49,8 @@ func (c *Control) databaseReady(ctx context.Context) error {
 	if disk.IsFull() {
 		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory or the database is full: %d KiB free", disk.Free>>10)
 	}
-	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second) // so that run's error comes first
+	// The extra second lets sharedCheck.run time out first, because its error is more descriptive.
+	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second)
 	defer cancel()
 	if c.Core.Store.Shared() {
 		// Only a commit shows that the server is not read-only and has its synchronous standby,
@@ -72,8 +77,9 @@ type checkRun struct {
 	ended time.Time
 }
 
-// run returns the result of the check in progress, of a recent successful one, or of a new one.
-// It waits at most readyTimeout, even if check ignores its context, as a queued write does.
+// run returns the result of check, which it may share with other callers. It waits at most readyTimeout,
+// even if check ignores its context, as a queued database write does. subject names what is checked in
+// the timeout error.
 func (s *sharedCheck) run(ctx context.Context, subject string, check func(context.Context) error) error {
 	r := s.start(check)
 	select {
@@ -86,6 +92,7 @@ func (s *sharedCheck) run(ctx context.Context, subject string, check func(contex
 	}
 }
 
+// start returns the run that is in progress or has just succeeded. Otherwise it starts a new run of check.
 func (s *sharedCheck) start(check func(context.Context) error) *checkRun {
 	s.mu.Lock()
 	defer s.mu.Unlock()

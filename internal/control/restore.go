@@ -24,13 +24,14 @@ import (
 )
 
 // restoreMarker is a file that is in the state directory from the start of a restore to its
-// end. The database has a marker of its own, because either may be used without the other.
+// end. The database has a marker of its own, because it may later be used with another directory.
 const restoreMarker = "restore-in-progress"
 
 // checkRestored returns an error if a restore into dir has not finished.
 func checkRestored(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, restoreMarker)); err == nil {
-		return fmt.Errorf("a restore into %s is running or was interrupted; if it was interrupted, empty the directory and the database, and run musterd restore again", dir)
+		return fmt.Errorf("a restore into %s is running or was interrupted; "+
+			"if it was interrupted, empty the directory and the database, and run musterd restore again", dir)
 	}
 	return nil
 }
@@ -54,15 +55,17 @@ func Restore(ctx context.Context, cfg Config, file string, identities []age.Iden
 	return r.BackupSummary, nil
 }
 
+// A restoreJob is the state of one call of Restore.
 type restoreJob struct {
 	BackupSummary
 	cfg     Config
 	archive *backup.Archive
 	storage *blob.Storage
-	files   map[string][]byte // by path
+	files   map[string][]byte // the contents of the archive's files, by the path to write them to
 }
 
-// check verifies the target and the archive, and keeps the archive's files.
+// check verifies that the target is empty and the archive is intact, without writing anything. It loads
+// the archive's small files into r.files.
 func (r *restoreJob) check(ctx context.Context, f *os.File, identities []age.Identity) error {
 	if err := r.checkTarget(ctx); err != nil {
 		return err
@@ -93,6 +96,8 @@ func (r *restoreJob) check(ctx context.Context, f *os.File, identities []age.Ide
 	return r.checkMasterKey()
 }
 
+// checkTarget returns an error unless the state directory and the database are empty, and the blob storage
+// is reachable.
 func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 	if err := errors.Join(checkRestored(r.cfg.Dir), r.cfg.CheckStore()); err != nil {
 		return err
@@ -102,17 +107,20 @@ func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 		return err
 	}
 	for _, e := range entries {
-		if e.Name() != "lost+found" && e.Name() != recovery.HistoryDir { // the history tells what was revoked since the backup
+		// The history directory may stay, because it records what was revoked since the backup.
+		if e.Name() != "lost+found" && e.Name() != recovery.HistoryDir {
 			return fmt.Errorf("%s is not empty: it has %s; stop musterd and move the directory away, or use another --dir", r.cfg.Dir, e.Name())
 		}
 	}
 	if err := db.CheckEmpty(ctx, r.cfg.storeURL()); err != nil {
 		return err
 	}
-	// A bucket may have survived whatever was lost. Adding blobs to it overwrites nothing.
-	if r.storage, err = blob.Open(r.cfg.Dir, r.cfg.Blobs); err == nil {
-		_, err = r.storage.Images.List(ctx)
+	// An S3 bucket need not be empty. It may have survived the loss of the database, and blobs are named
+	// by their content, so adding them destroys nothing.
+	if r.storage, err = blob.Open(r.cfg.Dir, r.cfg.Blobs); err != nil {
+		return err
 	}
+	_, err = r.storage.Images.List(ctx)
 	return err
 }
 
@@ -128,7 +136,8 @@ func (r *restoreJob) keepFile(name string, content []byte) error {
 	return nil
 }
 
-// checkMasterKey keeps the restore from replacing a key file outside the state directory.
+// checkMasterKey checks that the archive has a master key. A key file outside the state directory may
+// already exist. It is never replaced, so it must already have all of the archive's keys.
 func (r *restoreJob) checkMasterKey() error {
 	path := r.cfg.keyFile()
 	if r.files[path] == nil {
@@ -138,15 +147,19 @@ func (r *restoreJob) checkMasterKey() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+	if err != nil {
+		return err
+	}
 	for key := range bytes.Lines(r.files[path]) {
-		if err == nil && !bytes.Contains(keys.FormatMasterKeys(existing), key) {
-			err = fmt.Errorf("%s lacks a master key that the archive has; move it away, or leave out --master-key-file", path)
+		if !bytes.Contains(keys.FormatMasterKeys(existing), key) {
+			return fmt.Errorf("%s lacks a master key that the archive has; move it away, or leave out --master-key-file", path)
 		}
 	}
 	delete(r.files, path)
-	return err
+	return nil
 }
 
+// write restores the database, the blobs and the files. If it fails, restoreMarker stays in the directory.
 func (r *restoreJob) write(ctx context.Context) error {
 	if err := os.MkdirAll(r.cfg.Dir, 0o700); err != nil {
 		return err
@@ -186,15 +199,19 @@ func (r *restoreJob) write(ctx context.Context) error {
 }
 
 // enterRecovery migrates the database, puts it in recovery mode and records the backup.
-func (r *restoreJob) enterRecovery(ctx context.Context) error {
+func (r *restoreJob) enterRecovery(ctx context.Context) (err error) {
 	s, err := openStore(ctx, r.cfg, store.Options{Importing: true})
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, s.Close()) }()
 	cause := "musterd restore loaded the backup of " + r.CreatedAt.Format(time.RFC3339)
 	_, err = NewFeatures(s, r.cfg).Recovery.EnterRecovery(ctx, time.Now(), Local, recovery.Evidence{Cause: cause})
-	if err == nil && len(r.Missing) == 0 { // as in Backup, an incomplete archive does not count
-		err = s.RecordRestoredBackup(ctx, time.Now(), Local, r.Seq, r.Bytes, r.CreatedAt)
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, s.Close())
+	if len(r.Missing) > 0 {
+		return nil // an archive that lacks blobs does not count as a backup
+	}
+	return s.RecordRestoredBackup(ctx, time.Now(), Local, r.Seq, r.Bytes, r.CreatedAt)
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -53,6 +54,8 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.cfg.Log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
+
+	// Build the API, and the console that wraps it.
 	a := httpapi.New(c, httpapi.Options{
 		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
 		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
@@ -61,7 +64,7 @@ func (c *Control) Start() error {
 		OnMissedTurn: func(nodeID string) { c.Core.Presence.RecordMissedTurn(c.Core.Now(), nodeID) },
 	})
 	c.Core.Tasks.Add(task.Task{
-		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect then too
+		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect in recovery mode too
 		Run: func(context.Context) error { c.measureQueues(a); return nil },
 	})
 	pages := console.Options{Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import")}
@@ -69,10 +72,14 @@ func (c *Control) Start() error {
 	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
-	_ = c.updateFleetSize(ctx)                                               // its task retries
-	if own, err := c.Selfhost.RecordOwnNode(ctx, c.Core.Now()); err == nil { // before the first report; SyncKeyHolders retries
+
+	// Learn the fleet's size before the first connection, and this replica's node before its first report.
+	// Errors are ignored, because background tasks repeat both.
+	_ = c.updateFleetSize(ctx)
+	if own, err := c.Selfhost.RecordOwnNode(ctx, c.Core.Now()); err == nil {
 		c.Replicas.SetNode(own)
 	}
+
 	safego.Go(&s.done, func() {
 		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
@@ -93,7 +100,7 @@ func (c *Control) Start() error {
 func (c *Control) addTasks() {
 	c.Core.Tasks.Add(task.Task{
 		Name: "fleet-size", Interval: time.Minute, Run: c.updateFleetSize,
-		DuringRecovery: true, // agents connect then too
+		DuringRecovery: true, // agents connect in recovery mode too
 		Failure:        "cannot count the nodes; will retry",
 	})
 	c.Core.Tasks.Add(task.Task{
@@ -111,7 +118,8 @@ func (c *Control) addTasks() {
 
 // measureQueues records how long agents wait for a handshake, or for a request to be handled.
 func (c *Control) measureQueues(a *httpapi.API) {
-	if wait := max(c.conns.LongestWait(), c.Core.FleetQueue.LongestWait(), a.LongestWait()); !c.Core.Clock.Simulated() {
+	wait := max(c.conns.LongestWait(), c.Core.FleetQueue.LongestWait(), a.LongestWait())
+	if !c.Core.Clock.Simulated() { // the queues measure real time
 		c.Core.Presence.Lag.Queued(c.Core.Now(), wait)
 	}
 }
@@ -119,15 +127,16 @@ func (c *Control) measureQueues(a *httpapi.API) {
 // updateFleetSize tells the connection limiter how many agents to expect.
 func (c *Control) updateFleetSize(ctx context.Context) error {
 	nodes, err := c.Delivery.CountNodes(ctx)
-	if err == nil {
-		c.conns.SetFleetSize(nodes)
+	if err != nil {
+		return err
 	}
-	return err
+	c.conns.SetFleetSize(nodes)
+	return nil
 }
 
 // setChosenPort replaces port 0 in the advertised URL with the listener's port.
 func (c *Control) setChosenPort(addr net.Addr) {
-	host, port, err := net.SplitHostPort(c.Core.URL[len("https://"):])
+	host, port, err := net.SplitHostPort(strings.TrimPrefix(c.Core.URL, "https://"))
 	if err == nil && port == "0" {
 		c.Core.URL = fmt.Sprintf("https://%s", net.JoinHostPort(host, fmt.Sprint(addr.(*net.TCPAddr).Port)))
 	}
@@ -178,6 +187,8 @@ func Run(ctx context.Context, cfg Config) error {
 
 var errWentBack = errors.New("the database went back in time")
 
+// runOnce opens and serves a control plane until ctx ends or a listener fails. It returns errWentBack if the
+// database loses changes meanwhile.
 func runOnce(ctx context.Context, cfg Config) error {
 	c, err := Open(ctx, cfg)
 	if err != nil {
@@ -196,8 +207,9 @@ func runOnce(ctx context.Context, cfg Config) error {
 		return c.Close()
 	case <-c.Core.Store.WentBack():
 		c.cfg.Log.Error("the database lost changes while musterd was running; restarting in recovery mode")
-		c.Close()                                           // cannot flush to this database
-		if err := c.Recovery.SaveCheckpoint(); err != nil { // without it the next start would notice nothing
+		c.Close() // the error is expected, because buffered writes cannot be flushed to this database
+		// The next start enters recovery mode only if it finds a checkpoint that the database lacks.
+		if err := c.Recovery.SaveCheckpoint(); err != nil {
 			return fmt.Errorf("%w, and the evidence cannot be saved in the state directory: %w", errWentBack, err)
 		}
 		return errWentBack

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -29,7 +28,7 @@ type SiteConfig struct {
 }
 
 // openSite validates the site's configuration, fills in its defaults and loads the
-// certificate. That is nil if none is configured.
+// certificate. It returns nil if no site certificate is configured.
 func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err error) {
 	site := &c.Site
 	var host string
@@ -49,12 +48,13 @@ func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err 
 		listenHost, _, _ := net.SplitHostPort(c.Listen)
 		site.Listen = net.JoinHostPort(listenHost, "443")
 	}
-	_, port, err := net.SplitHostPort(site.Listen)
-	if err != nil || port == "" || !validPort(port) {
+	_, port, _ := net.SplitHostPort(site.Listen) // port is "" if the address is malformed
+	if !validPort(port) {
 		return nil, fmt.Errorf("--tls-listen %q is not HOST:PORT with a port from 1 to 65535", site.Listen)
 	}
 	if site.Listen == c.Listen {
-		return nil, fmt.Errorf("--listen and --tls-listen are both %s; give --tls-listen another port, because machines must keep receiving muster's own certificate", site.Listen)
+		return nil, fmt.Errorf("--listen and --tls-listen are both %s; "+
+			"give --tls-listen another port, because machines must keep receiving muster's own certificate", site.Listen)
 	}
 	if cert, err = pki.OpenSiteCertificate(site.CertFile, site.KeyFile); err != nil {
 		return nil, fmt.Errorf("cannot load the site certificate: %w", err)
@@ -62,7 +62,8 @@ func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err 
 	leaf := cert.Leaf()
 	if host == "" {
 		advertised, _ := url.Parse(advertisedURL)
-		if host = certificateHost(leaf, advertised.Hostname()); host == "" {
+		host = certificateHost(leaf, advertised.Hostname())
+		if host == "" {
 			return nil, fmt.Errorf("cannot derive the console's address: %s has only wildcard names; set --console-url", site.CertFile)
 		}
 		site.URL = "https://" + strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
@@ -115,12 +116,17 @@ func (c *Control) serveSite(s *server, l net.Listener) {
 	c.cfg.Log.Info("serving the site certificate", "listen", l.Addr().String(), "console", c.Core.BrowserURL(), "expires", c.Core.SiteCert.Leaf().NotAfter)
 }
 
-// reloadSiteCertificate loads the site certificate's files if they have changed.
+// reloadSiteCertificate loads the site certificate's files if they have changed. It also returns an error
+// while the certificate in use is outside its validity period.
 func (c *Control) reloadSiteCertificate(context.Context) error {
-	cert, now := c.Core.SiteCert, c.Core.Now()
+	cert := c.Core.SiteCert
+	now := c.Core.Now()
 	changed, err := cert.Reload(now)
+	if err != nil {
+		return err
+	}
 	if changed {
 		c.cfg.Log.Info("reloaded the site certificate", "expires", cert.Leaf().NotAfter)
 	}
-	return cmp.Or(err, cert.CheckValidity(now))
+	return cert.CheckValidity(now)
 }

@@ -15,10 +15,10 @@ import (
 // prepareMigration, because a migration stops the older replicas and cannot be undone.
 func (c *Control) openAndMigrate(ctx context.Context, o store.Options) (*store.Store, error) {
 	o.KeepSchema = true
-	f, err := openStore(ctx, c.cfg, o)
+	s, err := openStore(ctx, c.cfg, o)
 	var older *db.OlderSchemaError
 	if !errors.As(err, &older) {
-		return f, err
+		return s, err
 	}
 	if err := c.prepareMigration(ctx, older.Version); err != nil {
 		return nil, fmt.Errorf("the database was not migrated from schema version %d to %d: %w", older.Version, older.Known, err)
@@ -40,11 +40,15 @@ func (c *Control) prepareMigration(ctx context.Context, version int64) error {
 	if errors.Is(err, store.ErrWrongMasterKey) {
 		return fmt.Errorf("%s: %w", c.cfg.keyFile(), err)
 	}
-	file := c.cfg.storeLocation().File
-	if err != nil || file == "" {
+	if err != nil {
 		return err
 	}
-	// Earlier copies stay: after a migration that failed halfway, the previous musterd needs one of them.
+	file := c.cfg.storeLocation().File
+	if file == "" {
+		return nil // a PostgreSQL database is not copied
+	}
+	// Each schema version gets its own copy. After a migration that failed halfway, the next start sees a
+	// newer version, and must not overwrite the copy that the previous musterd can still use.
 	saved := fmt.Sprintf("%s.schema-%d", file, version)
 	if err := db.CopySQLite(ctx, c.cfg.storeURL(), saved); err != nil {
 		return fmt.Errorf("cannot copy it to %s: %w; check that the directory is writable and has room for a second copy", saved, err)

@@ -26,7 +26,7 @@ import (
 // Apply makes the fleet match a configuration in one transaction. A dry run performs the changes
 // and rolls them back, so it finds the same errors.
 func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.ApplyResult, err error) {
-	// The permission for the boot policy is checked only if that differs.
+	// The permission to change the boot policy is checked later, and only if the policy would change.
 	if err := op.by.Require(api.ActMachineChange, "apply a configuration"); err != nil {
 		return result, err
 	}
@@ -37,6 +37,7 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		return result, api.Invalid("expected_machines", "must contain at most %d machines", api.MaxImportRows)
 	}
 	err = op.Write(ctx, "applying a configuration", op.Now(), op.by, func(t *store.Tx) error {
+		// Make the changes. Returning an error rolls all of them back.
 		before, err := findObjects(t)
 		if err != nil {
 			return err
@@ -53,6 +54,8 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		if err := applyError(r, review, invalid); err != nil {
 			return err
 		}
+
+		// Describe the changes by comparing the configuration before and after.
 		after, err := findObjects(t)
 		if err != nil {
 			return err
@@ -61,7 +64,8 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		result = api.ApplyResult{DryRun: r.DryRun, Changes: compareObjects(before, after), Impacts: review.Impacts, Notes: notes}
 		result.Versions = map[string]int64{}
 		for _, m := range r.Modules {
-			result.Versions[m.Name] = after[objectKey{api.ObjectModule, m.Name}].value.(module.Module).Version
+			stored := after[objectKey{api.ObjectModule, m.Name}].value.(module.Module)
+			result.Versions[m.Name] = stored.Version
 		}
 		if r.DryRun {
 			return errRollBackApply
@@ -83,43 +87,59 @@ func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 	}
 	w.Labels = map[string]api.LabelChange{}
 	for _, key := range sortedObjectKeys(after) {
-		switch now := after[key].value.(type) {
+		switch next := after[key].value.(type) {
 		case module.Module:
-			if was, _ := before[key].value.(module.Module); was.Version != now.Version {
-				w.AddModules = append(w.AddModules, now)
+			if old, _ := before[key].value.(module.Module); old.Version != next.Version {
+				w.AddModules = append(w.AddModules, next)
 			}
 		case api.NodeLabels:
-			was, _ := before[key].value.(api.NodeLabels)
-			if maps.Equal(was.Labels, now.Labels) {
+			old, _ := before[key].value.(api.NodeLabels)
+			if maps.Equal(old.Labels, next.Labels) {
 				continue
 			}
-			removed := slices.DeleteFunc(slices.Collect(maps.Keys(was.Labels)), func(label string) bool { _, kept := now.Labels[label]; return kept })
-			w.Nodes, w.Labels[key.id] = append(w.Nodes, key.id), api.LabelChange{Set: now.Labels, Remove: removed}
+			var removed []string
+			for label := range old.Labels {
+				if _, kept := next.Labels[label]; !kept {
+					removed = append(removed, label)
+				}
+			}
+			w.Nodes = append(w.Nodes, key.id)
+			w.Labels[key.id] = api.LabelChange{Set: next.Labels, Remove: removed}
 		}
 	}
 	return w
 }
 
+// Export returns the current configuration. It refuses a read-only caller if a module has values
+// that such a caller may not see.
 func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
-	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} { // beyond that of the route
+	// The route checks only one permission, but the export has several kinds of objects.
+	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} {
 		if err := op.by.Require(a, "export the configuration"); err != nil {
 			return api.Configuration{}, err
 		}
 	}
 	c, err := op.ExportConfiguration(ctx)
-	if err != nil || op.by.May(api.ActPlanChange) {
+	if err != nil {
 		return c, err
 	}
-	// A redacted export could not be applied.
+	if op.by.May(api.ActPlanChange) {
+		return c, nil
+	}
+	// Refuse the export instead of redacting it, because a redacted export could not be applied.
 	for _, m := range c.Modules {
 		redacted := m.Redacted()
 		for i, hook := range m.OnExpunge {
 			if hook != redacted.OnExpunge[i] {
-				return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its webhook URL; use an admin account or a deploy key", m.Name)
+				return api.Configuration{}, api.Problemf(api.CodeForbidden,
+					"cannot export module %s: read-only callers may not see its webhook URL; "+
+						"use an admin account or a deploy key", m.Name)
 			}
 		}
 		if !m.Equal(&redacted) {
-			return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its environments, secret files or download credentials; use an admin account or a deploy key", m.Name)
+			return api.Configuration{}, api.Problemf(api.CodeForbidden,
+				"cannot export module %s: read-only callers may not see its environments, secret files or download credentials; "+
+					"use an admin account or a deploy key", m.Name)
 		}
 	}
 	return c, nil
@@ -131,14 +151,16 @@ var errRollBackApply = api.Problemf(api.CodeConflict, "dry run: nothing was chan
 // maxApplyErrors is the maximum number of errors listed for a rejected apply.
 const maxApplyErrors = 100
 
-// applyObjects applies each kind that r contains.
+// applyObjects applies each kind of object that r contains, and leaves the other kinds alone. It
+// adds validation errors to invalid, and returns notes for the operator.
 func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (notes []string, err error) {
 	if r.BootPolicy != nil {
 		if err := invalid.Collect("boot_policy", netboot.ApplyBootPolicy(t, *r.BootPolicy)); err != nil {
 			return nil, err
 		}
 	}
-	if len(r.ExpectedMachines) > 0 { // before the nodes, whose own labels take precedence
+	// Expected machines come before nodes, so that the labels given for a node take precedence.
+	if len(r.ExpectedMachines) > 0 {
 		if err := registration.ApplyExpected(t, r.ExpectedMachines, r.Prune, invalid); err != nil {
 			return nil, err
 		}
@@ -154,7 +176,8 @@ func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (
 	return planning.ApplyModules(t, r.Modules, r.Prune, invalid)
 }
 
-// applyError returns one problem for all invalid fields and obstacles, or nil.
+// applyError returns one problem that lists all invalid fields and all module changes that the
+// planner's review found impossible. It returns nil if there are none.
 func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldErrors) error {
 	for _, o := range review.Obstacles {
 		if i := slices.IndexFunc(r.Modules, func(m module.Module) bool { return m.Name == o.Module }); i >= 0 {
@@ -175,6 +198,9 @@ func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldE
 func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration, err error) {
 	err = s.Snapshot(ctx, "exporting the configuration", func(r *db.ReadTx) error {
 		all, err := findObjects(r)
+		if err != nil {
+			return err
+		}
 		c = api.Configuration{}
 		for _, key := range sortedObjectKeys(all) {
 			switch v := all[key].value.(type) {
@@ -191,7 +217,7 @@ func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration,
 				c.ExpectedMachines = append(c.ExpectedMachines, v)
 			}
 		}
-		return err
+		return nil
 	})
 	return c, err
 }
@@ -222,7 +248,8 @@ func findObjects(from db.Querier) (map[objectKey]object, error) {
 	if err != nil {
 		return nil, err
 	}
-	policy.Seq, policy.AdoptDisks = 0, cmp.Or(policy.AdoptDisks, api.AdoptExplicit)
+	policy.Seq = 0 // not part of the configuration
+	policy.AdoptDisks = cmp.Or(policy.AdoptDisks, api.AdoptExplicit)
 	all[objectKey{kind: api.ObjectBootPolicy}] = object{value: policy}
 	live, err := store.FindLiveNodes(from)
 	if err != nil {
@@ -234,13 +261,16 @@ func findObjects(from db.Querier) (map[objectKey]object, error) {
 		all[objectKey{api.ObjectNode, n.ID}] = object{name, api.NodeLabels{Node: name, Labels: n.Labels}}
 	}
 	expected, err := registration.FindAllExpected(from)
+	if err != nil {
+		return nil, err
+	}
 	for _, x := range expected {
 		all[objectKey{api.ObjectExpectedMachine, x.ID}] = object{inventory.ExpectedName(x.ExpectedRow), x.ExpectedRow}
 	}
-	return all, err
+	return all, nil
 }
 
-// sortedObjectKeys returns the keys of all, by kind and name.
+// sortedObjectKeys returns the keys of the map, sorted by kind and then by the object's name.
 func sortedObjectKeys(all map[objectKey]object) []objectKey {
 	return slices.SortedFunc(maps.Keys(all), func(a, b objectKey) int {
 		return cmp.Or(cmp.Compare(slices.Index(api.ObjectKinds, a.kind), slices.Index(api.ObjectKinds, b.kind)),
@@ -248,12 +278,13 @@ func sortedObjectKeys(all map[objectKey]object) []objectKey {
 	})
 }
 
+// compareObjects lists the objects that were added, changed or removed, with the fields that differ.
 func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
-	either := maps.Clone(before)
-	maps.Copy(either, after)
+	union := maps.Clone(before)
+	maps.Copy(union, after)
 	changes := []api.ObjectChange{}
-	for _, key := range sortedObjectKeys(either) {
-		c := api.ObjectChange{Change: api.ObjectChanged, Kind: key.kind, Name: either[key].name}
+	for _, key := range sortedObjectKeys(union) {
+		c := api.ObjectChange{Change: api.ObjectChanged, Kind: key.kind, Name: union[key].name}
 		old, next := before[key].value, after[key].value
 		switch {
 		case next == nil:
@@ -262,7 +293,8 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 			c.Change = api.ObjectAdded
 			fallthrough
 		default:
-			if c.Fields = fielddiff.Compare(comparableForm(old), comparableForm(next)); len(c.Fields) == 0 {
+			c.Fields = fielddiff.Compare(comparableForm(old), comparableForm(next))
+			if len(c.Fields) == 0 {
 				continue
 			}
 		}
@@ -271,26 +303,31 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 	return changes
 }
 
-// comparableForm keys a module's resources by reference, so that inserting one does not
-// appear to change all those after it. It leaves other objects as they are.
+// comparableForm prepares an object for a comparison of its fields. It keys a module's resources
+// by reference instead of by position, so that inserting a resource does not appear to change all
+// later resources. It returns other objects unchanged.
 func comparableForm(v any) any {
 	m, ok := v.(module.Module)
 	if !ok {
 		return v
 	}
 	fields := jsonFields(m)
-	delete(fields, "module") // the change has the name
+	delete(fields, "module") // the api.ObjectChange already names the module
 	delete(fields, "resources")
 	for _, r := range m.Resources {
-		own, kind := jsonFields(r), string(r.Kind())
-		maps.Copy(own, jsonFields(own[kind])) // the reference has the kind
-		delete(own, kind)
-		fields[fmt.Sprintf("resources[%s]", r.Ref())] = own
+		// A resource nests its settings under its kind. The reference already names the kind, so
+		// move the settings up one level.
+		kind := string(r.Kind())
+		settings := jsonFields(r)
+		maps.Copy(settings, jsonFields(settings[kind]))
+		delete(settings, kind)
+		fields[fmt.Sprintf("resources[%s]", r.Ref())] = settings
 	}
 	return fields
 }
 
-// jsonFields returns the fields of v, which was decoded from a JSON object.
+// jsonFields returns the fields of v's JSON encoding. It ignores errors, because v was itself
+// decoded from a JSON object.
 func jsonFields(v any) (fields map[string]any) {
 	text, _ := json.Marshal(v)
 	in := json.NewDecoder(bytes.NewReader(text))

@@ -28,8 +28,8 @@ func (s *Service) Authenticate(ctx context.Context, creds httpapi.Credentials, s
 	return caller, s.signTombstone(creds, err)
 }
 
-// signTombstone adds a signed tombstone for the proven identity to the error that
-// rejects an expunged machine. It returns other errors unchanged.
+// signTombstone adds a tombstone to the error that rejects an expunged machine. The tombstone is
+// a signed statement that the key in creds is permanently revoked. Other errors are returned unchanged.
 func (s *Service) signTombstone(creds httpapi.Credentials, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Type != api.TypeExpunged {
@@ -46,16 +46,17 @@ func (s *Service) signTombstone(creds httpapi.Credentials, err error) error {
 }
 
 // identifyCaller returns the caller that the credentials belong to and the time until
-// which that result is valid. Throttled sources share a few database slots, so that
-// they cannot starve other callers.
+// which that result is valid. Addresses that have failed too often share a small number of
+// concurrent database lookups, so that they cannot starve other callers.
 func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
 	ctx = db.WithPriority(ctx)
 	if creds.Certificate != nil {
 		return s.identifyByCertificate(ctx, now, creds.Certificate, source)
 	}
-	bearer := creds.Bearer
-	known := "bearer " + bearer // the prefix keeps a token from matching the cache entry of a certificate, which is public
-	if caller, until, ok := s.cache.Get(ctx, now, known); ok {
+	// Certificates are public. The prefix keeps a certificate that is sent as a bearer token from
+	// matching the certificate's cache entry.
+	cacheKey := "bearer " + creds.Bearer
+	if caller, until, ok := s.cache.Get(ctx, now, cacheKey); ok {
 		caller.Source = source
 		return caller, until, nil
 	}
@@ -68,18 +69,22 @@ func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpa
 		}
 	}
 	mark := s.cache.Mark()
-	caller, ends, err := s.VerifySecret(ctx, now, bearer, source)
-	if err == nil && !caller.Expired { // not cached: a pending key's permissions change on first use
-		until = s.cache.put(now, mark, known, caller, ends)
+	caller, expiresAt, err := s.VerifySecret(ctx, now, creds.Bearer, source)
+	if err != nil {
+		return caller, time.Time{}, err
 	}
-	return caller, until, err
+	if caller.Expired {
+		// This is a pending agent key. It is not cached, because its permissions change on first use.
+		return caller, time.Time{}, nil
+	}
+	return caller, s.cache.put(now, mark, cacheKey, caller, expiresAt), nil
 }
 
 // identifyByCertificate returns the node that a client certificate belongs to. The
 // result is cached like an API key.
 func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
-	known := "certificate " + string(cert.Raw)
-	if caller, until, ok := s.cache.Get(ctx, now, known); ok {
+	cacheKey := "certificate " + string(cert.Raw)
+	if caller, until, ok := s.cache.Get(ctx, now, cacheKey); ok {
 		caller.Source = source
 		return caller, until, nil
 	}
@@ -92,18 +97,20 @@ func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert
 	if err != nil {
 		return caller, now, err
 	}
-	var ends *time.Time
-	if caller.Expired = expired; !expired {
-		ends = &cert.NotAfter
+	caller.Expired = expired
+	var expiresAt *time.Time
+	if !expired {
+		expiresAt = &cert.NotAfter
 	}
-	return caller, s.cache.put(now, mark, known, caller, ends), nil
+	return caller, s.cache.put(now, mark, cacheKey, caller, expiresAt), nil
 }
 
 // WatchTrust implements httpapi.Service. It re-authenticates a long-running request
-// whenever any secret may have been revoked and whenever the cache entry expires. It keeps
-// no goroutine in between, because every agent's poll would add that stack to the heap.
+// whenever any secret may have been revoked and whenever the cache entry expires. It calls revoke
+// if the credentials are no longer valid, or if permit rejects their caller. No goroutine waits
+// between the checks, because every agent's poll would then cost the memory of another stack.
 func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, source string, permit func(api.Caller) error, revoke func(error)) (stop func()) {
-	leave, err := s.Watcher.Retain(ctx)
+	releaseWatcher, err := s.Watcher.Retain(ctx)
 	if err != nil {
 		revoke(err)
 		return func() {}
@@ -114,13 +121,15 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 	check = func() {
 		mu.Lock()
 		defer mu.Unlock()
-		if cancelNext(); stopped {
+		cancelNext()
+		if stopped {
 			return
 		}
 		untilFlush := s.cache.untilFlush()
-		var valid time.Duration
-		err := safego.Call(func() (err error) { // a panic must end the request, which would otherwise go unwatched
-			valid, err = s.checkTrust(ctx, creds, source, permit)
+		var validFor time.Duration
+		// A panic must end the request, which would otherwise continue without further checks.
+		err := safego.Call(func() (err error) {
+			validFor, err = s.checkTrust(ctx, creds, source, permit)
 			return err
 		})
 		if ctx.Err() != nil {
@@ -130,7 +139,9 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 			revoke(s.signTombstone(creds, err))
 			return
 		}
-		timer, unregister := safego.After(max(valid, minReauthInterval), check), safego.OnDone(untilFlush, check)
+		// Check again when the result expires or the cache is flushed, whichever comes first.
+		timer := safego.After(max(validFor, minReauthInterval), check)
+		unregister := safego.OnDone(untilFlush, check)
 		cancelNext = func() { timer.Stop(); unregister() }
 	}
 	check()
@@ -139,21 +150,27 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 		defer mu.Unlock()
 		stopped = true
 		cancelNext()
-		leave()
+		releaseWatcher()
 	}
 }
 
 // checkTrust returns for how long the credentials of a running request need no further check.
 func (s *Service) checkTrust(ctx context.Context, creds httpapi.Credentials, source string, permit func(api.Caller) error) (time.Duration, error) {
 	now := s.Now()
-	caller, until, err := s.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
-	if err == nil {
-		err = permit(caller)
+	// A failure does not count toward the rate limit, because these credentials were valid before.
+	caller, until, err := s.identifyCaller(ctx, now, creds, source)
+	validFor := until.Sub(now)
+	if err != nil {
+		return validFor, err
 	}
-	if err == nil && caller.Operator == "" && caller.NodeID == "" { // a poll is checked when it is answered
-		err = s.History.CheckNotRecovering(ctx)
+	if err := permit(caller); err != nil {
+		return validFor, err
 	}
-	return until.Sub(now), err
+	if caller.Operator != "" || caller.NodeID != "" {
+		// Operators may work in recovery mode, and a node's poll checks the mode when it is answered.
+		return validFor, nil
+	}
+	return validFor, s.History.CheckNotRecovering(ctx)
 }
 
 // minReauthInterval is the minimum delay before WatchTrust re-authenticates a caller whose

@@ -41,7 +41,7 @@ type authCache struct {
 	readAt   time.Time       // time of the last successful feed read
 	lastRead int64           // number of the last successful feed read
 	changed  <-chan struct{} // closed when this process next adds to the feed
-	flushes  int64
+	flushes  int64           // number of flushes so far
 	current  context.Context // canceled by the next flush
 	cancel   context.CancelFunc
 	failedAt time.Time // time of the last database failure
@@ -58,8 +58,8 @@ func newAuthCache(s *store.Store) *authCache {
 	return a
 }
 
-// Get returns the cached caller for a secret. It reports a miss if the change feed
-// cannot be read.
+// Get returns the cached caller for a secret, and the time at which the entry expires. It reports
+// a miss if the change feed cannot be read.
 func (a *authCache) Get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
 	sum := sha256.Sum256([]byte(secret))
 	readsAtArrival := a.ReadsStarted.Load()
@@ -68,8 +68,8 @@ func (a *authCache) Get(ctx context.Context, now time.Time, secret string) (_ ap
 	if !a.CatchUp(ctx, now, readsAtArrival) {
 		return api.Caller{}, now, false
 	}
-	b, ok := a.Entries[sum]
-	return b.caller, b.until, ok && now.Before(b.until)
+	entry, ok := a.Entries[sum]
+	return entry.caller, entry.until, ok && now.Before(entry.until)
 }
 
 // Mark returns a value to pass to put. Call it before looking a secret up in the
@@ -80,16 +80,17 @@ func (a *authCache) Mark() int64 {
 	return a.flushes
 }
 
-// put caches a secret, at most until the secret expires, and returns the entry's expiry
-// time.
-func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, ends *time.Time) (until time.Time) {
-	age := CacheTTL
+// put caches the caller of a secret, and returns the time at which the entry expires. expiresAt is
+// when the secret itself expires, or nil if it never does. If the cache was flushed since Mark
+// returned mark, or has not read the change feed yet, put stores nothing and returns now.
+func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, expiresAt *time.Time) (until time.Time) {
+	ttl := CacheTTL
 	if c.Scope == api.ScopeAgent {
-		age = cacheAgentTTL
+		ttl = cacheAgentTTL
 	}
-	until = now.Add(age)
-	if ends != nil && ends.Before(until) {
-		until = *ends
+	until = now.Add(ttl)
+	if expiresAt != nil && expiresAt.Before(until) {
+		until = *expiresAt
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -125,18 +126,20 @@ func (a *authCache) refresh(ctx context.Context, now time.Time) {
 	}
 }
 
-// CatchUp processes every change committed before the caller arrived, and reports
-// whether it succeeded. readsAtArrival is the number of feed reads started by then.
-// Callers that arrive together share one read.
+// CatchUp processes the changes that were committed before the caller arrived, and reports
+// whether it succeeded. Changes by other replicas may be up to history.MaxLag late. readsAtArrival
+// is the number of feed reads that had started when the caller arrived, which lets callers that
+// arrive together share one read. The caller holds a.mu.
 func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival int64) bool {
 	if a.lastRead > readsAtArrival {
-		return true
+		return true // a read that started after the caller arrived has succeeded
 	}
-	if a.changed != nil && now.Sub(a.readAt) < history.MaxLag && now.Sub(a.readAt) >= 0 {
+	sinceRead := now.Sub(a.readAt)
+	if a.changed != nil && sinceRead >= 0 && sinceRead < history.MaxLag {
 		select {
 		case <-a.changed:
 		default:
-			return true
+			return true // the last read is recent, and this process has committed nothing since
 		}
 	}
 	if time.Since(a.failedAt) < cacheRetryDelay {
@@ -144,11 +147,13 @@ func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival i
 	}
 	ok := a.readFeed(ctx, now)
 	if !ok && ctx.Err() == nil {
-		a.failedAt = time.Now() // not now, which predates the wait for the lock
+		a.failedAt = time.Now() // the argument now was taken before the wait for the lock
 	}
 	return ok
 }
 
+// readFeed reads the new audit entries, and drops the cached callers that they may have revoked.
+// It reports whether it succeeded. The caller holds a.mu.
 func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 	ctx = db.WithPriority(ctx) // every key check waits for this read
 	number := a.ReadsStarted.Add(1)
@@ -161,21 +166,23 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		a.seq = head
 	}
 	for {
-		es, err := a.store.AuditAfter(ctx, a.seq, "", feed.PageSize)
+		entries, err := a.store.AuditAfter(ctx, a.seq, "", feed.PageSize)
 		if err != nil {
 			return false
 		}
-		for _, e := range es {
+		for _, e := range entries {
 			a.seq = e.Seq
 			if mayEndCredential(e.Action) {
 				a.flushFor(e.Subject)
 			}
 		}
-		if len(es) < feed.PageSize {
+		if len(entries) < feed.PageSize {
 			break
 		}
 	}
-	a.readAt, a.lastRead, a.changed = now, number, changed
+	a.readAt = now
+	a.lastRead = number
+	a.changed = changed
 	return true
 }
 
@@ -186,14 +193,16 @@ func (a *authCache) invalidate() {
 	a.flush()
 }
 
-// flushFor is flush for a change to one subject. It keeps the certificates of the nodes that the subject does not
-// concern, or each logout and each new machine would cost a signature check and two queries for every node.
+// flushFor flushes the cache after an audit entry about subject, such as "node/ID". Where it can,
+// it keeps the certificates of unaffected nodes. Otherwise each logout and each new machine would
+// cost a signature check and two queries for every node.
 func (a *authCache) flushFor(subject string) {
 	switch kind, id, _ := strings.Cut(subject, "/"); kind {
 	case "registration", "node", "key", "operator":
 		maps.DeleteFunc(a.Entries, func(_ [32]byte, e cacheEntry) bool {
 			c := &e.caller
-			return c.NodeID == "" || c.NodeID == id || c.ServerUUID == id || c.KeyID == id
+			isAffected := c.NodeID == id || c.ServerUUID == id || c.KeyID == id
+			return c.NodeID == "" || isAffected
 		})
 		a.notifyFlush()
 	default:
@@ -206,7 +215,7 @@ func (a *authCache) flush() {
 	a.notifyFlush()
 }
 
-// notifyFlush has every open request check its credentials again.
+// notifyFlush makes every open request check its credentials again.
 func (a *authCache) notifyFlush() {
 	a.flushes++
 	a.cancel()

@@ -10,15 +10,18 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A device token proves that a client has logged in with an operator's current password. It
-// grants nothing but a limit on failed logins of its own. It is signed with the password's
-// salted hash, so it needs no row and ends when the password changes.
-
+// newDeviceToken returns a device token for a client that has just received the login token.
+//
+// A device token proves that a client has logged in with an operator's current password. Its only
+// effect is that the client's failed logins are counted separately, so attackers cannot lock the
+// client out. It is signed with the password's salted hash, so it needs no database row and becomes
+// invalid when the password changes.
 func newDeviceToken(passwordHash, token string) string {
 	id := sha256.Sum256([]byte(token))
 	return signDevice(passwordHash, hex.EncodeToString(id[:8]))
 }
 
+// signDevice returns the device token "ID.SIGNATURE" for an ID.
 func signDevice(passwordHash, id string) string {
 	mac := hmac.New(sha256.New, []byte(passwordHash))
 	mac.Write([]byte("muster device\x00" + id))
@@ -33,7 +36,10 @@ func (s *Service) isKnownDevice(ctx context.Context, operator, device string) (k
 	}
 	err = s.Read(ctx, "checking a device token", func(r *db.ReadTx) error {
 		_, hash, _, err := findOperator(r, operator)
-		known = hmac.Equal([]byte(device), []byte(signDevice(hash, id))) && strings.HasPrefix(hash, "$2")
+		// An unknown operator or a single sign-on operator has no bcrypt hash, so anyone could
+		// compute the signature.
+		hasPassword := strings.HasPrefix(hash, "$2")
+		known = hmac.Equal([]byte(device), []byte(signDevice(hash, id))) && hasPassword
 		return err
 	})
 	return known, err

@@ -53,7 +53,8 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime must not be negative")
 	}
 	if n.ExpiresIn > int(maxKeyTTL/time.Second) {
-		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(maxKeyTTL/time.Second))
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds",
+			"a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(maxKeyTTL/time.Second))
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
 		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
@@ -84,7 +85,8 @@ func AddKey(t *store.Tx, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
 	return k, err
 }
 
-// SpendKey revokes the caller's own key, which is for one use. It fails if that key is already gone.
+// SpendKey revokes the single-use key that authenticated the caller. It fails if another request
+// has already used or revoked the key.
 func SpendKey(t *store.Tx) error {
 	n, err := t.Exec(dropKeyQuery, t.Caller.KeyID)
 	if err != nil {
@@ -111,7 +113,7 @@ func revokeBooterTokens(t *store.Tx, operator string) error {
 	return nil
 }
 
-// DropKey revokes a key that belongs to no machine, and audits that.
+// DropKey revokes a key that belongs to no machine, and audits the revocation.
 func DropKey(t *store.Tx, id string, scope api.Scope) error {
 	if _, err := t.Exec(dropKeyQuery, id); err != nil {
 		return err
@@ -124,21 +126,28 @@ func DropKey(t *store.Tx, id string, scope api.Scope) error {
 func (s *Service) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey], error) {
 	q := keyList.Page(f.Paging)
 	db.EqualOneOf(q, "scope", "scope", f.Scope, api.Scopes)
-	q.WhereIf(f.ExcludeAgents || f.Scope != "" && f.Scope != api.ScopeAgent, "scope <> 'agent'") // selects the partial index
+	// With another scope this condition is redundant, but it lets the database use the partial index.
+	wantsOtherScope := f.Scope != "" && f.Scope != api.ScopeAgent
+	q.WhereIf(f.ExcludeAgents || wantsOtherScope, "scope <> 'agent'")
 	q.Search(f.Search, "id", "comment", "server_uuid")
 	return db.QueryPage(ctx, s.DB, "listing keys", q, db.Row[api.APIKey])
 }
 
 // RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
-// key cannot be revoked directly; disable the machine's registration instead. A booter ends with either of its keys.
+// key cannot be revoked directly; disable the machine's registration instead. Revoking either of a
+// booter's two keys removes the booter.
 func (op Operations) RevokeKey(ctx context.Context, id string) error {
-	if !KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
+	if !KeyIDPattern.MatchString(id) {
+		// The caller probably passed the whole key. Reporting success would hide that it is still valid.
 		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster auth key ls")
 	}
 	return op.Write(ctx, "revoking a key", op.Now(), op.by, func(t *store.Tx) error {
 		k, found, err := findKey(t, id)
-		if err != nil || !found {
+		if err != nil {
 			return err
+		}
+		if !found {
+			return nil
 		}
 		if k.Scope == api.ScopeAgent {
 			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
@@ -181,7 +190,7 @@ func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, sourc
 }
 
 // AuthenticateExpunged returns the caller identified by the revoked key of an expunged
-// machine. Its NodeID is empty unless that was the machine's last key.
+// machine. The caller's NodeID is set only if the key was the last one that the machine had.
 func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source string) (api.Caller, error) {
 	id, ok := store.ParseSecretID(store.KeyPrefix, secret)
 	if !ok {
@@ -204,11 +213,11 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 		return c, err
 	}
 	keyNode, err := s.NodeForKey(ctx, c)
-	if err == nil && (keyNode == "" || keyNode != nodeID) {
-		err = Unauthenticated()
-	}
 	if err != nil {
 		return api.Caller{}, err
+	}
+	if keyNode == "" || keyNode != nodeID {
+		return api.Caller{}, Unauthenticated()
 	}
 	c.NodeID = nodeID
 	return c, nil
@@ -226,30 +235,34 @@ func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, 
 	return nodeID, err
 }
 
-// authenticateKey returns the caller for a key ID. A nil hash means that the caller was
-// already authenticated by other means.
-func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, given []byte, source string) (c api.Caller, until *time.Time, err error) {
+// authenticateKey returns the caller for a key ID, and when the presented secret expires, or nil if
+// it never does. givenHash is the hash of that secret. It is nil if the caller has instead shown a
+// certificate that was issued for the key.
+func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, givenHash []byte, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Snapshot(ctx, "authenticating", func(r *db.ReadTx) error {
 		k, found, err := db.Get[keyRow](r, keyByIDQuery, id)
 		if err != nil {
 			return err
 		}
 		if !found {
-			n, found, err := store.FindPendingKey(r, id)
-			if err == nil && found && given != nil && store.ConstantTimeEqual(n.Hash, given) {
-				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: n.UUID, Source: source, Expired: true}
-				return nil
-			}
+			// The ID may be that of an agent's replacement key, which is pending until its first use,
+			// or that of a revoked key.
+			pending, isPending, err := store.FindPendingKey(r, id)
 			if err != nil {
 				return err
 			}
-			return checkExpungedKey(r, id, given)
+			if isPending && givenHash != nil && store.ConstantTimeEqual(pending.Hash, givenHash) {
+				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: pending.UUID, Source: source, Expired: true}
+				return nil
+			}
+			return unknownKeyError(r, id, givenHash)
 		}
-		if until = k.ExpiresAt; given != nil {
-			until, err = secretExpiry(r, k.APIKey, k.SecretHash, given)
-		}
-		if err != nil {
-			return err
+
+		until = k.ExpiresAt
+		if givenHash != nil {
+			if until, err = secretExpiry(r, k.APIKey, k.SecretHash, givenHash); err != nil {
+				return err
+			}
 		}
 		if until != nil && !s.CredentialTime(now).Before(*until) {
 			return Unauthenticated()
@@ -258,6 +271,8 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 		if k.Scope != api.ScopeBooter && k.Scope != api.ScopeURenroll {
 			return nil
 		}
+
+		// A booter's key is valid only while its booter exists.
 		booter, err := store.FindBooterOfKey(r, id)
 		if err != nil {
 			return err
@@ -293,7 +308,8 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 		case !found:
 			return api.Problemf(api.CodeNotFound, "there is no key %.64q: it was revoked or never existed", id)
 		case old.Scope == api.ScopeAgent:
-			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only that machine may hold its secret; to replace the key, disable its registration and register it again", id, old.ServerUUID)
+			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only that machine may hold its secret; "+
+				"to replace the key, disable its registration and register it again", id, old.ServerUUID)
 		case old.ExpiresAt != nil && !now.Before(*old.ExpiresAt):
 			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
 		}
@@ -316,36 +332,38 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 	return k, err
 }
 
-// secretExpiry returns when a presented secret expires: the current secret with its key,
-// the previous one at the end of the overlap. Any other secret is rejected.
-func secretExpiry(from db.Querier, k api.APIKey, now, given []byte) (*time.Time, error) {
-	if store.ConstantTimeEqual(now, given) {
+// secretExpiry returns when the secret with givenHash expires, or nil if it never does. The key's
+// current secret expires with the key. The secret from before the last rotation expires at the end
+// of the overlap at the latest. Any other secret is rejected.
+func secretExpiry(from db.Querier, k api.APIKey, currentHash, givenHash []byte) (*time.Time, error) {
+	if store.ConstantTimeEqual(currentHash, givenHash) {
 		return k.ExpiresAt, nil
 	}
-	var old []byte
-	var at *time.Time
-	if _, err := from.Get(oldSecretQuery, []any{k.ID}, &old, &at); err != nil {
+	var oldHash []byte
+	var oldUntil *time.Time
+	if _, err := from.Get(oldSecretQuery, []any{k.ID}, &oldHash, &oldUntil); err != nil {
 		return nil, err
 	}
-	if at == nil || !store.ConstantTimeEqual(old, given) {
+	if oldUntil == nil || !store.ConstantTimeEqual(oldHash, givenHash) {
 		return nil, Unauthenticated()
 	}
-	if k.ExpiresAt != nil && k.ExpiresAt.Before(*at) {
+	if k.ExpiresAt != nil && k.ExpiresAt.Before(*oldUntil) {
 		return k.ExpiresAt, nil
 	}
-	return at, nil
+	return oldUntil, nil
 }
 
-// findExpungedKeyNode authenticates the revoked key of an expunged machine. It returns the
-// node whose stop the key may confirm, or "" if there is none.
-func findExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID string, err error) {
+// findExpungedKeyNode authenticates the revoked key of an expunged machine. The machine may still
+// use the key to confirm that its workloads have stopped. The result is the node for which it may
+// do so, or "" if there is none.
+func findExpungedKeyNode(from db.Querier, id string, givenHash []byte) (nodeID string, err error) {
 	var hash []byte
 	var expunged bool
 	found, err := from.Get(revokedKeyNodeQuery, []any{id}, &hash, &expunged, &nodeID)
 	if err != nil {
 		return "", err
 	}
-	if !found || !expunged || !store.ConstantTimeEqual(hash, given) {
+	if !found || !expunged || !store.ConstantTimeEqual(hash, givenHash) {
 		return "", Unauthenticated()
 	}
 	return nodeID, nil
@@ -370,10 +388,11 @@ func Unauthenticated() error {
 	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
 }
 
-// checkExpungedKey returns the error for an unknown key. If the key, or a certificate issued
-// for it, belonged to an expunged machine, the error reports that. Such a caller is not
-// guessing, and should stop retrying. The error also tells the agent of a reset machine to restart it.
-func checkExpungedKey(r db.Querier, id string, given []byte) error {
+// unknownKeyError returns the error for a key that does not exist. A caller who proves that it held
+// the key is not guessing, so it learns the reason: the agent of an expunged machine is told to stop
+// retrying, and the agent of a reset machine is told to restart the machine. givenHash is the hash
+// of the presented secret, or nil if the caller showed a certificate that was issued for the key.
+func unknownKeyError(r db.Querier, id string, givenHash []byte) error {
 	var hash []byte
 	var uuid string
 	var expunged, restart bool
@@ -381,16 +400,19 @@ func checkExpungedKey(r db.Querier, id string, given []byte) error {
 	if err != nil {
 		return err
 	}
-	isProven := found && (given == nil || store.ConstantTimeEqual(hash, given))
+	isProven := found && (givenHash == nil || store.ConstantTimeEqual(hash, givenHash))
 	switch {
-	case isProven && restart && !expunged:
+	case !isProven:
+		return Unauthenticated()
+	case expunged:
+		p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; "+
+			"after an operator readmits the machine, register it again without the key", uuid)
+		p.Type = api.TypeExpunged
+		return p
+	case restart:
 		p := api.Problemf(api.CodeUnauthenticated, "machine %s was reset, so this key is revoked, and the machine is to restart into enrollment", uuid)
 		p.Type = api.TypeRestart
 		return p
-	case !isProven, !expunged:
-		return Unauthenticated()
 	}
-	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
-	p.Type = api.TypeExpunged
-	return p
+	return Unauthenticated()
 }

@@ -23,47 +23,52 @@ func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) 
 		select {
 		case <-time.After(turn.wait):
 		case <-ctx.Done():
-			turn.refund() // nothing was guessed
+			turn.refund() // the password was never checked
 			return api.Token{}, ctx.Err()
 		}
 	}
 	if err := turn.hashing.AwaitTurn(ctx, turn.key); err != nil {
-		return api.Token{}, err // still counts as a failure: it occupied the queue
+		return api.Token{}, err // no refund, because the attempt occupied the queue
 	}
 	defer turn.hashing.Release(turn.key)
 	t, err := op.LoginWithPassword(ctx, op.Now(), op.by.Source, l)
-	switch wrong := api.IsCode(err, api.CodeUnauthenticated); {
-	case wrong && turn.wait > 0:
+	isWrong := api.IsCode(err, api.CodeUnauthenticated)
+	switch {
+	case isWrong && turn.wait > 0:
 		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts "+
 			"(the limit for each source is %s); wait before retrying", loginRate.Describe())
 		p.RetryAfter = int(loginRate.Interval / time.Second)
 		return api.Token{}, p
-	case !wrong:
+	case !isWrong:
 		turn.refund()
 	}
-	if err == nil {
-		op.loginSources.Add(l.Name, op.by.Source)
+	if err != nil {
+		return t, err
 	}
-	return t, err
+	op.loginSources.Add(l.Name, op.by.Source)
+	return t, nil
 }
 
 // A loginTurn is a login attempt that has been counted as a failure in advance.
 type loginTurn struct {
-	key     string // whose failures are counted
-	wait    time.Duration
-	hashing *ratelimit.Queue
-	refund  func()
+	key     string           // identifies the client whose failures are counted
+	wait    time.Duration    // delay before the password may be checked
+	hashing *ratelimit.Queue // queue in which the check waits for a CPU
+	refund  func()           // undoes the counting, for an attempt that was not a wrong guess
 }
 
-// reserveLogin chooses the limits of a login. The more is known about the client, the fewer
-// others can use up its attempts.
+// reserveLogin counts a login as a failure in advance, against limits that depend on the client. A
+// device or an address from which the operator has logged in before has a limit of its own, so
+// attackers elsewhere cannot use up its attempts.
 func (op Operations) reserveLogin(ctx context.Context, l api.Login) (turn loginTurn, err error) {
 	knownDevice, err := op.isKnownDevice(ctx, l.Name, l.Device)
 	if err != nil {
 		return turn, err
 	}
-	now, refundOperator := op.Now(), func() {}
-	turn.key, turn.hashing = ratelimit.SourcePrefix(op.by.Source), op.knownHashing
+	now := op.Now()
+	refundOperator := func() {}
+	turn.key = ratelimit.SourcePrefix(op.by.Source)
+	turn.hashing = op.knownHashing
 	switch {
 	case knownDevice:
 		turn.key = "device " + l.Device

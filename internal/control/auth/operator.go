@@ -52,7 +52,7 @@ const defaultPasswordCost = 10
 
 var passwordCost = defaultPasswordCost
 
-// UseMinimumPasswordCost makes new password hashes fast to compute, and so to guess. It
+// UseMinimumPasswordCost makes new password hashes fast to compute, which also weakens them. It
 // is for TestMain, and panics outside a test binary.
 func UseMinimumPasswordCost() {
 	if flag.Lookup("test.run") == nil {
@@ -83,12 +83,16 @@ func (s *Service) CreateFirstOperator(ctx context.Context, now time.Time, name, 
 		if _, err := t.Get(operatorCountQuery, nil, &count); err != nil {
 			return err
 		}
-		if created = count == 0; !created {
+		created = count == 0
+		if !created {
 			return nil
 		}
 		return addOperator(t, n, hash)
 	})
-	return created && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return created, nil
 }
 
 // CreateOperator creates an operator account.
@@ -110,6 +114,7 @@ func (op Operations) CreateOperator(ctx context.Context, n api.CreateOperatorReq
 	return o, err
 }
 
+// checkOperator validates an operator's name, access and password, and returns the password's hash.
 func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if !api.ValidStamp(n.Name) {
 		return nil, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
@@ -123,10 +128,14 @@ func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
 }
 
-// checkAccess returns a CodeInvalid problem unless an operator can have a role with a selector.
+// checkAccess returns a CodeInvalid problem unless role and selector are valid and may be combined.
+// An empty selector gives access to all nodes.
 func checkAccess(role api.Role, selector string) error {
-	if err := api.OneOf("role", role, api.Roles); err != nil || selector == "" {
+	if err := api.OneOf("role", role, api.Roles); err != nil {
 		return err
+	}
+	if selector == "" {
+		return nil
 	}
 	if role == api.Admin {
 		return api.Invalid("selector", "an admin cannot be limited to %.70q; remove the selector, or choose the role maintainer or viewer", selector)
@@ -135,7 +144,7 @@ func checkAccess(role api.Role, selector string) error {
 	return err
 }
 
-// withSelector adds an operator's selector to the detail of an audit entry, if there is one.
+// withSelector adds an operator's selector to the detail of an audit entry, unless it is empty.
 func withSelector(d db.Detail, selector string) db.Detail {
 	if selector != "" {
 		d["selector"] = selector
@@ -143,15 +152,19 @@ func withSelector(d db.Detail, selector string) db.Detail {
 	return d
 }
 
-// changeOperator stores the role and selector of next, and audits the change. The entry makes every replica
-// drop what it has cached. It has both values if either changed, because a restore repeats them together.
+// changeOperator stores the role and selector of next, and audits the change. newPassword says that
+// the caller has also stored a new password.
+//
+// The audit entry makes every replica flush its authentication cache. It contains both the role and
+// the selector if either changed, because recovery from a backup applies the two together.
 func changeOperator(t *store.Tx, prev, next api.Operator, newPassword bool) error {
 	d := db.Detail{"password": newPassword}
 	if next.Role != prev.Role || next.Selector != prev.Selector {
 		if err := t.UpdateOne(setOperatorQuery, prev.Name, string(next.Role), next.Selector); err != nil {
 			return err
 		}
-		if !(api.Caller{Operator: prev.Name, Role: next.Role}).May(api.ActKeyManage) {
+		withNewRole := api.Caller{Operator: prev.Name, Role: next.Role}
+		if !withNewRole.May(api.ActKeyManage) {
 			if err := revokeBooterTokens(t, prev.Name); err != nil {
 				return err
 			}
@@ -196,8 +209,8 @@ func findOperator(r db.Querier, name string) (o api.Operator, hash string, found
 	return o, hash, found, err
 }
 
-// A WrongPasswordError is a failed login of an operator that exists. Only then may the name
-// be recorded: any other could be a password typed into the wrong field.
+// A WrongPasswordError is a failed login of an operator that exists. Only the name of an existing
+// operator may be recorded, because an unknown name could be a password typed into the wrong field.
 type WrongPasswordError struct {
 	error
 	Operator string
@@ -211,20 +224,21 @@ func (s *Service) LoginWithPassword(ctx context.Context, now time.Time, source s
 	var o api.Operator
 	hash := dummyPasswordHash()
 	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
-		found, h, ok, err := findOperator(r, l.Name)
-		if ok && !api.IsSSOOperator(found.Name) {
-			o, hash = found, h
+		stored, storedHash, found, err := findOperator(r, l.Name)
+		if found && !api.IsSSOOperator(stored.Name) {
+			o, hash = stored, storedHash
 		}
 		return err
 	})
 	if err != nil {
 		return api.Token{}, err
 	}
-	wrong := bcrypt.CompareHashAndPassword([]byte(hash), []byte(l.Password)) != nil
-	switch refusal := api.Problemf(api.CodeUnauthenticated, "name or password is wrong"); {
+	isWrong := bcrypt.CompareHashAndPassword([]byte(hash), []byte(l.Password)) != nil
+	refusal := api.Problemf(api.CodeUnauthenticated, "name or password is wrong")
+	switch {
 	case o.Name == "":
 		return api.Token{}, refusal
-	case wrong:
+	case isWrong:
 		return api.Token{}, &WrongPasswordError{refusal, o.Name}
 	}
 	by := api.Caller{Operator: o.Name, Role: o.Role, Source: source}
@@ -233,10 +247,11 @@ func (s *Service) LoginWithPassword(ctx context.Context, now time.Time, source s
 		tok, err = s.issueToken(t, o.Name, o.Role)
 		return err
 	})
-	if err == nil {
-		tok.Device = newDeviceToken(hash, tok.Token)
+	if err != nil {
+		return tok, err
 	}
-	return tok, err
+	tok.Device = newDeviceToken(hash, tok.Token)
+	return tok, nil
 }
 
 // issueToken creates a token for an authenticated operator and records the login.
@@ -272,6 +287,7 @@ func (op Operations) Logout(ctx context.Context) error {
 	})
 }
 
+// authenticateToken returns the operator who holds a login token, and when the token expires.
 func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secret, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
 		var hash []byte
@@ -305,10 +321,7 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 		} else if !found {
 			return api.Problemf(api.CodeNotFound, "there is no operator %s", name)
 		}
-		if err := t.UpdateOne(setPasswordQuery, name, string(hash)); err != nil {
-			return err
-		}
-		if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
+		if err := setPassword(t, name, hash); err != nil {
 			return err
 		}
 		_, err := t.Audit("reset_password", "operator/"+name, nil)
@@ -316,23 +329,40 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 	})
 }
 
-func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
-	o, hash, found, err := findOperator(r, name)
-	if err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "there is no operator %.64q", name)
+// setPassword stores the hash of an operator's new password, and revokes their tokens.
+func setPassword(t *store.Tx, name string, hash []byte) error {
+	if err := t.UpdateOne(setPasswordQuery, name, string(hash)); err != nil {
+		return err
 	}
-	return o, hash, err
+	_, err := t.Exec(dropOperatorTokensQuery, name)
+	return err
 }
 
-// checkNotLastAdmin rejects a change that would leave no admin with a password,
-// who is needed while the identity provider is down.
+// requireOperator returns an operator and their password hash, or CodeNotFound.
+func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
+	o, hash, found, err := findOperator(r, name)
+	if err != nil {
+		return o, hash, err
+	}
+	if !found {
+		return o, hash, api.Problemf(api.CodeNotFound, "there is no operator %.64q", name)
+	}
+	return o, hash, nil
+}
+
+// checkNotLastAdmin refuses to remove or demote o if that would leave no admin with a password.
+// Such an admin is needed while the identity provider is down. action completes the message
+// "operator NAME cannot be ...".
 func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
-	var others int64
 	if o.Role != api.Admin || api.IsSSOOperator(o.Name) {
 		return nil
 	}
-	if _, err := t.Get(otherAdminsQuery, []any{o.Name}, &others); err != nil || others > 0 {
+	var others int64
+	if _, err := t.Get(otherAdminsQuery, []any{o.Name}, &others); err != nil {
 		return err
+	}
+	if others > 0 {
+		return nil
 	}
 	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
@@ -347,6 +377,7 @@ func (op Operations) ChangeOperator(ctx context.Context, name string, c api.Oper
 	if c.Role == "" && c.Selector == nil && c.Password == "" {
 		return o, api.Invalid("role", "nothing to change: give a role, a selector or a password")
 	}
+	// checkOperator validates a whole operator, so valid placeholders stand in for unchanged values.
 	check := api.CreateOperatorRequest{Name: name, Role: c.Role, Password: c.Password}
 	if c.Role == "" {
 		check.Role = api.Viewer
@@ -379,19 +410,19 @@ func (op Operations) ChangeOperator(ctx context.Context, name string, c api.Oper
 			}
 		}
 		if c.Password != "" {
-			if err := t.UpdateOne(setPasswordQuery, name, string(newHash)); err != nil {
-				return err
-			}
-			if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
+			if err := setPassword(t, name, newHash); err != nil {
 				return err
 			}
 		}
 		return changeOperator(t, prev, o, c.Password != "")
 	})
-	if err == nil && c.Password != "" {
+	if err != nil {
+		return o, err
+	}
+	if c.Password != "" {
 		op.cfg.PasswordChanged(name)
 	}
-	return o, err
+	return o, nil
 }
 
 // RemoveOperator deletes an operator and revokes their tokens immediately.
@@ -406,10 +437,11 @@ func (op Operations) RemoveOperator(ctx context.Context, name string) error {
 		}
 		return deleteOperator(t, name, db.Detail{"role": o.Role})
 	})
-	if err == nil {
-		op.cfg.PasswordChanged(name)
+	if err != nil {
+		return err
 	}
-	return err
+	op.cfg.PasswordChanged(name)
+	return nil
 }
 
 func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
@@ -426,8 +458,8 @@ func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 	return err
 }
 
-// ChangePassword limits wrong passwords as Login does, so that a stolen token cannot be
-// used to guess the password.
+// ChangePassword changes the caller's own password. It limits wrong old passwords as Login does, so
+// that a stolen token cannot be used to guess the password.
 func (op Operations) ChangePassword(ctx context.Context, c api.PasswordChange) error {
 	now, who := op.Now(), "operator "+op.by.Operator
 	if err := op.operatorLimiter.Check(now, who); err != nil {
@@ -460,14 +492,15 @@ func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Cal
 	if err != nil {
 		return err
 	}
-	var old string
+	// bcrypt is slow, so compare outside the write transaction, which then checks that the hash is unchanged.
+	var oldHash string
 	if err := s.Read(ctx, "changing a password", func(r *db.ReadTx) error {
-		_, old, _, err = findOperator(r, by.Operator)
+		_, oldHash, _, err = findOperator(r, by.Operator)
 		return err
 	}); err != nil {
 		return err
 	}
-	if bcrypt.CompareHashAndPassword([]byte(old), []byte(c.Old)) != nil {
+	if bcrypt.CompareHashAndPassword([]byte(oldHash), []byte(c.Old)) != nil {
 		return api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed")
 	}
 	return s.Write(ctx, "changing a password", now, by, func(t *store.Tx) error {
@@ -475,13 +508,10 @@ func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if hash != old {
+		if hash != oldHash {
 			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
 		}
-		if err := t.UpdateOne(setPasswordQuery, o.Name, string(newHash)); err != nil {
-			return err
-		}
-		if _, err := t.Exec(dropOperatorTokensQuery, o.Name); err != nil {
+		if err := setPassword(t, o.Name, newHash); err != nil {
 			return err
 		}
 		_, err = t.Audit("change_password", "operator/"+o.Name, nil)

@@ -15,14 +15,15 @@ import (
 
 // Config holds the settings of the service.
 type Config struct {
-	// EndBooter removes a booter with both of its keys. That takes features which come after this one.
+	// EndBooter removes a booter and both of its keys. It is a callback because it is implemented in
+	// a package that this one may not import.
 	EndBooter func(*store.Tx, *store.Booter) error
 	SSO       sso.Config
 	// PasswordChanged is called when an operator's password has been changed or the operator removed.
 	PasswordChanged func(operator string)
 }
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service authenticates callers and manages their credentials on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg Config
@@ -35,9 +36,10 @@ type Service struct {
 	operatorLimiter  *ratelimit.FailureLimiter // limits wrong passwords per operator
 	loginSources     ratelimit.KnownSources    // addresses from which operators have logged in
 	ssoStartLimiter  *ratelimit.FailureLimiter // limits new single sign-on logins
-	ssoFinishLimiter *ratelimit.FailureLimiter // limits attempts to finish them, including polls
-	// Password hashing is deliberately slow, so attackers must not occupy every CPU with it.
-	// knownHashing serves devices and addresses from which the operator has logged in.
+	ssoFinishLimiter *ratelimit.FailureLimiter // limits attempts to finish such logins, including polls
+	// These queues limit concurrent password checks, which are deliberately slow, so that attackers
+	// cannot occupy every CPU. knownHashing is reserved for devices and addresses from which the
+	// operator has logged in before.
 	hashing, knownHashing *ratelimit.Queue
 }
 
@@ -56,7 +58,8 @@ func New(c *core.Core, cfg Config) *Service {
 		ratelimit.Rate{Interval: 2 * time.Second, Burst: 30}, ratelimit.Rate{Interval: time.Second / 10, Burst: 200})
 	s.ssoFinishLimiter = ratelimit.NewFailureLimiter("single sign-on requests",
 		ratelimit.Rate{Interval: time.Second / 2, Burst: 60}, ratelimit.Rate{Interval: time.Second / 20, Burst: 400})
-	s.hashing, s.knownHashing = ratelimit.NewQueue(max(1, runtime.GOMAXPROCS(0)/2), 1), ratelimit.NewQueue(1, 1)
+	s.hashing = ratelimit.NewQueue(max(1, runtime.GOMAXPROCS(0)/2), 1)
+	s.knownHashing = ratelimit.NewQueue(1, 1)
 	return s
 }
 

@@ -33,8 +33,8 @@ type SSOUser struct {
 }
 
 // LoginSSO issues a token to a user of the identity provider. It creates the operator at
-// the first login and updates the role and selector at every later one, also for existing
-// tokens. A user without a role is refused, and their operator is removed.
+// the first login. Every later login updates the operator's role and selector, which also affects
+// existing tokens. A user without a role is refused, and their operator is removed.
 func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u SSOUser) (api.Token, error) {
 	ctx = db.WithPriority(ctx)
 	// The audit log names the caller, so the name is needed before the transaction starts.
@@ -49,43 +49,55 @@ func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u 
 	if err != nil {
 		return api.Token{}, err
 	}
-	refusal := api.Problemf(api.CodeForbidden, "cannot log in as %s: the account is in no group that has a role in muster; ask an administrator to add it to one at the identity provider", ssoUsername(u))
+	refusal := api.Problemf(api.CodeForbidden, "cannot log in as %s: the account is in no group that has a role in muster; "+
+		"ask an administrator to add it to one at the identity provider", ssoUsername(u))
 	if u.Role == "" && !exists {
 		return api.Token{}, refusal
 	}
 	var tok api.Token
 	err = s.Write(ctx, "logging in", now, api.Caller{Operator: name, Role: u.Role, Source: source}, func(t *store.Tx) error {
 		o, exists, err := resolveSSOOperator(t, u)
+		if err != nil {
+			return err
+		}
 		switch {
-		case err != nil:
 		case o.Name != name:
-			err = api.Problemf(api.CodeConflict, "operator %s was changed in the meantime; log in again", name)
+			return api.Problemf(api.CodeConflict, "operator %s was changed in the meantime; log in again", name)
 		case u.Role == "" && !exists:
-			err = refusal
+			return refusal
 		case u.Role == "":
+			// The removal must be committed, so the login is refused only after the transaction.
 			return deleteOperator(t, name, db.Detail{"role": o.Role, "reason": "in no group that has a role"})
 		case !exists:
 			err = addSSOOperator(t, name, u)
 		default:
 			err = changeOperator(t, o, api.Operator{Role: u.Role, Selector: u.Selector}, false)
 		}
-		if err == nil {
-			tok, err = s.issueToken(t, name, u.Role)
+		if err != nil {
+			return err
 		}
+		tok, err = s.issueToken(t, name, u.Role)
 		return err
 	})
-	if err == nil && u.Role == "" {
-		err = refusal
+	if err != nil {
+		return tok, err
 	}
-	return tok, err
+	if u.Role == "" {
+		return tok, refusal
+	}
+	return tok, nil
 }
 
-// resolveSSOOperator returns the name and access of u's operator or, if there is none, an
-// unused name for it. An operator keeps its first name, so that the audit log stays
-// searchable.
+// resolveSSOOperator returns the name, role and selector of the operator that belongs to u. If no
+// such operator exists, it returns an unused name for a new one. An operator is not renamed when the
+// username changes, so that the audit log stays searchable.
 func resolveSSOOperator(r db.Querier, u SSOUser) (o api.Operator, exists bool, err error) {
-	if exists, err = r.Get(operatorBySubjectQuery, []any{u.Issuer, u.Subject}, &o.Name, &o.Role, &o.Selector); err != nil || exists {
+	exists, err = r.Get(operatorBySubjectQuery, []any{u.Issuer, u.Subject}, &o.Name, &o.Role, &o.Selector)
+	if err != nil {
 		return o, exists, err
+	}
+	if exists {
+		return o, true, nil
 	}
 	o.Name = api.SSOOperatorPrefix + ssoUsername(u)
 	_, _, taken, err := findOperator(r, o.Name)
@@ -118,7 +130,8 @@ func checkNotSSO(name string) error {
 	if !api.IsSSOOperator(name) {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "cannot change operator %.64s: it logs in with single sign-on; change its password or groups at the identity provider", name)
+	return api.Problemf(api.CodeConflict, "cannot change operator %.64s: it logs in with single sign-on; "+
+		"change its password or groups at the identity provider", name)
 }
 
 // OpenSSO sets up single sign-on, if it is configured.
@@ -132,6 +145,7 @@ func (s *Service) OpenSSO() (err error) {
 	return nil
 }
 
+// loginKeys returns the keys that encrypt the state of unfinished single sign-on logins.
 func (s *Service) loginKeys() (keys [][]byte) {
 	for _, k := range s.Vault.LookupKeys(s.Now()) {
 		keys = append(keys, k.Login)
@@ -152,8 +166,8 @@ func (s *Service) CheckSSO(ctx context.Context) {
 	}
 }
 
-// ssoRedirectURL comes from the configuration only, so that no caller can direct an
-// authorization code elsewhere.
+// ssoRedirectURL returns the URL to which the identity provider sends the browser back. It depends
+// only on the configuration, so that no caller can direct an authorization code elsewhere.
 func (s *Service) ssoRedirectURL() string { return s.BrowserURL() + api.SSOCallbackPath }
 
 func (s *Service) LoginMethods(context.Context) (m api.LoginMethods, _ error) {
@@ -163,8 +177,9 @@ func (s *Service) LoginMethods(context.Context) (m api.LoginMethods, _ error) {
 	return m, nil
 }
 
-// admitSSOCall counts every call against the limit, because each may cause a request to
-// the identity provider.
+// admitSSOCall returns an error if single sign-on is not configured or the caller's address has
+// exceeded the limit. Successful calls count too, because each call may cause a request to the
+// identity provider.
 func (op Operations) admitSSOCall(limiter *ratelimit.FailureLimiter) error {
 	if op.sso == nil {
 		return api.Problemf(api.CodeNotFound, "single sign-on is not configured; log in with a password, or start musterd with --oidc-issuer")
@@ -185,16 +200,22 @@ func (op Operations) FinishSSOLogin(ctx context.Context, r api.FinishSSORequest)
 		return api.SSOResult{}, err
 	}
 	id, err := op.sso.Finish(ctx, r)
-	if slowDown := errors.Is(err, sso.ErrSlowDown); slowDown || errors.Is(err, sso.ErrPending) {
-		return api.SSOResult{SlowDown: slowDown}, nil
-	}
-	if err != nil {
+	switch {
+	case errors.Is(err, sso.ErrSlowDown):
+		return api.SSOResult{SlowDown: true}, nil
+	case errors.Is(err, sso.ErrPending):
+		return api.SSOResult{}, nil // a result without a token tells the client to poll again
+	case err != nil:
 		return api.SSOResult{}, err
 	}
 	if id.Role == "" {
-		op.Log.Warn("refused a login: none of the groups has a role", "username", fmt.Sprintf("%.64s", id.Username), "subject", id.Subject, "groups", fmt.Sprintf("%.1000s", fmt.Sprint(id.Groups)))
+		op.Log.Warn("refused a login: none of the groups has a role",
+			"username", fmt.Sprintf("%.64s", id.Username),
+			"subject", id.Subject,
+			"groups", fmt.Sprintf("%.1000s", fmt.Sprint(id.Groups)))
 	}
-	t, err := op.LoginSSO(ctx, op.Now(), op.by.Source, SSOUser{Issuer: id.Issuer, Subject: id.Subject, Username: id.Username, Role: id.Role, Selector: id.Selector})
+	user := SSOUser{Issuer: id.Issuer, Subject: id.Subject, Username: id.Username, Role: id.Role, Selector: id.Selector}
+	t, err := op.LoginSSO(ctx, op.Now(), op.by.Source, user)
 	if err != nil {
 		return api.SSOResult{}, err
 	}

@@ -6,14 +6,16 @@
 //	database/TABLE/N.json   rows; see encodeChunk
 //	blobs/HEX, audit/HEX    the blob stores
 //
-// Both directions stream. age detects damage and truncation, but only when it reaches them.
+// Reading and writing both stream. age detects damage and truncation only when it reaches that
+// point of the file, so an archive is known to be intact only after it was read to its end.
 package backup
 
 import (
 	"time"
 )
 
-// format changes when older programs could not restore an archive.
+// format is the version of the archive format. Increase it for a change after which older programs
+// could not restore an archive.
 const format = 1
 
 const (
@@ -22,7 +24,7 @@ const (
 	databaseDir  = "database"
 )
 
-// maxEntryBytes bounds the entries that are read into memory, which are all but blobs.
+// maxEntryBytes bounds the size of a tar entry that is read into memory. Only blobs are streamed.
 const maxEntryBytes = 256 << 20
 
 // windowBytes is the memory that zstd uses for matches.

@@ -17,13 +17,14 @@ type encodedChunk struct {
 	Rows    [][]any  `json:"rows"`
 }
 
-// The keys of the objects that hold values in base64. JSON would alter text that is not UTF-8.
+// A binary value is encoded as {"bytes": BASE64}. Text that is not valid UTF-8 is encoded as
+// {"text": BASE64}, because a JSON string would alter it.
 const (
 	bytesKey = "bytes"
 	textKey  = "text"
 )
 
-// encodeChunk returns {"columns": [NAME…], "rows": [[VALUE…]…]}.
+// encodeChunk encodes rows of one table as {"columns": [NAME…], "rows": [[VALUE…]…]}.
 func encodeChunk(c db.Chunk) ([]byte, error) {
 	e := encodedChunk{Columns: c.Columns}
 	for _, row := range c.Rows {

@@ -24,12 +24,13 @@ func readPassphrase(file string) (string, error) {
 	return passphrase, nil
 }
 
-// Recipients returns those who can decrypt a new archive: whoever knows the passphrase in
-// passphraseFile or, if that is empty, the owners of the age public keys.
+// Recipients returns the age recipients to encrypt a new archive for. It uses the passphrase in
+// passphraseFile if a file is given, and otherwise the age public keys.
 func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, error) {
 	if passphraseFile == "" {
 		all, err := age.ParseRecipients(strings.NewReader(strings.Join(publicKeys, "\n")))
-		if err != nil { // it might quote a private key
+		if err != nil {
+			// Drop age's error, which might quote a private key that was passed by mistake.
 			return nil, errors.New("a recipient must be a public key that begins with age1; create one with age-keygen")
 		}
 		return all, nil
@@ -45,8 +46,8 @@ func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, er
 	return []age.Recipient{r}, err
 }
 
-// Identities returns the passphrase in passphraseFile or, if that is empty, the age private
-// keys in identityFile.
+// Identities returns the age identities to decrypt an archive with. It uses the passphrase in
+// passphraseFile if that file is given, and otherwise the private keys in identityFile.
 func Identities(identityFile, passphraseFile string) ([]age.Identity, error) {
 	if passphraseFile != "" {
 		passphrase, err := readPassphrase(passphraseFile)
@@ -64,7 +65,8 @@ func Identities(identityFile, passphraseFile string) ([]age.Identity, error) {
 		return nil, fmt.Errorf("cannot read the identity: %w", err)
 	}
 	all, err := age.ParseIdentities(bytes.NewReader(text))
-	if err != nil { // it might quote the file
+	if err != nil {
+		// Drop age's error, which might quote a secret from the file.
 		return nil, fmt.Errorf("%s is not an identity file that age-keygen wrote", identityFile)
 	}
 	return all, nil

@@ -25,6 +25,7 @@ var (
 	ErrDamaged = errors.New("the archive is damaged, truncated or not a backup of muster")
 )
 
+// damaged wraps an error from reading an archive in ErrDamaged, unless the read was only canceled.
 func damaged(cause error) error {
 	if errors.Is(cause, context.Canceled) {
 		return cause
@@ -32,17 +33,18 @@ func damaged(cause error) error {
 	return fmt.Errorf("%w (%.200v); use another copy", ErrDamaged, cause)
 }
 
-// An Archive is an archive whose key is known. It can be read several times.
+// An Archive is an open backup file whose header has been decrypted. It can be read several times.
 type Archive struct {
 	file io.ReaderAt
 	size int64
-	// key decrypts this archive and no other, and spares later reads the passphrase's cost.
+	// key is this archive's file key. Keeping it spares each read the slow derivation from a passphrase.
 	key age.Identity
 }
 
 // Open decrypts the header of an archive.
 func Open(file io.ReaderAt, size int64, identities []age.Identity) (*Archive, error) {
-	header, err := age.ExtractHeader(io.NewSectionReader(file, 0, min(size, 1<<20)))
+	const maxHeaderBytes = 1 << 20
+	header, err := age.ExtractHeader(io.NewSectionReader(file, 0, min(size, maxHeaderBytes)))
 	if err != nil {
 		return nil, damaged(errors.New("it has no valid age header"))
 	}
@@ -89,7 +91,7 @@ func (a *Archive) Read(ctx context.Context, v Visitor) error {
 			return err
 		}
 	}
-	// Read on, so that age checks that the file ends where its writer ended it.
+	// Read whatever follows the tar file, because age detects truncation only at the end of its input.
 	for _, rest := range []io.Reader{plain, decrypted} {
 		if _, err := io.Copy(io.Discard, rest); err != nil {
 			return damaged(err)
@@ -104,8 +106,15 @@ func readManifest(entries *tar.Reader, v Visitor) error {
 		return damaged(err)
 	}
 	var m Manifest
-	if h.Name != manifestName || json.NewDecoder(io.LimitReader(entries, maxEntryBytes)).Decode(&m) != nil || m.Format == 0 {
-		return damaged(errors.New("it has no valid manifest"))
+	invalid := damaged(errors.New("it has no valid manifest"))
+	if h.Name != manifestName {
+		return invalid
+	}
+	if err := json.NewDecoder(io.LimitReader(entries, maxEntryBytes)).Decode(&m); err != nil {
+		return invalid
+	}
+	if m.Format == 0 {
+		return invalid
 	}
 	if m.Format != format {
 		return fmt.Errorf("musterd %.64s wrote the archive in format %d, but this musterd reads format %d; use a newer musterd", m.Version, m.Format, format)
@@ -121,7 +130,8 @@ func readEntry(h *tar.Header, content io.Reader, v Visitor) error {
 	if slices.Contains(blob.Names, dir) {
 		return readBlob(dir, blob.Info{Digest: "sha256:" + name, Size: h.Size}, content, v)
 	}
-	if dir != filesDir && dir != databaseDir || h.Size > maxEntryBytes {
+	isKnownDir := dir == filesDir || dir == databaseDir
+	if !isKnownDir || h.Size > maxEntryBytes {
 		return damaged(fmt.Errorf("unexpected entry %q", h.Name))
 	}
 	text, err := io.ReadAll(content)
@@ -144,9 +154,11 @@ func readEntry(h *tar.Header, content io.Reader, v Visitor) error {
 	return v.Chunk(c)
 }
 
+// readBlob passes a blob to v, and verifies all of its content even if v reads only a part.
 func readBlob(store string, b blob.Info, content io.Reader, v Visitor) error {
 	verified := blob.NewVerifier(content, b.Digest, b.Size)
 	if v.Blob != nil {
+		// If the visitor failed because the content is damaged, the copy below reports that instead.
 		if err := v.Blob(store, b, verified); err != nil && verified.Err() == nil {
 			return err
 		}

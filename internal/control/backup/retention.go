@@ -19,19 +19,21 @@ import (
 )
 
 var (
-	// datedName matches the archives that expire. One with any other name is kept.
+	// datedName matches the names of archives that expire. An archive with any other name is kept.
 	datedName = regexp.MustCompile(`^muster-\d{4}-\d\d-\d\d-\d{6}\.age$`)
-	// partialName matches the file that becomes an archive, and captures the archive's name.
+	// partialName matches the temporary file of an unfinished archive, and captures the archive's name.
 	partialName = regexp.MustCompile(`^\.(.+)\.partial-\w+$`)
 )
 
 // checksumsName is the file that has the size and SHA-256 hash of each complete, dated archive of its
-// directory, oldest first. Without the private key, nothing else tells a good archive from a damaged one.
+// directory, oldest first. Pruning cannot decrypt the archives, so it has no other way to tell a good
+// archive from a damaged one.
 const checksumsName = ".muster-checksums"
 
-// Prune makes room for the archive file. It deletes the remains of interrupted backups beside it. If file
-// has a dated name, it also deletes the dated archives that were last modified before expiry, except the
-// newest, and the newest that is complete and undamaged. It returns the names of the deleted archives.
+// Prune frees space before an archive is written to file. It deletes the temporary files that
+// interrupted backups left in the same directory. If file has a dated name, Prune also deletes the
+// dated archives that were last modified before expiry. It always keeps the newest archive, and also
+// the newest archive that is complete and undamaged. It returns the names of the deleted archives.
 func Prune(file string, expiry time.Time) (deleted []string, err error) {
 	dir, name := filepath.Dir(file), filepath.Base(file)
 	entries, err := os.ReadDir(dir)
@@ -43,7 +45,7 @@ func Prune(file string, expiry time.Time) (deleted []string, err error) {
 	for _, entry := range entries {
 		info, err := entry.Info()
 		if err != nil {
-			continue // it has just been deleted
+			continue // the file has just been deleted
 		}
 		if !info.Mode().IsRegular() {
 			continue
@@ -51,7 +53,11 @@ func Prune(file string, expiry time.Time) (deleted []string, err error) {
 		if datedName.MatchString(info.Name()) {
 			archives = append(archives, info)
 		}
-		if match := partialName.FindStringSubmatch(info.Name()); match != nil && (match[1] == name || datedName.MatchString(match[1])) {
+		match := partialName.FindStringSubmatch(info.Name())
+		if match == nil {
+			continue
+		}
+		if archiveName := match[1]; archiveName == name || datedName.MatchString(archiveName) {
 			errs = append(errs, removeAbandoned(filepath.Join(dir, info.Name())))
 		}
 	}
@@ -76,8 +82,11 @@ func removeAbandoned(path string) error {
 
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
+// removeExpired deletes the archives that were last modified before expiry, except the newest archive
+// and the newest good archive. archives is sorted oldest first, and must not be empty.
 func removeExpired(dir string, archives []fs.FileInfo, expiry time.Time) (deleted []string, err error) {
-	expired := slices.DeleteFunc(slices.Clone(archives[:len(archives)-1]), func(a fs.FileInfo) bool { return !a.ModTime().Before(expiry) })
+	allButNewest := slices.Clone(archives[:len(archives)-1])
+	expired := slices.DeleteFunc(allButNewest, func(a fs.FileInfo) bool { return !a.ModTime().Before(expiry) })
 	if len(expired) == 0 {
 		return nil, nil
 	}
@@ -97,13 +106,14 @@ func removeExpired(dir string, archives []fs.FileInfo, expiry time.Time) (delete
 	return deleted, nil
 }
 
-// findNewestGood returns the name of the archive that has the latest recorded checksum.
+// findNewestGood returns the name of the newest archive that is complete and undamaged. It goes
+// through the recorded checksums, newest first, until one matches an archive's size and content.
 func findNewestGood(dir string, archives []fs.FileInfo) (string, error) {
 	text, err := os.ReadFile(filepath.Join(dir, checksumsName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	hashes := map[string]string{} // by name; archives of equal size would be read again and again
+	hashes := map[string]string{} // by archive name, so that no archive is read twice
 	for _, line := range slices.Backward(strings.Split(string(text), "\n")) {
 		size, hash, _ := strings.Cut(line, " ")
 		for _, a := range slices.Backward(archives) {
@@ -134,9 +144,12 @@ func hashFile(path string) (string, error) {
 	return fmt.Sprintf("%x", sum.Sum(nil)), err
 }
 
-// WriteFile creates file, which appears only once write has succeeded and its output is durable. It
-// leaves the disk's reserve free. write reports whether the archive is complete, and so may replace the
-// older ones. WriteFile returns the size in bytes.
+// WriteFile creates file from the output of write, and returns its size in bytes. The file appears
+// only once write has succeeded and its output is durable. WriteFile fails rather than use the
+// disk's reserve of free space.
+//
+// write reports whether the archive is complete. Only a complete archive gets a recorded checksum,
+// which lets Prune delete the older archives.
 func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (int64, error) {
 	dir, name := filepath.Dir(file), filepath.Base(file)
 	out, err := os.CreateTemp(dir, "."+name+".partial-")
@@ -145,14 +158,19 @@ func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (i
 	}
 	defer os.Remove(out.Name())
 	defer out.Close()
-	_ = tryLock(out) // without locks, a concurrent Prune makes the rename fail
+	// The lock keeps a concurrent Prune from deleting the file. If the file system has no locks, the
+	// worst outcome is that the rename below fails.
+	_ = tryLock(out)
 	sum := sha256.New()
 	complete, err := write(io.MultiWriter(diskspace.Writer(dir, out), sum))
 	if err != nil {
 		return 0, err
 	}
 	size, err := out.Seek(0, io.SeekCurrent)
-	if err := errors.Join(err, out.Sync()); err != nil {
+	if err != nil {
+		return 0, err
+	}
+	if err := out.Sync(); err != nil {
 		return 0, err
 	}
 	if complete && datedName.MatchString(name) {
@@ -166,7 +184,8 @@ func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (i
 	return size, atomicfile.SyncDir(dir)
 }
 
-// recordChecksum replaces the list instead of appending to it, because another user may own it.
+// recordChecksum adds a line to the checksums file in dir. It replaces the file instead of appending
+// to it, because another user may own the file.
 func recordChecksum(dir string, size int64, hash []byte) error {
 	path := filepath.Join(dir, checksumsName)
 	text, err := os.ReadFile(path)

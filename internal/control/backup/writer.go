@@ -36,7 +36,8 @@ func NewWriter(out io.Writer, m Manifest, recipients []age.Recipient) (w *Writer
 	if err != nil {
 		return nil, err
 	}
-	w.tar, m.Format = tar.NewWriter(w.compressed), format
+	w.tar = tar.NewWriter(w.compressed)
+	m.Format = format
 	text, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return nil, err
@@ -61,7 +62,8 @@ func (w *Writer) AddChunk(c db.Chunk) error {
 
 // AddBlob adds a blob of the named store, and verifies its digest.
 func (w *Writer) AddBlob(ctx context.Context, store string, b blob.Info, content io.Reader) error {
-	return w.add(store+"/"+strings.TrimPrefix(b.Digest, "sha256:"), b.Size, blob.NewVerifier(contextReader{ctx, content}, b.Digest, b.Size))
+	name := store + "/" + strings.TrimPrefix(b.Digest, "sha256:")
+	return w.add(name, b.Size, blob.NewVerifier(contextReader{ctx, content}, b.Digest, b.Size))
 }
 
 func (w *Writer) addBytes(name string, content []byte) error {

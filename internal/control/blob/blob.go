@@ -54,10 +54,10 @@ const (
 // Names lists all stores.
 var Names = []string{Images, Audit}
 
-// Storage is the stores of a control plane.
+// Storage holds the blob stores of a control plane.
 type Storage struct {
-	Images Store // also holds packages; blobs that nothing refers to are collected
-	Audit  Store // never collected; backups include all of it
+	Images Store // also holds packages; blobs that nothing refers to are garbage collected
+	Audit  Store // never garbage collected; backups include all of it
 	Shared bool  // every replica sees the same blobs
 
 	dir string
@@ -80,14 +80,14 @@ func openLocal(dir string) *Storage {
 	return &Storage{Images: directory(filepath.Join(dir, Images)), Audit: directory(filepath.Join(dir, Audit)), dir: dir}
 }
 
-// Store returns the store with one of Names, or nil.
+// Store returns the store with the given name, or nil if the name is not in Names.
 func (s *Storage) Store(name string) Store {
 	return map[string]Store{Images: s.Images, Audit: s.Audit}[name]
 }
 
 // Prepare readies the storage for the process that has locked the state directory. It
-// deletes the remains of interrupted uploads from the directory, and copies to a bucket the
-// blobs that only the directory has. It returns the number of blobs copied.
+// deletes the remains of interrupted uploads from the directory. If the storage is a bucket, it also
+// copies the blobs that only the directory has to the bucket, and returns their number.
 func (s *Storage) Prepare(ctx context.Context) (copied int, err error) {
 	for _, name := range Names {
 		local := directory(filepath.Join(s.dir, name))
@@ -96,7 +96,8 @@ func (s *Storage) Prepare(ctx context.Context) (copied int, err error) {
 		}
 		if s.Shared {
 			n, err := copyMissing(ctx, local, s.Store(name))
-			if copied += n; err != nil {
+			copied += n
+			if err != nil {
 				return copied, err
 			}
 		}

@@ -20,6 +20,7 @@ func (d directory) String() string { return string(d) }
 
 func (d directory) files() *image.Blobs { return image.BlobsIn(string(d)) }
 
+// removePartialFiles deletes the remains of interrupted uploads, which is a side effect of OpenBlobs.
 func (d directory) removePartialFiles() error {
 	_, err := image.OpenBlobs(string(d))
 	return err
@@ -69,11 +70,14 @@ func (d directory) List(ctx context.Context) (all []Info, err error) {
 		return nil, err
 	}
 	for _, digest := range digests {
-		if b, err := d.Stat(ctx, digest); err == nil {
-			all = append(all, b)
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		b, err := d.Stat(ctx, digest)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
+		all = append(all, b)
 	}
 	return all, nil
 }

@@ -38,20 +38,27 @@ type bucket struct {
 	name, prefix string
 }
 
-// openBucket takes the endpoint, region and credentials from the variables that the AWS
-// tools use. Its errors quote neither URL, in case someone put a secret there.
+// openBucket returns the bucket at location, which is s3://BUCKET[/PREFIX]. It takes the endpoint,
+// region and credentials from the environment variables that the AWS tools use. Its errors do not
+// quote an invalid location or endpoint, in case someone put a secret there.
 func openBucket(location string) (*bucket, error) {
-	u, err := url.Parse(location)
-	if err != nil || u.Scheme != "s3" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || s3utils.CheckValidBucketNameStrict(u.Host) != nil {
-		return nil, errors.New("the blob storage must have the form s3://BUCKET[/PREFIX]; put the server in AWS_ENDPOINT_URL, and the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+	u, ok := parseBucketURL(location)
+	if !ok {
+		return nil, errors.New("the blob storage must have the form s3://BUCKET[/PREFIX]; " +
+			"put the server in AWS_ENDPOINT_URL, and the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 	}
-	server, err := url.Parse(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
-	if err != nil || server.Scheme != "https" && server.Scheme != "http" || server.Host == "" || server.User != nil || strings.Trim(server.Path, "/") != "" {
+	server, ok := parseEndpoint(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
+	if !ok {
 		return nil, errors.New("AWS_ENDPOINT_URL must have the form https://HOST[:PORT]")
 	}
 	creds := credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}})
-	if v, err := creds.GetWithContext(nil); err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
-		return nil, fmt.Errorf("no credentials for %s: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE", location)
+	noCredentials := fmt.Errorf("no credentials for %s: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE", location)
+	key, err := creds.GetWithContext(nil)
+	if err != nil {
+		return nil, noCredentials
+	}
+	if key.AccessKeyID == "" || key.SecretAccessKey == "" {
+		return nil, noCredentials
 	}
 	client, err := minio.New(server.Host, &minio.Options{Creds: creds, Secure: server.Scheme == "https", Region: os.Getenv("AWS_REGION"), MaxRetries: 3})
 	if err != nil {
@@ -60,6 +67,28 @@ func openBucket(location string) (*bucket, error) {
 	return &bucket{client, u.Host, strings.Trim(path.Clean("/"+u.Path), "/")}, nil
 }
 
+// parseBucketURL parses a URL of the form s3://BUCKET[/PREFIX].
+func parseBucketURL(text string) (u *url.URL, ok bool) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, false
+	}
+	hasOtherParts := u.User != nil || u.RawQuery != "" || u.Fragment != ""
+	return u, u.Scheme == "s3" && !hasOtherParts && s3utils.CheckValidBucketNameStrict(u.Host) == nil
+}
+
+// parseEndpoint parses a URL of the form http[s]://HOST[:PORT].
+func parseEndpoint(text string) (u *url.URL, ok bool) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, false
+	}
+	isHTTP := u.Scheme == "https" || u.Scheme == "http"
+	hasOtherParts := u.User != nil || strings.Trim(u.Path, "/") != ""
+	return u, isHTTP && u.Host != "" && !hasOtherParts
+}
+
+// sub returns the store in the subdirectory name of b.
 func (b *bucket) sub(name string) *bucket {
 	return &bucket{b.client, b.name, path.Join(b.prefix, name)}
 }
@@ -93,24 +122,30 @@ func (b *bucket) Put(ctx context.Context, digest string, size int64, r io.Reader
 	if err != nil {
 		return err
 	}
-	// The client aborts a failed upload with the context that it was given, so that must
-	// outlive the caller's.
+	// After a failure, the S3 client deletes the uploaded parts using the upload's own context. That
+	// context therefore ends only abortTimeout after ctx does.
 	upload, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer safego.OnDone(ctx, func() { safego.After(abortTimeout, cancel) })()
+	unregister := safego.OnDone(ctx, func() { safego.After(abortTimeout, cancel) })
+	defer unregister()
 	content := NewVerifier(r, digest, size)
-	if size == 0 { // the client would not read it
+	if size == 0 { // the S3 client does not read empty content, which would then go unverified
 		if _, err := io.Copy(io.Discard, content); err != nil {
 			return err
 		}
 	}
 	// Content-MD5 protects each part on its way. Unlike signed chunks, every server supports it.
-	_, err = b.client.PutObject(upload, b.name, key, content, size, minio.PutObjectOptions{PartSize: partSize, SendContentMd5: true, DisableContentSha256: true})
-	return cmp.Or(content.Err(), b.classify(err))
+	options := minio.PutObjectOptions{PartSize: partSize, SendContentMd5: true, DisableContentSha256: true}
+	_, err = b.client.PutObject(upload, b.name, key, content, size, options)
+	if content.Err() != nil {
+		return content.Err() // the content is at fault, not the server
+	}
+	return b.classify(err)
 }
 
 func (b *bucket) Open(ctx context.Context, digest string) (io.ReadSeekCloser, error) {
-	// GetObject sends nothing until the first read, when it is too late for an error status.
+	// Check now that the blob exists. GetObject sends no request until the first read, and by then an
+	// HTTP handler that serves the blob can no longer respond with an error status.
 	if _, err := b.Stat(ctx, digest); err != nil {
 		return nil, err
 	}
@@ -147,7 +182,7 @@ func (b *bucket) List(ctx context.Context) (all []Info, err error) {
 			all = append(all, Info{digest, o.Size, o.LastModified})
 		}
 	}
-	// A canceled listing ends without an error.
+	// The iterator stops without an error when ctx ends, so the list could be incomplete.
 	return all, b.classify(ctx.Err())
 }
 
@@ -158,8 +193,9 @@ func (b *bucket) Remove(ctx context.Context, digest string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := b.classify(b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{})); !errors.Is(err, fs.ErrNotExist) {
-		return err
+	err = b.classify(b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{}))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	return nil
+	return err
 }

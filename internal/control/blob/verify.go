@@ -10,7 +10,7 @@ import (
 )
 
 // A Verifier reads content that must have a given digest and size. It withholds the last
-// bytes unless both match, so a receiver that knows the size never gets wrong content whole.
+// bytes unless both match, so to a receiver that knows the size, wrong content looks truncated.
 type Verifier struct {
 	r      io.Reader
 	digest string

@@ -1,8 +1,8 @@
 // Package controltest is the fixture that the tests of the control plane and its features share.
 //
-// ForEachEngine gives a test the features over a new database of each engine, to call directly and at
-// any time. ForEachServer gives it a running control plane, with a client for each kind of caller. A
-// package that uses either must call Main.
+// ForEachEngine gives a test the features over a new database of each engine. The test calls them
+// directly, and chooses the current time for each call. ForEachServer gives a test a running control
+// plane, with a client for each kind of caller. A package that uses either function must call Main.
 package controltest
 
 import (
@@ -20,11 +20,18 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// runChild runs a real control plane in a child process.
+// runChild is the main function of a child process that a test has started. It runs a real control
+// plane, and returns the exit code.
 func runChild(dir string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	err := control.Run(ctx, control.Config{Dir: dir, Budget: &api.Budget{}, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+	err := control.Run(ctx, control.Config{
+		Dir:    dir,
+		Budget: &api.Budget{},
+		Store:  os.Getenv("MUSTERD_TEST_STORE"),
+		Listen: os.Getenv("MUSTERD_TEST_LISTEN"),
+		Log:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
+	})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1

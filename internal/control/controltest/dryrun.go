@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// DryRun returns what the requests would do that send makes through the client c.
+// DryRun records the requests that send makes, without executing them, and returns the result of a
+// dry run of those requests through the client c.
 func DryRun(ctx context.Context, c api.PlanService, send func(context.Context) error) (api.DryRunResult, error) {
 	requests, err := api.Record(ctx, send)
 	if err != nil {
@@ -17,7 +18,8 @@ func DryRun(ctx context.Context, c api.PlanService, send func(context.Context) e
 	return c.DryRun(ctx, api.DryRunRequest{Requests: requests})
 }
 
-// Preview returns the impact that a dry run finds for a change. The fixture has no HTTP API that could run its requests.
+// Preview returns the impact of the change w. It stands in for a dry run, which needs the HTTP API
+// that a Fixture lacks.
 func (f *Fixture) Preview(ctx context.Context, now time.Time, w planner.WhatIf) (planner.ChangePreview, error) {
 	return featuresAt(f.Store, now).Planning.Preview(ctx, w)
 }

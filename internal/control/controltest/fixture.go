@@ -24,13 +24,14 @@ import (
 	"muster.internal/internal/testbed"
 )
 
+// The initial time, the master key and the admin that the tests use.
 var (
 	StartTime = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	MasterKey = bytes.Repeat([]byte{7}, 32)
 	Ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
-// A Fixture is the features over one database, without the rest of a control plane.
+// A Fixture holds the features over one database, without an HTTP server or running background tasks.
 type Fixture struct {
 	*store.Store
 	*control.Features
@@ -80,8 +81,8 @@ func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
 	return featuresAt(f.Store, now).As(by)
 }
 
-// Audit returns one page of the audit log. Unlike the API, it knows only exact subjects, actors and kinds,
-// and accepts those that do not exist.
+// Audit returns one page of the audit log. Unlike the API, it filters only by exact subjects, actors
+// and kinds, and does not check that they exist.
 func (f *Fixture) Audit(ctx context.Context, filter api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	q := audit.Query{Subjects: strings.Fields(filter.Subject), Actor: filter.Actor, Kind: filter.Kind}
 	found, err := f.SearchAudit(ctx, q, filter.Paging, filter.NewestFirst)
@@ -168,14 +169,16 @@ func SQLiteURL(t testing.TB) string {
 // memoryURL returns the URL of an in-memory database that is private to the test.
 func memoryURL(t testing.TB) string { return db.Memory + t.Name() }
 
-// EmptySQLite returns the path of a database that does not exist yet.
+// EmptySQLite returns the path of a database that does not exist yet. The name has characters that
+// need escaping in a URL.
 func EmptySQLite(t testing.TB) string { return filepath.Join(t.TempDir(), "muster #1?.db") }
 
 // RawDB opens a direct connection to the store's database.
 func RawDB(t testing.TB, s *Fixture) *sql.DB {
 	t.Helper()
 	if s.Shared() {
-		return startCluster().rawDB(Must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
+		config := Must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource()))
+		return startCluster().rawDB(config.Database)
 	}
 	name := s.DataSource() + "?"
 	if strings.Contains(s.DataSource(), "?") {
@@ -217,7 +220,7 @@ func WantCode(t testing.TB, err error, c api.Code) {
 	}
 }
 
-// ErrorOf drops the first of two results.
+// ErrorOf returns only the error of a call that has two results.
 func ErrorOf[T any](_ T, err error) error { return err }
 
 // MustSucceed ends the test if err is not nil.

@@ -19,16 +19,24 @@ import (
 )
 
 // Tables lists muster's tables.
-var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_locations", "firmware_minimums", "blob_leases", "blueprint_target", "blueprints", "booters", "claims", "revoked_keys", "disks", "erasures", "enrollment_tokens", "evidence", "delivery_failures", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "images", "install_lines", "install_logs",
-	"log_excerpts", "log_streams", "machines", "distinct_machines", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
-	"nodes", "operators", "replicas", "key_holders", "own_declarations", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_holders", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "unapproved_storage", "unapproved_totals", "ticket_keys", "tokens", "tombstones", "windows",
+var Tables = []string{
+	"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections",
+	"disk_locations", "firmware_minimums", "blob_leases", "blueprint_target", "blueprints", "booters", "claims",
+	"revoked_keys", "disks", "erasures", "enrollment_tokens", "evidence", "delivery_failures",
+	"expected_evidence", "expected_machines", "foreign_workloads", "grants", "images", "install_lines", "install_logs",
+	"log_excerpts", "log_streams", "machines", "distinct_machines", "modules", "moves", "shared_identities",
+	"declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
+	"nodes", "operators", "replicas", "key_holders", "own_declarations", "placements", "providers", "registrations",
+	"rollouts", "budget", "root_passwords", "secrets", "secret_holders", "secret_pins", "secret_uses", "secret_versions",
+	"sysinfos", "unapproved_storage", "unapproved_totals", "ticket_keys", "tokens", "tombstones", "windows",
 	"audit_archives", "audit_excerpts", "recovery", "lost_changes", "node_holds", "packages",
 	"setting_sets", "machine_settings", "accepted_differences", "missing_parts",
 	"clock", "quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",
 	"declared_addresses", "disk_health", "package_lists", "node_packages",
 	"bmcs", "bmc_refusals", "burn_ins", "machine_erasures", "machine_ownership", "serial_sessions",
-	"webhooks", "webhook_deliveries", "authorities", "idempotency_keys"}
+	"webhooks", "webhook_deliveries", "authorities", "idempotency_keys",
+}
 
 // DumpDB returns the contents of the database as text.
 func DumpDB(t testing.TB, db *sql.DB) string {
@@ -45,19 +53,20 @@ func DumpDB(t testing.TB, db *sql.DB) string {
 		cols, _ := rows.Columns()
 		var lines []string
 		for rows.Next() {
-			vs := make([]any, len(cols))
-			for i := range vs {
-				vs[i] = new(any)
+			values := make([]any, len(cols))
+			pointers := make([]any, len(cols))
+			for i := range values {
+				pointers[i] = &values[i]
 			}
-			if err := rows.Scan(vs...); err != nil {
+			if err := rows.Scan(pointers...); err != nil {
 				t.Fatal(err)
 			}
 			line := table
-			for i, v := range vs {
-				if raw, ok := (*v.(*any)).([]byte); ok {
+			for i, v := range values {
+				if raw, ok := v.([]byte); ok {
 					line += fmt.Sprintf(" %s=%x", cols[i], raw)
 				} else {
-					line += fmt.Sprintf(" %s=%v", cols[i], *v.(*any))
+					line += fmt.Sprintf(" %s=%v", cols[i], v)
 				}
 			}
 			lines = append(lines, line)
@@ -72,6 +81,7 @@ func DumpDB(t testing.TB, db *sql.DB) string {
 	return b.String()
 }
 
+// dumpPostgres is DumpDB for PostgreSQL. It reads all tables in a single query.
 func dumpPostgres(t testing.TB, db *sql.DB) (all string) {
 	t.Helper()
 	var parts []string
@@ -137,9 +147,11 @@ SELECT t.server_uuid FROM tombstones t JOIN registrations r ON r.server_uuid = t
 	"a tombstoned machine's record that is not decommissioned": `
 SELECT b.mac FROM tombstones t JOIN boot_records b ON b.server_uuid = t.server_uuid WHERE b.state <> 'decommissioned'`,
 	"a live expunged node without a tombstone": `
-SELECT n.node_id FROM nodes n LEFT JOIN tombstones t ON t.server_uuid = n.server_uuid WHERE n.policy = 'expunged' AND n.state <> 'decommissioned' AND t.server_uuid IS NULL`,
+SELECT n.node_id FROM nodes n LEFT JOIN tombstones t ON t.server_uuid = n.server_uuid
+WHERE n.policy = 'expunged' AND n.state <> 'decommissioned' AND t.server_uuid IS NULL`,
 	"a placement on a decommissioned node": `
-SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.state = 'decommissioned' AND p.state IN ('reserved', 'placed', 'moving')`,
+SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id
+WHERE n.state = 'decommissioned' AND p.state IN ('reserved', 'placed', 'moving')`,
 	"a target that is not the newest blueprint": `
 SELECT t.blueprint_id FROM blueprint_target t LEFT JOIN blueprints b ON b.number = t.number AND b.blueprint_id = t.blueprint_id
 WHERE t.number <> 0 AND b.number IS NULL OR t.number < (SELECT max(number) FROM blueprints)`,
@@ -201,25 +213,27 @@ func checkIntegrity(t testing.TB, s *Fixture) {
 	CheckInvariants(t, s.ReadPool())
 }
 
-// CheckFleetCache checks that an incremental reader returns the same state as a new one. It
-// ignores last-seen times, which do not affect plans.
+// CheckFleetCache checks that the reader f, which reads only what has changed, returns the same state
+// as a new reader. It ignores last-seen times, which do not affect plans.
 func CheckFleetCache(t testing.TB, s *Fixture, f *planning.FleetReader, now time.Time) planning.FleetState {
 	t.Helper()
 	got := Must[planning.FleetState](t)(f.ReadAll(t.Context(), now))
 	want := Must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(t.Context(), now))
-	plain := func(state planning.FleetState) planning.FleetState {
+	normalize := func(state planning.FleetState) planning.FleetState {
 		state.Version, state.NextBlueprintID = 0, ""
 		state.Nodes = append([]planning.FleetNode(nil), state.Nodes...)
 		for i := range state.Nodes {
 			n := &state.Nodes[i]
-			if n.LastSeen = nil; n.Link != nil {
-				l := *n.Link
-				l.LastLinked, n.Link = time.Time{}, &l
+			n.LastSeen = nil
+			if n.Link != nil {
+				link := *n.Link // a copy, because the reader still uses the original
+				link.LastLinked = time.Time{}
+				n.Link = &link
 			}
 		}
 		return state
 	}
-	if diff := cmp.Diff(plain(want), plain(got), cmpopts.EquateEmpty()); diff != "" {
+	if diff := cmp.Diff(normalize(want), normalize(got), cmpopts.EquateEmpty()); diff != "" {
 		t.Fatalf("the cached fleet state is stale (-stored +cached):\n%s", diff)
 	}
 	return got
@@ -237,20 +251,21 @@ LEFT JOIN registrations r ON r.server_uuid = substr(a.subject, 14) WHERE a.subje
 	defer rows.Close()
 	histories, states := map[string][]api.Period{}, map[string]api.RegistrationState{}
 	for rows.Next() {
-		var of, action, text string
+		var subject, action, text string
 		var state api.RegistrationState
-		if err := rows.Scan(&of, &action, &text, &state); err != nil {
+		if err := rows.Scan(&subject, &action, &text, &state); err != nil {
 			t.Fatal(err)
 		}
-		states[of] = state
-		histories[of] = Must[[]api.Period](t)(lifecycle.Extend(histories[of], api.AuditEntry{Action: action, Detail: []byte(text)}))
+		states[subject] = state
+		entry := api.AuditEntry{Action: action, Detail: []byte(text)}
+		histories[subject] = Must[[]api.Period](t)(lifecycle.Extend(histories[subject], entry))
 	}
 	if err := rows.Err(); err != nil {
 		t.Fatal(err)
 	}
-	for of, h := range histories {
-		if len(h) == 0 || h[len(h)-1].State != states[of] {
-			t.Fatalf("%s is %q, but its history is %+v", of, states[of], h)
+	for subject, h := range histories {
+		if len(h) == 0 || h[len(h)-1].State != states[subject] {
+			t.Fatalf("%s is %q, but its history is %+v", subject, states[subject], h)
 		}
 	}
 }

@@ -19,7 +19,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// TryEnroll tries to enroll a machine by token, or otherwise by registering.
+// TryEnroll tries to enroll a machine with an enrollment token if method is "token". With any other
+// method, the machine registers and asks for an approval code.
 func TryEnroll(t testing.TB, s *Fixture, method string, b Machine) error {
 	t.Helper()
 	if method == "token" {
@@ -59,8 +60,8 @@ func LoadMachine(t testing.TB, s *Fixture, uuid string) (st lifecycle.State, m *
 	return m.State(), m
 }
 
-// WantLifecycleState checks that the stored machine equals the result of applying events to
-// before.
+// WantLifecycleState checks that the stored state of a machine equals the state that the lifecycle
+// rules produce when they apply the events, under the facts f, to the state before.
 func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
 	t.Helper()
 	want := before
@@ -71,7 +72,7 @@ func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid s
 		}
 	}
 	have, _ := LoadMachine(t, s, uuid)
-	// The lifecycle rules do not determine which disks a plan names.
+	// Ignore Planned, because the lifecycle rules do not determine which disks a setup plan names.
 	for _, st := range []*lifecycle.State{&want, &have} {
 		for i := range st.Disks {
 			st.Disks[i].Planned = false
@@ -84,7 +85,10 @@ func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid s
 }
 
 // NoBlockers are facts under which nothing blocks a lifecycle transition.
-var NoBlockers = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
+var NoBlockers = lifecycle.Facts{
+	NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true,
+	EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true,
+}
 
 // SetUpNode sets up a machine and brings its node into service.
 func SetUpNode(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecrets {
@@ -102,7 +106,9 @@ func SetUpNode(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecre
 // InsertPlacement inserts a placement row directly, without a blueprint.
 func InsertPlacement(t testing.TB, s *Fixture, node, id, kind, state string) {
 	t.Helper()
-	ExecSQL(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))
+	ExecSQL(t, s, fmt.Sprintf(`
+INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq)
+VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)`, id, node, kind, state))
 }
 
 var (
@@ -111,18 +117,24 @@ var (
 	PublicKey    = base64.StdEncoding.EncodeToString(make([]byte, 31)) // opaque to the store
 )
 
-// Machine is a simulated machine.
+// A Machine holds the identifiers of a simulated machine.
 type Machine struct{ UUID, MAC, Serial string }
 
 // MachineNo returns the simulated machine with the number n.
 func MachineNo(n int) Machine {
-	return Machine{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
+	return Machine{
+		UUID:   SampleUUID(n),
+		MAC:    fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255),
+		Serial: fmt.Sprintf("SER%04d", n),
+	}
 }
 
-// Sysinfo returns the machine's description of its hardware. It includes a password hash.
+// Sysinfo returns the machine's description of its hardware. It includes a password hash, so
+// that tests can check that the hash never leaks.
 func (b Machine) Sysinfo() json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"","Manufacturer":"QEMU","Product":"Standard PC","Serial Number":%q,"MiB of Memory":"2048",
-"Boot Parameters":{"root_shadow":"$5$planted-shadow-hash"},"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.UUID, b.Serial, b.MAC))
+"Boot Parameters":{"root_shadow":"$5$planted-shadow-hash"},`+
+		`"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.UUID, b.Serial, b.MAC))
 }
 
 // Announcement returns what booter b1 sends when the machine opens this boot bus session.
@@ -191,14 +203,16 @@ func BuildApproval(ctx context.Context, s *Fixture, b Machine, now time.Time) re
 	p, _ := s.Netboot.BootPolicy(ctx)
 	g, _ := s.Registration.SetupInputs(ctx, b.UUID)
 	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, LayoutValid: true, Confirmed: true, Deadline: now.Add(api.SetupDeadline)}
-	a.ReviewedDigest, a.Plan.Labels = a.Plan.Digest, g.OfferedLabels()
+	a.ReviewedDigest = a.Plan.Digest
+	a.Plan.Labels = g.OfferedLabels()
 	if r.SurveyedAt != nil {
 		a.SurveyedAt = *r.SurveyedAt
 	}
 	return a
 }
 
-// CapturedSecrets captures the secrets of a setup bundle.
+// CapturedSecrets holds the secrets of a setup bundle in the clear. Its Seal method stands in for the
+// function that would encrypt them for the machine.
 type CapturedSecrets struct{ registration.Secrets }
 
 // Seal records the secrets, and returns a bundle without them.
@@ -207,7 +221,7 @@ func (k *CapturedSecrets) Seal(r api.Registration, key string, v registration.Se
 	return api.TakenBundle{Attempt: r.SetupAttempt, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
 }
 
-// Proof returns what the machine sends when its setup of that attempt has succeeded.
+// Proof returns the proof of success that the machine sends at the end of the given setup attempt.
 func (k *CapturedSecrets) Proof(b Machine, attempt int64) string {
 	return setup.Proof(k.ProofKey, b.UUID, attempt)
 }
@@ -225,9 +239,8 @@ func CompleteSetupWith(t testing.TB, s *Fixture, b Machine, now time.Time, a reg
 	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, a))
 	var k CapturedSecrets
 	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s1"}, k.Seal))
-	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC}}); err != nil {
-		t.Fatal(err)
-	}
+	outcome := api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC}}
+	MustSucceed(t, s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, outcome))
 	return k
 }
 

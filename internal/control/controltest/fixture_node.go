@@ -30,18 +30,19 @@ func TwoNodes(t testing.TB, s *Fixture) (ids []string) {
 	return ids
 }
 
-// ChildBlueprint returns a child blueprint of parent. Each list gives one node's placements as
-// "ID STATE", or "ID STATE REPLACED" for a replacement.
-func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
+// ChildBlueprint returns a blueprint with the given nodes, whose parent may be nil. placements[i] lists
+// the placements of module "web" on nodes[i]. Each is written as "ID STATE", or as "ID STATE OLD_ID"
+// if it replaces another placement.
+func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, placements ...[]string) *api.Blueprint {
 	b := &api.Blueprint{ID: id, CreatedAt: StartTime, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
 	if parent != nil {
 		b.Parent = parent.ID
 	}
 	for i, n := range nodes {
 		bn := api.BlueprintNode{ID: n, State: api.NodeInService, Generation: 1, IDCounter: 9}
-		if i < len(on) {
-			for _, spec := range on[i] {
-				words := append(strings.Fields(spec), "")
+		if i < len(placements) {
+			for _, spec := range placements[i] {
+				words := append(strings.Fields(spec), "") // OLD_ID defaults to ""
 				p := api.BlueprintPlacement{
 					Placement: api.Placement{ID: words[0], Module: "web", Kind: api.PlacementService, State: api.PlacementState(words[1])},
 					Name:      "web-" + words[0], Version: 1, Since: 1, Replaces: words[2]}
@@ -59,7 +60,8 @@ func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 // MustSetTarget makes b the target blueprint, and returns it.
 func (s *Fixture) MustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
-	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}, time.Time{}))
+	report := api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}
+	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, report, time.Time{}))
 	return b
 }
 
@@ -69,7 +71,7 @@ func SerialOf(t testing.TB, s *Fixture, node string) string {
 	return Must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), node)).Serial
 }
 
-// Scheduler is another scheduler's API key, which holds workload claims.
+// Scheduler is the caller of an external scheduler, such as Kubernetes, which holds workload claims.
 var Scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
 
 // FileSecret is the content of a secret file.
@@ -88,18 +90,20 @@ func SampleReport(at time.Duration, o resource.Outcome, lines ...resource.Line) 
 	return resource.Report{Generation: 1, Trigger: "timer", Started: StartTime.Add(at), Finished: StartTime.Add(at), Version: "1", Outcome: o, Lines: lines}
 }
 
-// ExerciseLink performs each kind of link write once.
+// ExerciseLink gives a node a declaration, and stores one of each kind of report that an agent sends.
 func ExerciseLink(t testing.TB, s *Fixture, node string) {
 	t.Helper()
 	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
 	Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, SampleDeclaration(t, "hello")))
+	owned := EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1})
+	poll := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
 	for _, err := range []error{
 		s.At(StartTime, by).LinkReport(ctx, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
-		s.At(StartTime, by).SetLinkOwnedJSON(ctx, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1}), 1),
+		s.At(StartTime, by).SetLinkOwnedJSON(ctx, owned, 1),
 		s.At(StartTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
 		ErrorOf(s.At(StartTime, by).LinkSoftware(ctx, api.Software{})),
 		ErrorOf(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
-		s.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
+		s.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: poll}}),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -124,9 +128,9 @@ func EncodeOwned(all ...resource.Owned) string {
 
 // ReportPool reports a pool that has one group of the given disks and tolerates the given
 // number of failures.
-func ReportPool(t testing.TB, s *Fixture, node string, bears int, disks ...api.NodeDisk) {
+func ReportPool(t testing.TB, s *Fixture, node string, tolerance int, disks ...api.NodeDisk) {
 	t.Helper()
-	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: bears}}}
+	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: tolerance}}}
 	for _, d := range disks {
 		p.Groups[0].Members = append(p.Groups[0].Members, inventory.PoolMember{Identity: d.Disk.Identity(), Name: d.Disk.Path, State: inventory.MemberOnline})
 	}
@@ -143,9 +147,8 @@ func ReportProfile(t testing.TB, s *Fixture, node string, current inventory.Prof
 	if err := s.At(StartTime, api.Caller{NodeID: node}).LinkProfile(t.Context(), api.Profile{Profile: text}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Delivery.WriteLinks(t.Context(), StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}}}); err != nil {
-		t.Fatal(err)
-	}
+	poll := api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}
+	MustSucceed(t, s.Delivery.WriteLinks(t.Context(), StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: poll}}))
 }
 
 // AppProvider is a request to add a PostgreSQL provider with one role.
@@ -189,14 +192,15 @@ func NewDiskFixture(t *testing.T, s *Fixture) *DiskFixture {
 	return g
 }
 
-// ReportDisks advances the clock by a minute and reports a node's disks, twice.
+// ReportDisks advances Now by a minute, and reports that node i has its pool disks and the disks ds.
+// It sends the same report twice.
 func (g *DiskFixture) ReportDisks(i int, ds ...api.HardwareDisk) {
 	g.T.Helper()
 	g.Now = g.Now.Add(time.Minute)
+	machine := MachineNo(i + 1)
 	for range 2 {
-		if err := g.Fixture.At(g.Now, api.Caller{NodeID: g.Nodes[i]}).LinkHardware(g.T.Context(), HardwareWith(MachineNo(i+1), append(PoolDisks(MachineNo(i+1)), ds...)...)); err != nil {
-			g.T.Fatal(err)
-		}
+		hardware := HardwareWith(machine, append(PoolDisks(machine), ds...)...)
+		MustSucceed(g.T, g.Fixture.At(g.Now, api.Caller{NodeID: g.Nodes[i]}).LinkHardware(g.T.Context(), hardware))
 	}
 }
 
@@ -219,10 +223,14 @@ func (g *DiskFixture) DiskBySerial(i int, serial string) (d api.NodeDisk) {
 
 // MotdModule returns a module that puts a file on each node.
 func MotdModule(text string) module.Module {
-	return module.Module{Name: "motd", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}}}
+	return module.Module{
+		Name:      "motd",
+		Place:     module.Rule{EachNode: true},
+		Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}},
+	}
 }
 
-// PendingCommands returns the kinds of a node's due commands.
+// PendingCommands returns the kinds of the commands that wait for a node, separated by spaces.
 func PendingCommands(t testing.TB, s *Fixture, node string) string {
 	t.Helper()
 	var all []string
@@ -266,7 +274,7 @@ func StoredBMC(t testing.TB, s *Fixture, uuid string) (b *store.BMC) {
 	return b
 }
 
-// LeaseBMCs leases the BMCs that are due, and fails the test unless there are want of them.
+// LeaseBMCs leases the BMCs that are due to be contacted, and fails the test unless their number is want.
 func LeaseBMCs(t testing.TB, s *Fixture, now time.Time, want int) []power.BMCLease {
 	t.Helper()
 	leases := Must[[]power.BMCLease](t)(s.Power.LeaseBMCs(t.Context(), now, func(*api.Node) {}))

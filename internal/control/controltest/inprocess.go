@@ -49,7 +49,7 @@ func (c *Clock) Now() time.Time { return c.Start.Add(time.Duration(c.elapsed.Loa
 // Advance moves the clock forward.
 func (c *Clock) Advance(d time.Duration) { c.elapsed.Add(int64(d)) }
 
-// OpenControl returns a control plane that does not serve, and its clock.
+// OpenControl returns an open control plane that has not been started, and its clock.
 func OpenControl(t *testing.T) (*control.Control, *Clock) {
 	t.Helper()
 	clock := &Clock{Start: time.Now()}
@@ -102,7 +102,7 @@ func (f *ReplicaPair) OK(err error) {
 	}
 }
 
-// Poll begins a poll a second after the previous step.
+// Poll advances the clock by a second, and begins a poll of the node on replica c.
 func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
 	f.Helper()
 	f.Advance(time.Second)
@@ -112,16 +112,17 @@ func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
 	return q
 }
 
-// Probe has c ask the agent for a probe, and returns the poll that brings the answer after the given time.
+// Probe makes replica c ask the agent for a health probe. It returns the poll with which the agent
+// answers, answerAfter later.
 func (f *ReplicaPair) Probe(c *control.Features, answerAfter time.Duration) *delivery.Poll {
 	f.Helper()
 	q := f.Poll(c, api.LinkPoll{Capability: api.Capability})
-	f.Advance(2 * time.Second) // between two requests
+	f.Advance(2 * time.Second) // probe requests are rate limited
 	if !c.Core.Presence.RequestProbe(f.Now(), f.Node.NodeID) || !f.AsksForProbe(q) {
 		f.Fatal("the agent was not asked for a probe")
 	}
 	q.End()
-	f.Advance(answerAfter - time.Second)
+	f.Advance(answerAfter - time.Second) // Poll adds the last second
 	return f.Poll(c, api.LinkPoll{Capability: api.Capability, Probed: true})
 }
 
@@ -133,7 +134,8 @@ func (f *ReplicaPair) AsksForProbe(q *delivery.Poll) bool {
 	return a.Probe && hasUpdate
 }
 
-// Expect checks what both replicas know about the node.
+// Expect checks that both replicas agree on whether the node is connected, and on the age of its
+// health evidence. when names the step of the test in the failure message.
 func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
 	f.Helper()
 	for i, c := range []*control.Features{f.A, f.B} {
@@ -146,8 +148,8 @@ func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
 	}
 }
 
-// WantMetrics scrapes c until the result has all the lines, and returns it. On a busy machine a
-// scrape may reach its time limit, and then lacks what it reads from the database.
+// WantMetrics scrapes c until the result has all the lines, and returns that result. It retries because
+// a scrape on a busy machine may time out, and then lacks the metrics that come from the database.
 func WantMetrics(t *testing.T, c *control.Control, lines ...string) string {
 	t.Helper()
 	var text string
@@ -176,8 +178,15 @@ func EnrollNode(t *testing.T, c *control.Control) (node string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enroll(t.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
-		Nonce: fmt.Sprintf("%032x", 1), ServerUUID: "6d757374-6572-4000-8000-000000000001", Hostname: "n1", Sysinfo: []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`)})
+	const uuid = "6d757374-6572-4000-8000-000000000001"
+	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enroll(t.Context(), api.EnrollRequest{
+		TokenID:    token.ID,
+		Secret:     base64.RawURLEncoding.EncodeToString(token.Secret),
+		Nonce:      fmt.Sprintf("%032x", 1),
+		ServerUUID: uuid,
+		Hostname:   "n1",
+		Sysinfo:    []byte(`{"UUID":"` + uuid + `"}`),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

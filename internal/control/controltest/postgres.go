@@ -49,7 +49,7 @@ func ClusterOrSkip(t testing.TB) *Cluster {
 }
 
 // PostgresURL returns the URL of an empty, migrated database, or skips the test. A later test reuses
-// the database, so this one must change only its rows.
+// the database, so the test may change rows but not the schema.
 func PostgresURL(t testing.TB) string {
 	t.Helper()
 	c := ClusterOrSkip(t)
@@ -69,8 +69,8 @@ func PostgresURL(t testing.TB) string {
 	return c.URL(name)
 }
 
-// SecondEngineURL is PostgresURL for a test that also runs on SQLite. It leaves the test to
-// "make test-extended", unless the package calls MainOnBothEngines.
+// SecondEngineURL is PostgresURL for a test that also runs on SQLite. It skips the test except
+// under "make test-extended", unless the package calls MainOnBothEngines.
 func SecondEngineURL(t testing.TB) string {
 	t.Helper()
 	if !alwaysOnBothEngines {
@@ -91,6 +91,7 @@ func (c *Cluster) retire(t testing.TB, url string) string {
 	return name
 }
 
+// takeIdle returns the name of a database that can be reused, or "" if there is none.
 func (c *Cluster) takeIdle() (name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,9 +151,11 @@ func (c *Cluster) MustExec(t testing.TB, text string) {
 
 func newCluster() *Cluster {
 	c := &Cluster{open: map[string]*sql.DB{}, retired: map[string]bool{}}
-	if c.Server, c.err = pgtest.Start(); c.err == nil {
-		stopCluster, c.err = c.Stop, errors.Join(RequirePasswords(c.Server), c.createTemplate(context.Background()))
+	if c.Server, c.err = pgtest.Start(); c.err != nil {
+		return c
 	}
+	stopCluster = c.Stop
+	c.err = errors.Join(RequirePasswords(c.Server), c.createTemplate(context.Background()))
 	return c
 }
 

@@ -40,13 +40,14 @@ type Server struct {
 	Now      time.Time
 	// Provider replaces the real grant providers if it is not nil.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
-	// systemClock makes the control plane use its real clock at the next start.
+	// If systemClock is set, the next start ignores Now, and uses the production clock on top of this
+	// system clock.
 	systemClock          func() time.Time
 	booterKey, EnrollKey string
 	FirstLogin           api.Login
 	// RefuseLoopback applies the default restrictions on webhook targets at the next start.
 	RefuseLoopback bool
-	// BootID is that of the control plane's machine from the next start.
+	// BootID is the boot ID of the control plane's machine. It takes effect at the next start.
 	BootID string
 	// isOnlyReplica is set by ForEachServer, whose tests must add no replica.
 	isOnlyReplica bool
@@ -156,15 +157,22 @@ func (p *Server) Start() {
 		BMCAllow:      allow,
 		ProviderAllow: allow,
 		BootID:        p.BootID,
-		Dir:           p.Dir, Store: p.StoreURL, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.Provider, Budget: &api.Budget{},
-		Log: slog.New(slog.NewTextHandler(p.Logged, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		Dir:           p.Dir,
+		Store:         p.StoreURL,
+		Listen:        testbed.Address(),
+		Now:           now,
+		SystemClock:   p.systemClock,
+		Provider:      p.Provider,
+		Budget:        &api.Budget{},
+		Log:           slog.New(slog.NewTextHandler(p.Logged, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {
 		p.Fatal(err)
 	}
 	p.Cleanup(func() {
 		c.Close()
-		// Package testing keeps this function, and what it refers to, until all tests have ended.
+		// Drop the references to the control plane, so that its memory can be freed. Package testing
+		// keeps this function until all tests have ended.
 		if p.Control == c {
 			p.Control = nil
 		}
@@ -259,8 +267,8 @@ func (p *Server) Registration(uuid string) api.Registration {
 	return MustCall(p, func(ctx context.Context) (api.Registration, error) { return p.Admin.Registration(ctx, uuid) })
 }
 
-// AuditHead returns the position and hash of the last change. Refusals, which are written in
-// the background, do not count.
+// AuditHead returns the sequence number and hash of the last audit entry. It skips the entries about
+// refused requests, because those are written in the background at unpredictable times.
 func (p *Server) AuditHead() string {
 	p.Helper()
 	v := MustCall(p, p.Admin.VerifyAudit)
@@ -268,7 +276,8 @@ func (p *Server) AuditHead() string {
 		p.Fatalf("the audit chain is broken at %d: %s", v.BrokenAt, v.Reason)
 	}
 	for e, err := range api.Each(p.Context(), p.Admin.Audit, api.AuditFilter{NewestFirst: true}) {
-		if p.OK(err); !api.IsRefusalSubject(e.Subject) {
+		p.OK(err)
+		if !api.IsRefusalSubject(e.Subject) {
 			return fmt.Sprint(e.Seq, e.Hash)
 		}
 	}
@@ -290,8 +299,11 @@ func (p *Server) CheckNoSecrets(where, text string) {
 func (p *Server) WalkStateFiles(f func(path string, content string)) {
 	p.Helper()
 	p.OK(filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.IsDir() || strings.HasSuffix(path, ".key") || path == statedir.FirstLoginFile(p.Dir) {
+		if err != nil {
 			return err
+		}
+		if d.IsDir() || strings.HasSuffix(path, ".key") || path == statedir.FirstLoginFile(p.Dir) {
+			return nil
 		}
 		b, err := os.ReadFile(path)
 		f(path, string(b))

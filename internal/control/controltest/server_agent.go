@@ -44,7 +44,8 @@ func (h *Agent) EnterService(p *Server) {
 	p.OK(ErrorOf(p.Anonymous.WithToken(h.Key).Refresh(p.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: h.sysinfo, Version: "1"})))
 }
 
-// TakeOver enrolls sample machine n as the node of old, and returns its agent.
+// TakeOver enrolls sample machine n as the replacement for the machine of agent old, so that it becomes
+// the same node. It returns the new machine's agent.
 func (p *Server) TakeOver(old *Agent, n int) *Agent {
 	p.Helper()
 	reply, err := p.Anonymous.Enroll(p.Context(), p.tokenRequestAs(old.Node, n, "spare", SampleSysinfo(n)))
@@ -97,7 +98,8 @@ const PlantedSecret = "a planted secret of a file"
 // MotdDeclaration returns a declaration of /etc/motd and of a secret file.
 func MotdDeclaration(p *Server, motd string) resource.Declaration {
 	p.Helper()
-	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},{"file":{"path":"/etc/key","content":"`+PlantedSecret+`","secret":true}}]}`))
+	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},`+
+		`{"file":{"path":"/etc/key","content":"`+PlantedSecret+`","secret":true}}]}`))
 	p.OK(err)
 	return d
 }
@@ -139,7 +141,8 @@ type LogReader struct {
 	Leave   context.CancelFunc
 }
 
-// OpenLog starts a reader, and has the agent receive and answer its request.
+// OpenLog starts to follow a log of the agent's node through the client from. It then acts as the agent,
+// which receives the request for the log and uploads a first, empty batch.
 func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
 	p.Helper()
 	ctx, leave := context.WithCancel(p.Context())
@@ -155,8 +158,9 @@ func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
 		})
 	}()
 	a, err := h.PollLink(p, 0)
-	if err != nil || len(a.Logs) != 1 {
-		p.Fatalf("the poll returned %+v, %v", a, err)
+	p.OK(err)
+	if len(a.Logs) != 1 {
+		p.Fatalf("the poll returned %+v", a)
 	}
 	r.Request = a.Logs[0]
 	if again := h.Keepalive(p, nil); len(again.Logs) != 1 {
@@ -175,7 +179,8 @@ func (h *Agent) MustUpload(p *Server, u api.LogUpload) {
 	})
 }
 
-// OtherReplica returns a second control plane on a shared database, or else the first.
+// OtherReplica opens a second control plane on the same PostgreSQL database. On SQLite, which allows
+// only one replica, it returns p.Control.
 func (p *Server) OtherReplica() *control.Control {
 	if p.StoreURL == "" {
 		return p.Control
@@ -197,9 +202,10 @@ func ToJSON(p *Server, v any) string {
 }
 
 // OneModule is a module with one replica, which writes one file.
-const OneModule = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", "resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
+const OneModule = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", ` +
+	`"resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
 
-// PollBusy polls without waiting, and sends a checkpoint as an agent does.
+// PollBusy polls without waiting. Like a real agent, it sends along a signed checkpoint of the audit log.
 func (h *Agent) PollBusy(p *Server, generation int64, signed string) error {
 	ctx := api.WithCheckpoint(p.Context(), func() string { return signed })
 	_, err := h.Client.LinkNext(ctx, api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b", Busy: true})

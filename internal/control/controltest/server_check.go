@@ -28,11 +28,12 @@ type refusalDetail struct {
 	Count                            int
 }
 
-// NextRefusal waits for the first refusal of an operation after position seq.
+// NextRefusal waits for the first audit entry after seq that records a refused request for operation.
 func (p *Server) NextRefusal(seq int64, operation string) (e api.AuditEntry, d refusalDetail) {
 	p.Helper()
 	page, err := p.Admin.Audit(p.Context(), api.AuditFilter{Paging: api.AfterSeq(seq), Subject: "request/" + operation, Wait: time.Minute})
-	if p.OK(err); len(page.Items) == 0 {
+	p.OK(err)
+	if len(page.Items) == 0 {
 		p.Fatalf("no refusal of %s after entry %d", operation, seq)
 	}
 	e = page.Items[0]
@@ -41,15 +42,18 @@ func (p *Server) NextRefusal(seq int64, operation string) (e api.AuditEntry, d r
 	return e, d
 }
 
-// WantCheck runs the checks and compares one result, as "STATUS: MESSAGE", with a pattern. It
-// needs no login, which advancing the clock would end.
+// WantCheck runs the checks of "muster doctor", and matches the named check's "STATUS: MESSAGE" against
+// a regular expression. It calls the control plane directly, because a login token would expire when
+// the test advances the clock.
 func (p *Server) WantCheck(name, pattern string) {
 	p.Helper()
 	for _, c := range MustCall(p, p.Control.As(api.SystemCaller).Diagnose).Checks {
 		if c.Name != name {
 			continue
 		}
-		if got := string(c.Status) + ": " + c.Message; !regexp.MustCompile(pattern).MatchString(got) || (c.Next == "") != (c.Status == api.CheckOK) {
+		got := string(c.Status) + ": " + c.Message
+		hasNextStep, needsNextStep := c.Next != "", c.Status != api.CheckOK
+		if !regexp.MustCompile(pattern).MatchString(got) || hasNextStep != needsNextStep {
 			p.Errorf("%s: got %q with the next step %q, want %q", name, got, c.Next, pattern)
 		}
 		return
@@ -57,7 +61,7 @@ func (p *Server) WantCheck(name, pattern string) {
 	p.Errorf("there is no check %s", name)
 }
 
-// ExecBehindItsBack runs SQL on the control plane's database.
+// ExecBehindItsBack runs SQL on the control plane's database, through a separate connection.
 func (p *Server) ExecBehindItsBack(statements string) {
 	p.Helper()
 	driver, source := "pgx", p.StoreURL
@@ -103,7 +107,8 @@ func (p *Server) WaitForGrant(node string, state api.GrantState) (g api.Grant) {
 	p.Helper()
 	p.WaitOnClock("the grant to be "+string(state), func() error {
 		all := MustCall(p, func(ctx context.Context) ([]api.Grant, error) { return p.Admin.NodeGrants(ctx, node) })
-		if g = all[len(all)-1]; g.State != state {
+		g = all[len(all)-1]
+		if g.State != state {
 			return fmt.Errorf("%+v", g)
 		}
 		return nil
@@ -111,7 +116,8 @@ func (p *Server) WaitForGrant(node string, state api.GrantState) (g api.Grant) {
 	return g
 }
 
-// WaitOnClock advances the control plane's clock, which retries follow, until check returns nil.
+// WaitOnClock waits until check returns nil. After each failure it advances the control plane's clock
+// by a second, so that the control plane's retries become due.
 func (p *Server) WaitOnClock(what string, check func() error) {
 	p.Helper()
 	var err error
@@ -155,10 +161,13 @@ func (p *Server) WaitForOverdue(n int) {
 	p.Helper()
 	p.WaitOnClock(fmt.Sprint(n, " overdue revocations"), func() error {
 		s, err := p.Admin.FleetStatus(p.Context(), api.StatusFilter{})
-		if err == nil && s.AttentionTotals[string(api.AttentionRevocationOverdue)] != n {
-			err = fmt.Errorf("%+v", s.Attention)
+		if err != nil {
+			return err
 		}
-		return err
+		if s.AttentionTotals[string(api.AttentionRevocationOverdue)] != n {
+			return fmt.Errorf("%+v", s.Attention)
+		}
+		return nil
 	})
 }
 
@@ -197,8 +206,8 @@ func (p *Server) WantErrorText(err error, text string) {
 	}
 }
 
-// SetEnrollmentImage adds a copy of from with the given name, kind and file roles,
-// and makes it the enrollment image.
+// SetEnrollmentImage adds an image with the given name and kind, and makes it the enrollment image. It
+// reuses the first files of the image from, and gives them the listed roles.
 func (p *Server) SetEnrollmentImage(from api.Image, name string, kind api.ImageKind, roles ...string) {
 	p.Helper()
 	variant := api.ImageVariant{Arch: "amd64"}

@@ -61,7 +61,12 @@ type BareMachine struct {
 // NewBareMachine returns machine n, booted and with two disks. It has not announced itself yet.
 func (p *Server) NewBareMachine(n int) *BareMachine {
 	p.Helper()
-	m := &BareMachine{Server: p, UUID: fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n), MAC: fmt.Sprintf("52:54:00:00:00:%02x", n), Serial: fmt.Sprintf("SN-%04d", n)}
+	m := &BareMachine{
+		Server: p,
+		UUID:   fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n),
+		MAC:    fmt.Sprintf("52:54:00:00:00:%02x", n),
+		Serial: fmt.Sprintf("SN-%04d", n),
+	}
 	for i := range 2 {
 		m.Disks = append(m.Disks, api.Disk{Path: fmt.Sprintf("/dev/vd%c", 'b'+i), Vendor: "ACME", Model: "Disk", Serial: fmt.Sprintf("D%d-%d", n, i),
 			Size: 8 << 30, Transport: "virtio"})
@@ -102,14 +107,19 @@ const BootPassword = "planted-bus-password"
 
 // Sysinfo returns the machine's description of its hardware.
 func (m *BareMachine) Sysinfo() json.RawMessage {
-	agent := map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch}
+	agent := map[string]any{
+		"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC,
+		"firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch,
+	}
 	if m.Revisions != nil {
 		agent["revisions"] = m.Revisions
 	}
+	bus := "guest:" + BootPassword + ":10.77.0.1:5672"
+	nic := map[string]any{"MAC Address": m.MAC, "ip4addr": m.Addr, "Link Status": "up", "NIC Names": []string{"admin"}}
 	b, err := json.Marshal(map[string]any{
 		"UUID": m.UUID, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.Serial, "MiB of Memory": 2048,
-		"Boot Parameters":    map[string]string{"muster.bus": "guest:" + BootPassword + ":10.77.0.1:5672", "rabbitmq": "guest:" + BootPassword + ":10.77.0.1:5672", "root_shadow": BootPassword},
-		"Network Interfaces": map[string]any{"eth0": map[string]any{"MAC Address": m.MAC, "ip4addr": m.Addr, "Link Status": "up", "NIC Names": []string{"admin"}}},
+		"Boot Parameters":    map[string]string{"muster.bus": bus, "rabbitmq": bus, "root_shadow": BootPassword},
+		"Network Interfaces": map[string]any{"eth0": nic},
 		"Muster":             agent,
 	})
 	m.Server.OK(err)
@@ -183,8 +193,8 @@ func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	return b
 }
 
-// Complete reports a successful setup. others lists additional NICs that the booter
-// saw.
+// Complete reports a successful setup. others lists the MAC addresses of additional NICs that the
+// booter saw.
 func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
 	return m.Server.Booter.SetupComplete(m.Server.Context(), m.UUID, api.SetupOutcome{
 		Attempt: b.Attempt, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Attempt), MACs: append(others, m.MAC)})
@@ -196,6 +206,7 @@ func (p *Server) TokenRequest(n int, hostname string, sysinfo json.RawMessage) a
 	return p.tokenRequestAs("", n, hostname, sysinfo)
 }
 
+// tokenRequestAs is TokenRequest with a token that enrolls the machine as an existing node, unless node is "".
 func (p *Server) tokenRequestAs(node string, n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
 	p.Helper()
 	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: node})
@@ -237,7 +248,8 @@ func (p *Server) MustRegister() api.RegisterReply {
 	p.Helper()
 	r, err := p.Register()
 	p.OK(err)
-	if r.State != api.Pending || len(r.ApprovalCode) != 7 || len(r.PollToken) != 32 || r.ApprovalCodeExpires == nil {
+	hasCode := len(r.ApprovalCode) == 7 && r.ApprovalCodeExpires != nil
+	if r.State != api.Pending || !hasCode || len(r.PollToken) != 32 {
 		p.Fatalf("registered: %+v", r)
 	}
 	p.AddSecrets(r.PollToken, r.ApprovalCode)

@@ -27,8 +27,8 @@ func (p *Server) Stopped() control.Config {
 	return control.Config{Dir: p.Dir, Store: p.StoreURL}
 }
 
-// RestartWithSystemClock restarts the control plane with its real clock, on a system whose
-// clock is ahead by the returned offset.
+// RestartWithSystemClock restarts the control plane with its production clock, on top of a system clock
+// that is ahead of real time by initial. The test can change that offset, in nanoseconds, through the result.
 func (p *Server) RestartWithSystemClock(initial time.Duration) *atomic.Int64 {
 	offset := new(atomic.Int64)
 	offset.Store(int64(initial))
@@ -61,14 +61,15 @@ func (p *Server) WhileStopped(f func(), agents ...*Agent) {
 	p.Start()
 	tok := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) })
 	p.Admin = p.Anonymous.WithToken(tok.Token)
-	p.Full = p.Admin // for declare, because keys are refused in recovery mode
+	p.Full = p.Admin // Declare uses p.Full, but API keys are refused in recovery mode
 	for _, h := range agents {
 		h.connect(p)
 	}
 }
 
 // CopyDatabase copies the database of a stopped control plane, and returns a function that puts
-// the copy back. On PostgreSQL that works while the control plane runs, like a failover.
+// the copy back. On PostgreSQL that function also works while the control plane runs, which simulates
+// a failover to a stale standby.
 func (p *Server) CopyDatabase() (restore func()) {
 	if p.StoreURL == "" {
 		file := filepath.Join(p.Dir, "muster.db")
@@ -89,7 +90,8 @@ func (p *Server) CopyDatabase() (restore func()) {
 	}
 }
 
-// ForgetHistory makes the state directory as old as the database, as restoring a whole machine does.
+// ForgetHistory deletes the audit checkpoints in the state directory, so that the control plane cannot
+// tell from them that its database was rolled back. Restoring a whole machine has the same effect.
 func (p *Server) ForgetHistory() { p.OK(os.RemoveAll(filepath.Join(p.Dir, "history"))) }
 
 // Recovery returns the state of recovery mode.

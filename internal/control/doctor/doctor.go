@@ -43,6 +43,7 @@ var doctorChecks = []struct {
 // checkTimeout is how long Diagnose waits for a check. It is below the clients' timeout.
 const checkTimeout = 15 * time.Second
 
+// Diagnose runs all checks, and returns their results together with this replica's settings.
 func (s *Service) Diagnose(ctx context.Context) (api.Diagnosis, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -52,7 +53,7 @@ func (s *Service) Diagnose(ctx context.Context) (api.Diagnosis, error) {
 	}}, nil
 }
 
-// runChecks runs the checks concurrently, so that one that hangs hides no other.
+// runChecks runs the checks concurrently, so that a check that hangs does not use up the others' time.
 func (s *Service) runChecks(ctx context.Context) []api.DoctorCheck {
 	results := make([]api.DoctorCheck, len(doctorChecks))
 	var running sync.WaitGroup
@@ -74,7 +75,8 @@ func (s *Service) runChecks(ctx context.Context) []api.DoctorCheck {
 	return results
 }
 
-// checkError returns the result of a check that could not run. Only a problem is safe to quote.
+// checkError returns the result of a check that could not run. It quotes the error only if that is an
+// api.Problem, because other errors may contain details that must stay out of a support bundle.
 func (s *Service) checkError(name string, err error) api.DoctorCheck {
 	s.Log.Warn("cannot run a check of muster doctor", "check", name, "error", err)
 	message := "could not be checked"
@@ -88,10 +90,12 @@ func okCheck(format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckOK, Message: fmt.Sprintf(format, args...)}
 }
 
+// warningCheck returns a warning with a formatted message. next tells the operator what to do.
 func warningCheck(next, format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckWarning, Message: fmt.Sprintf(format, args...), Next: next}
 }
 
+// failedCheck returns a failure with a formatted message. next tells the operator what to do.
 func failedCheck(next, format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckFailed, Message: fmt.Sprintf(format, args...), Next: next}
 }
@@ -99,7 +103,8 @@ func failedCheck(next, format string, args ...any) api.DoctorCheck {
 // maxFindings is the number of findings that one check describes.
 const maxFindings = 3
 
-// summarize returns one result for the findings of a check, worst first, or ok if there are none.
+// summarize combines the findings of a check into one result, which has the status of the worst finding
+// and describes the maxFindings worst. It returns ok if there are no findings.
 func summarize(findings []api.DoctorCheck, ok api.DoctorCheck) api.DoctorCheck {
 	if len(findings) == 0 {
 		return ok
@@ -107,7 +112,8 @@ func summarize(findings []api.DoctorCheck, ok api.DoctorCheck) api.DoctorCheck {
 	slices.SortStableFunc(findings, func(a, b api.DoctorCheck) int { return b.Status.Rank() - a.Status.Rank() })
 	var messages, steps []string
 	for _, f := range findings[:min(len(findings), maxFindings)] {
-		if messages = append(messages, f.Message); !slices.Contains(steps, f.Next) {
+		messages = append(messages, f.Message)
+		if !slices.Contains(steps, f.Next) {
 			steps = append(steps, f.Next)
 		}
 	}
@@ -130,9 +136,11 @@ func formatSpan(d time.Duration) string {
 	return api.Count(int64(d/time.Minute), "minute")
 }
 
-var doctorGauge = metrics.Gauge("muster_doctor_status", "The result of a check of `muster doctor`, at most five minutes old: 0 is ok, 1 a warning and 2 failed.", "check")
+var doctorGauge = metrics.Gauge("muster_doctor_status",
+	"The result of a check of `muster doctor`, at most five minutes old: 0 is ok, 1 a warning and 2 failed.", "check")
 
-// doctorMetricsTTL keeps scrapes from writing to the database and listing blobs every time.
+// doctorMetricsTTL is how long the results are cached for metrics. The checks write to the database
+// and list all blobs, which is too expensive for every scrape.
 const doctorMetricsTTL = 5 * time.Minute
 
 // newDoctorCollector returns a collector of the checks' results.

@@ -12,14 +12,14 @@ import (
 	"muster.internal/internal/control/status"
 )
 
-// Config holds the settings of the service.
+// Config holds the settings of this replica that a diagnosis reports.
 type Config struct {
 	Listen       string
 	Names        []string
 	SingleSignOn bool
 }
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service runs the checks on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg      Config

@@ -39,6 +39,8 @@ func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 	return okCheck("%s, %s, accepts writes", s.engineName(), display.Size(size)), nil
 }
 
+// checkDatabaseModule warns if the control plane's own database runs on one of its nodes, but no module
+// declares that. Only a module that declares the database is protected from removal.
 func (s *Service) checkDatabaseModule(ctx context.Context) (api.DoctorCheck, error) {
 	p, err := s.selfhost.DatabaseProtection(ctx, s.Now())
 	switch {
@@ -69,8 +71,8 @@ func (s *Service) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 }
 
 const (
-	criticalFreeBytes = 16e6
-	typicalImageBytes = 250e6
+	criticalFreeBytes = 16e6  // with less free space, the check fails
+	typicalImageBytes = 250e6 // with less space above the reserve, the check warns
 
 	makeRoomAdvice = "enlarge the file system, delete other programs' files, or remove unused images with muster image rm"
 )
@@ -102,10 +104,13 @@ const recentAuditEntries = 1000
 
 func (s *Service) checkAuditLog(ctx context.Context) (api.DoctorCheck, error) {
 	v, read, err := s.VerifyRecentAudit(ctx, recentAuditEntries)
-	if !v.OK {
-		return failedCheck("run muster audit verify, and find out who can write to the database", "%s", v.Reason), err
+	if err != nil {
+		return api.DoctorCheck{}, err
 	}
-	return okCheck("the hash chain of the newest %s is intact", api.Count(read, "entry", "entries")), err
+	if !v.OK {
+		return failedCheck("run muster audit verify, and find out who can write to the database", "%s", v.Reason), nil
+	}
+	return okCheck("the hash chain of the newest %s is intact", api.Count(read, "entry", "entries")), nil
 }
 
 func (s *Service) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
@@ -115,13 +120,17 @@ func (s *Service) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
 	}
 	const next = "review the differences with muster admin recovery show"
 	if r.Active {
-		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served", r.Since.UTC().Format(time.DateTime)), nil
+		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served",
+			r.Since.UTC().Format(time.DateTime)), nil
 	}
 	held, _, err := s.delivery.CountHolds(ctx)
-	if held > 0 {
-		return warningCheck(next, "%s held since the database went back in time", api.Count(held, "node is", "nodes are")), err
+	if err != nil {
+		return api.DoctorCheck{}, err
 	}
-	return okCheck("not in recovery mode"), err
+	if held > 0 {
+		return warningCheck(next, "%s held since the database went back in time", api.Count(held, "node is", "nodes are")), nil
+	}
+	return okCheck("not in recovery mode"), nil
 }
 
 // maxBackupAge allows a daily backup to be missed once.
@@ -129,21 +138,27 @@ const maxBackupAge = 2 * day
 
 func (s *Service) checkBackup(ctx context.Context) (api.DoctorCheck, error) {
 	at, err := s.LastBackup(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
 	const next = "run musterd backup on the control plane's host every day"
 	switch age := max(s.Now().Sub(at), 0); {
 	case at.IsZero():
-		return warningCheck(next, "no backup is recorded"), err
+		return warningCheck(next, "no backup is recorded"), nil
 	case clock.IsFuture(at, s.Now()):
-		return warningCheck(next, "the age of the last backup is unknown, because it is dated in the future"), err
+		return warningCheck(next, "the age of the last backup is unknown, because it is dated in the future"), nil
 	case age > maxBackupAge:
-		return warningCheck(next, "the last backup is %s old", formatSpan(age)), err
+		return warningCheck(next, "the last backup is %s old", formatSpan(age)), nil
 	default:
-		return okCheck("the last backup is %s old", formatSpan(age)), err
+		return okCheck("the last backup is %s old", formatSpan(age)), nil
 	}
 }
 
 func (s *Service) checkReplicas(ctx context.Context) (api.DoctorCheck, error) {
 	all, err := s.replicas.Replicas(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
 	var findings []api.DoctorCheck
 	running := 0
 	for _, r := range all {
@@ -152,13 +167,15 @@ func (s *Service) checkReplicas(ctx context.Context) (api.DoctorCheck, error) {
 			findings = append(findings, warningCheck("check musterd on that host, and its connection to the database",
 				"the replica on %s has not reported since %s UTC", r.Host, r.LastSeen.Format(time.DateTime)))
 		case api.ReplicaRunning:
-			if running++; r.Version != api.Build {
-				findings = append(findings, warningCheck("upgrade all replicas to the same version", "the replica on %s runs %s, and this one %s", r.Host, r.Version, api.Build))
+			running++
+			if r.Version != api.Build {
+				findings = append(findings, warningCheck("upgrade all replicas to the same version",
+					"the replica on %s runs %s, and this one %s", r.Host, r.Version, api.Build))
 			}
 		}
 	}
 	if running > 1 && !s.Blobs.Shared {
 		findings = append(findings, warningCheck(images.ShareBlobsAdvice, "this replica keeps images in its own directory"))
 	}
-	return summarize(findings, okCheck("%d running", running)), err
+	return summarize(findings, okCheck("%d running", running)), nil
 }

@@ -32,7 +32,8 @@ func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
 		}
 	}
 	ca, server := s.Authority.Expiry()
-	check("CA", ca, 180*day, "replace it with muster admin ca rotate") // every node must connect during a rotation
+	// The warning for the CA comes early, because a rotation ends only after every node has connected.
+	check("CA", ca, 180*day, "replace it with muster admin ca rotate")
 	check("server", server, 30*day, "musterd cannot renew it without the CA's key; finish the rotation with muster admin ca retire")
 	if s.SiteCert != nil {
 		check("site", s.SiteCert.Leaf().NotAfter, 14*day, "renew the files of --tls-cert and --tls-key")
@@ -40,13 +41,16 @@ func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
 	return summarize(findings, okCheck("time left: %s", strings.Join(lifetimes, ", "))), nil
 }
 
-// nodeCertificateNotice is when a node's certificate counts as expiring. An agent renews it
-// about a week earlier.
+// nodeCertificateNotice is how long before its expiry a node's certificate causes a warning. A working
+// agent renews its certificate about a week before that.
 const nodeCertificateNotice = 7 * day
 
 func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, error) {
 	now := s.Now()
 	nodes, err := s.delivery.FindOldCertificates(ctx, now.Add(nodeCertificateNotice-api.CertificateTTL))
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
 	var findings []api.DoctorCheck
 	for _, n := range nodes {
 		const next = "an agent renews its certificate when it connects, even an expired one; if it is connected, check its clock and its log"
@@ -56,12 +60,14 @@ func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, e
 			findings = append(findings, warningCheck(next, "that of node %s has expired", n.NodeID))
 		}
 	}
-	return summarize(findings, okCheck("none expires within %s", formatSpan(nodeCertificateNotice))), err
+	return summarize(findings, okCheck("none expires within %s", formatSpan(nodeCertificateNotice))), nil
 }
 
 // maxServerSkew is the tolerated difference between a replica's clock and the database server's.
 const maxServerSkew = 10 * time.Second
 
+// checkServerClocks checks that this replica's clock is plausible and agrees with its system clock. On
+// PostgreSQL, it also compares each running replica's clock with the database server's.
 func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error) {
 	doubt, err := s.ClockDoubt(ctx)
 	if err != nil {
@@ -79,6 +85,9 @@ func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error
 		return summarize(findings, okCheck("the system clock agrees with musterd's")), nil
 	}
 	replicas, err := s.replicas.Replicas(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
 	for _, r := range replicas {
 		offset := (time.Duration(r.ClockOffsetMillis) * time.Millisecond).Round(time.Second)
 		if r.Status != api.ReplicaRunning || offset.Abs() <= maxServerSkew {
@@ -91,7 +100,7 @@ func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error
 		findings = append(findings, warningCheck("synchronize both hosts with NTP, then restart that musterd",
 			"the clock of the replica on %s is %s %s the database server's", r.Host, offset.Abs(), direction))
 	}
-	return summarize(findings, okCheck("the replicas agree with the database server within %s", maxServerSkew)), err
+	return summarize(findings, okCheck("the replicas agree with the database server within %s", maxServerSkew)), nil
 }
 
 func (s *Service) checkNodeClocks(ctx context.Context) (api.DoctorCheck, error) {
@@ -102,7 +111,8 @@ func (s *Service) checkBooterClocks(ctx context.Context) (api.DoctorCheck, error
 	return s.checkClocksOf(ctx, api.RefBooter, "running booters")
 }
 
-// checkClocksOf summarizes the fleet status's items about the clocks of one kind of object.
+// checkClocksOf reports the clock skews that the fleet status lists for nodes or for booters. objects
+// names them in the message for a check that passes.
 func (s *Service) checkClocksOf(ctx context.Context, kind api.RefKind, objects string) (api.DoctorCheck, error) {
 	snapshot, err := s.status.FleetSnapshot(ctx)
 	if err != nil {

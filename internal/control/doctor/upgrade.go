@@ -12,7 +12,7 @@ import (
 )
 
 // checkUpgrade counts the booters and agents that run another version than this replica. Older
-// ones are supported, so only an agent that is known to be newer is a warning.
+// versions are supported, so it warns only about agents whose capability is higher than musterd's.
 func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
 	booters, err := s.netboot.Booters(ctx)
 	if err != nil {
@@ -22,12 +22,14 @@ func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
 	if err != nil {
 		return api.DoctorCheck{}, err
 	}
-	booterVersions, agentVersions, newer := map[string]int{}, map[string]int{}, 0
+	booterVersions, agentVersions := map[string]int{}, map[string]int{}
+	newer := 0
 	for _, b := range booters {
 		booterVersions[b.Version]++
 	}
 	for _, a := range agents {
-		if agentVersions[a.Version] += a.Nodes; a.Capability > api.Capability {
+		agentVersions[a.Version] += a.Nodes
+		if a.Capability > api.Capability {
 			newer += a.Nodes
 		}
 	}
@@ -42,7 +44,9 @@ func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
 	return okCheck("not on %s: %s", api.Build, strings.Join(others, ", ")), nil
 }
 
-// describeOtherVersions describes the counts of all versions but this program's, most common first.
+// describeOtherVersions returns phrases such as "3 agents (1.2)" for the versions that differ from
+// musterd's, most common first. counts is keyed by version. The versions beyond the first maxFindings
+// share one phrase.
 func describeOtherVersions(program string, counts map[string]int) (parts []string) {
 	versions := slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(counts[b]-counts[a], cmp.Compare(a, b)) })
 	rest := 0

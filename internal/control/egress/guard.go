@@ -23,8 +23,15 @@ var refused = []struct {
 	{"an unspecified", prefixes("0.0.0.0/8", "::/96")}, // Linux connects these to the host itself
 	{"a link-local", prefixes("169.254.0.0/16", "fe80::/10")},
 	{"a multicast or broadcast", prefixes("224.0.0.0/4", "255.255.255.255/32", "ff00::/8")},
-	// Most clouds use 169.254.169.254. These are Alibaba, Azure, Oracle, AWS, Google and Oracle.
-	{"a cloud metadata", prefixes("100.100.100.200/32", "168.63.129.16/32", "192.0.0.192/32", "fd00:ec2::/32", "fd20:ce::254/128", "fd00:c1::a9fe:a9fe/128")},
+	// Most clouds serve metadata at 169.254.169.254, which is link-local. These are the exceptions.
+	{"a cloud metadata", prefixes(
+		"100.100.100.200/32",     // Alibaba
+		"168.63.129.16/32",       // Azure
+		"192.0.0.192/32",         // Oracle
+		"fd00:ec2::/32",          // AWS
+		"fd20:ce::254/128",       // Google
+		"fd00:c1::a9fe:a9fe/128", // Oracle
+	)},
 }
 
 // nat64 is the well-known prefix of IPv6 addresses that a gateway translates to IPv4 (RFC 6052).
@@ -48,7 +55,8 @@ func (s *Sender) checkAddr(addr netip.Addr) error {
 }
 
 // Resolve returns an address of host, for a caller that connects by itself. It returns a
-// *RefusedError if any of them is refused. flag is the option of musterd that sets allowed.
+// *RefusedError if any address of host is in a refused network and not in allowed. flag is the option
+// of musterd that sets allowed, which the error suggests.
 func Resolve(ctx context.Context, host string, allowed []netip.Prefix, flag string) (netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -64,9 +72,13 @@ func Resolve(ctx context.Context, host string, allowed []netip.Prefix, flag stri
 	return addrs[0].Unmap(), nil
 }
 
+// checkAllowed returns a *RefusedError if addr is in a refused network and not in allowed. The error
+// suggests the musterd option flag.
 func checkAllowed(addr netip.Addr, allowed []netip.Prefix, flag string) error {
-	addr = addr.WithZone("").Unmap() // a prefix contains neither zoned nor mapped addresses
-	if b := addr.As16(); nat64.Contains(addr) {
+	addr = addr.WithZone("").Unmap() // Prefix.Contains never matches a zoned or an IPv4-mapped address
+	if nat64.Contains(addr) {
+		// Check the IPv4 address that the gateway would connect to, which is in the last four bytes.
+		b := addr.As16()
 		addr = netip.AddrFrom4([4]byte(b[12:]))
 	}
 	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
@@ -75,14 +87,16 @@ func checkAllowed(addr netip.Addr, allowed []netip.Prefix, flag string) error {
 	}
 	for _, r := range refused {
 		if slices.ContainsFunc(r.networks, contains) {
-			return &RefusedError{fmt.Sprintf("%s is %s address; to allow it, start musterd with %s %s", addr, r.class, flag, netip.PrefixFrom(addr, addr.BitLen()))}
+			single := netip.PrefixFrom(addr, addr.BitLen())
+			return &RefusedError{fmt.Sprintf("%s is %s address; to allow it, start musterd with %s %s", addr, r.class, flag, single)}
 		}
 	}
 	return nil
 }
 
-// checkDial runs between name resolution and connect(2), so a name that resolves differently
-// each time (DNS rebinding) cannot bypass it.
+// checkDial is the net.Dialer.Control function that refuses forbidden addresses. It runs between name
+// resolution and connect(2), so a name that resolves differently each time (DNS rebinding) cannot
+// bypass the check.
 func (s *Sender) checkDial(_, address string, _ syscall.RawConn) error {
 	target, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -105,7 +119,7 @@ func (s *Sender) CheckHost(ctx context.Context, host string) error {
 		return &RefusedError{"the host is neither a name nor an IP address in standard notation"}
 	}
 	if name := strings.ToLower(strings.TrimSuffix(host, ".")); name == "localhost" || strings.HasSuffix(name, ".localhost") {
-		return s.checkAddr(netip.AddrFrom4([4]byte{127, 0, 0, 1})) // RFC 6761
+		return s.checkAddr(netip.AddrFrom4([4]byte{127, 0, 0, 1})) // RFC 6761 reserves these names for loopback
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

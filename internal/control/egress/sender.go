@@ -75,10 +75,21 @@ var errInvalidURL = errors.New("the URL must have the form http[s]://HOST[:PORT]
 // ParseURL parses an http or https URL. Its error does not quote the URL.
 func ParseURL(rawURL string) (*url.URL, error) {
 	u, err := url.Parse(rawURL)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+	if err != nil {
 		return nil, errInvalidURL
 	}
-	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	if !isHTTP || u.Hostname() == "" {
+		return nil, errInvalidURL
+	}
+	if u.Port() == "" {
+		return u, nil
+	}
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	if err != nil {
+		return nil, errInvalidURL
+	}
+	if port == 0 {
 		return nil, errInvalidURL
 	}
 	return u, nil
@@ -119,7 +130,8 @@ func (s *Sender) Post(ctx context.Context, rawURL string, header http.Header, bo
 	return resp.StatusCode, fmt.Errorf("%s returned %s", u.Host, status)
 }
 
-// Do sends a request and returns the response's status and body. Any status is a response.
+// Do sends a request and returns the response's status and body. Unlike Post, it does not
+// treat any status as an error.
 func (s *Sender) Do(req *http.Request) (status int, body []byte, err error) {
 	ctx, cancel := context.WithTimeout(req.Context(), Timeout)
 	defer cancel()

@@ -15,7 +15,7 @@ func (s *Service) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[a
 	if err != nil {
 		return page, err
 	}
-	watched := ""
+	watched := "" // the subject whose changes end the wait; "" stands for any subject
 	if len(q.Subjects) == 1 {
 		watched = q.Subjects[0]
 	}
@@ -25,44 +25,57 @@ func (s *Service) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[a
 		} else {
 			var found db.AuditPage
 			found, err = s.SearchAudit(ctx, q, f.Paging, f.NewestFirst)
-			if page = found.Page; !f.NewestFirst {
-				f.After = found.End // do not examine the same entries after each change
+			page = found.Page
+			if !f.NewestFirst {
+				f.After = found.End // the next attempt continues where this search ended
 			}
 		}
 		return len(page.Items) > 0 || page.Next != "", err
 	})
-	if err == nil && f.WithNames {
+	if err != nil {
+		return page, err
+	}
+	if f.WithNames {
 		err = s.addNames(ctx, page.Items)
 	}
 	return page, err
 }
 
+// VerifyAudit verifies the hash chain of the whole audit log, including its archives, and checks that
+// the log still has the entries of its signed checkpoints.
 func (s *Service) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	v, err := s.verifyAudit(ctx)
-	if err == nil {
-		err = s.checkAuditCheckpoints(ctx, &v)
+	if err != nil {
+		return v, err
 	}
+	err = s.checkAuditCheckpoints(ctx, &v)
 	return v, err
 }
 
+// AuditCheckpoint returns a signed checkpoint of the audit log, and the key that verifies it.
 func (s *Service) AuditCheckpoint(ctx context.Context) (api.AuditCheckpoint, error) {
 	signed, err := s.History.Checkpoint(ctx)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeRecovery { // retrying would not help
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeRecovery {
+		// Recovery mode lasts until an admin ends it, so report a conflict, which clients do not retry.
 		err = api.Problemf(api.CodeConflict, "cannot sign a checkpoint: %s", p.Detail)
 	}
 	return api.AuditCheckpoint{Checkpoint: signed, PublicKey: s.Signer.PublicKey()}, err
 }
 
-// checkAuditCheckpoints fails a verdict if the audit log lacks a signed checkpoint, and no admin
-// has accepted that.
+// checkAuditCheckpoints turns v into a failure if the audit log lacks an entry that a signed checkpoint
+// names, unless an admin has accepted the loss by ending recovery mode.
 func (s *Service) checkAuditCheckpoints(ctx context.Context, v *api.AuditVerdict) error {
 	if _, err := s.History.Current(ctx); err != nil {
 		return err
 	}
 	r, err := s.recovery.LatestRecovery(ctx)
-	if err == nil && v.OK && r.Active && r.LostSeq > 0 {
-		v.OK, v.BrokenAt = false, min(r.LostSeq, r.RestoredSeq+1)
-		v.Reason = fmt.Sprintf("the log lacks entry %d of a signed checkpoint, so it was truncated, rewritten or restored; see muster admin recovery show", r.LostSeq)
+	if err != nil {
+		return err
 	}
-	return err
+	if v.OK && r.Active && r.LostSeq > 0 {
+		v.OK, v.BrokenAt = false, min(r.LostSeq, r.RestoredSeq+1)
+		v.Reason = fmt.Sprintf("the log lacks entry %d of a signed checkpoint, so it was truncated, rewritten or restored; "+
+			"see muster admin recovery show", r.LostSeq)
+	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ import (
 const DefaultAuditRetention = 365 * 24 * time.Hour
 
 const (
-	// MaxArchiveEntries limits an archive, and with it the transaction that deletes its entries.
+	// MaxArchiveEntries is the most entries in one archive. It also bounds the transaction that deletes them.
 	MaxArchiveEntries = 5000
 	// MinLiveEntries is the number of newest entries that are never archived, however old.
 	MinLiveEntries = 100
@@ -34,11 +35,13 @@ const (
 
 // ArchiveAudit moves the audit entries that are past their retention to the blob store.
 func (s *Service) ArchiveAudit(ctx context.Context) error {
-	// Whole days give one archive a day, and the same ones on every replica.
+	// Rounding the cutoff to a whole day produces one archive a day, and makes all replicas choose the
+	// same boundaries.
 	return s.ArchiveAuditBefore(ctx, s.Now().Add(-s.auditRetention).Truncate(24*time.Hour))
 }
 
-// ArchiveAuditBefore moves the entries from before a time to the blob store, except for the MinLiveEntries newest.
+// ArchiveAuditBefore moves the entries that are older than cutoff to the blob store. The newest
+// MinLiveEntries entries always stay in the database.
 func (s *Service) ArchiveAuditBefore(ctx context.Context, cutoff time.Time) error {
 	previous, ends, err := s.planArchives(ctx, cutoff)
 	if err != nil {
@@ -58,32 +61,50 @@ func (s *Service) ArchiveAuditBefore(ctx context.Context, cutoff time.Time) erro
 	return nil
 }
 
-// planArchives returns the newest archive and the last entry of each archive that is due. It
-// verifies the log first, because a signature on an archive must not vouch for altered entries.
+// planArchives divides the entries that are older than cutoff into new archives. It returns the newest
+// existing archive, and the position of the last entry of each new archive. It verifies the log as it
+// reads, because a signature on an archive must not vouch for altered entries.
 func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous db.Archive, ends []db.Position, err error) {
 	now := s.Now()
 	head, err := s.Position(ctx)
 	if err != nil {
 		return previous, nil, err
 	}
-	// An entry from the future came from a wrong clock, and must not hold back older ones after it.
 	mustStay := func(e api.AuditEntry) bool {
-		return e.Seq > head.Seq-MinLiveEntries || !e.At.Before(cutoff) && e.At.Before(now.Add(DefaultAuditRetention))
+		if e.Seq > head.Seq-MinLiveEntries {
+			return true
+		}
+		// An entry that is dated far in the future came from a wrong clock. It must not keep the old
+		// entries after it from being archived.
+		isFarFuture := !e.At.Before(now.Add(DefaultAuditRetention))
+		return !e.At.Before(cutoff) && !isFarFuture
 	}
 	oldest, err := s.AuditAfter(ctx, 0, "", 1)
-	if err != nil || len(oldest) == 0 || mustStay(oldest[0]) {
+	if err != nil {
 		return previous, nil, err
 	}
-	var stopped, hasHead bool
-	var start int64
-	var lastOld db.Position
+	if len(oldest) == 0 || mustStay(oldest[0]) {
+		return previous, nil, nil // nothing is due, so the log need not be read
+	}
+
+	// Walk the log, and end an archive after every MaxArchiveEntries entries until one entry must stay.
+	var (
+		stopped bool        // an entry that must stay has been seen
+		hasHead bool        // the log still contains the head that was read above
+		start   int64       // the sequence number before the oldest entry in the database
+		lastOld db.Position // the last entry to archive
+	)
 	v, previous, err := s.WalkAudit(ctx, func(e api.AuditEntry, first bool) {
-		if first {
-			stopped, hasHead, start, lastOld, ends = false, false, e.Seq-1, db.Position{}, nil
+		if first { // the walk may start over
+			stopped, hasHead = false, false
+			start = e.Seq - 1
+			lastOld = db.Position{}
+			ends = nil
 		}
 		at := db.Position{Seq: e.Seq, Hash: e.Hash}
 		hasHead = hasHead || at == head
-		if stopped = stopped || mustStay(e); stopped {
+		stopped = stopped || mustStay(e)
+		if stopped {
 			return
 		}
 		if e.At.Before(cutoff) {
@@ -101,37 +122,50 @@ func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous 
 	case lastOld.Seq == 0:
 		return previous, nil, nil
 	}
-	ends = append(slices.DeleteFunc(ends, func(p db.Position) bool { return p.Seq >= lastOld.Seq }), lastOld)
+
+	// The last archive ends with the last old entry.
+	ends = slices.DeleteFunc(ends, func(p db.Position) bool { return p.Seq >= lastOld.Seq })
+	ends = append(ends, lastOld)
 	return previous, ends, s.checkArchivesContinue(ctx, previous)
 }
 
-// checkArchivesContinue returns an error unless a new archive may follow previous.
+// checkArchivesContinue returns an error if a new archive must not follow previous, because previous
+// is missing from the storage or cannot be trusted. The zero Archive means that there is none yet.
 func (s *Service) checkArchivesContinue(ctx context.Context, previous db.Archive) error {
 	if previous.Last == 0 {
 		return nil
 	}
 	if previous.Sealed(s.Signer.Verifier) {
 		found, err := blob.Exists(ctx, s.Blobs.Audit, previous.Digest)
-		if err == nil && !found {
-			err = errors.New(s.missingArchive(previous))
+		if err != nil {
+			return err
 		}
+		if !found {
+			return errors.New(s.missingArchive(previous))
+		}
+		return nil
+	}
+	// The signature on the archive's database row is invalid: either the row is forged, or the signing
+	// key was lost with the master key. In both cases it is safe to continue if no entry is missing.
+	v, err := s.verifyArchives(ctx, previous)
+	if err != nil {
 		return err
 	}
-	// The row is forged, or the signing key was lost with the master key. If no entry is
-	// missing, it does not matter which.
-	v, err := s.verifyArchives(ctx, previous)
-	if err == nil && !v.OK {
-		err = fmt.Errorf("the archives are not intact (%s); run muster audit verify", v.Reason)
+	if !v.OK {
+		return fmt.Errorf("the archives are not intact (%s); run muster audit verify", v.Reason)
 	}
-	return err
+	return nil
 }
 
+// missingArchive returns the message for an archive that the blob store lacks.
 func (s *Service) missingArchive(a db.Archive) string {
-	return fmt.Sprintf("the archive of entries %d to %d (%s) is not in %s; restore it from a backup, and give musterd replicas the same storage", a.First, a.Last, a.Digest, s.Blobs.Audit)
+	return fmt.Sprintf("the archive of entries %d to %d (%s) is not in %s; "+
+		"restore it from a backup, and give musterd replicas the same storage", a.First, a.Last, a.Digest, s.Blobs.Audit)
 }
 
-// addArchive stores a, reads it back, and only then deletes its entries. A blob that ends up
-// unused stays, because another replica or a backup may refer to it.
+// addArchive writes the archive a to the blob store, reads it back, and only then deletes its entries
+// from the database. After a failure the blob is not removed, because another replica or a backup may
+// refer to an identical blob.
 func (s *Service) addArchive(ctx context.Context, previous, a db.Archive) error {
 	content, err := s.encodeArchive(ctx, a)
 	if err != nil {
@@ -159,7 +193,8 @@ func (s *Service) addArchive(ctx context.Context, previous, a db.Archive) error 
 	return s.RecordAuditArchive(ctx, s.Now(), a, excerpts)
 }
 
-// encodeArchive returns a's entries as a compressed export.
+// encodeArchive returns the content of the archive a: its entries as JSON lines, followed by a signed
+// checkpoint, all compressed with gzip.
 func (s *Service) encodeArchive(ctx context.Context, a db.Archive) ([]byte, error) {
 	var content bytes.Buffer
 	w := gzip.NewWriter(&content)
@@ -172,16 +207,18 @@ func (s *Service) encodeArchive(ctx context.Context, a db.Archive) ([]byte, erro
 		if len(entries) == 0 {
 			break
 		}
-		for _, last = range entries {
-			if err := audit.WriteLine(w, last); err != nil {
+		for _, e := range entries {
+			if err := audit.WriteLine(w, e); err != nil {
 				return nil, err
 			}
+			last = e
 		}
 	}
 	if last.Hash != a.Hash {
 		return nil, errors.New("they changed after they were verified")
 	}
-	// The entry's own time makes the content the same on every replica.
+	// The checkpoint has the last entry's time instead of the current time, so that every replica
+	// produces the same content.
 	signed, err := s.Signer.Sign(checkpoint.Checkpoint{Seq: a.Last, Hash: a.Hash, At: last.At})
 	if err != nil {
 		return nil, err
@@ -190,9 +227,9 @@ func (s *Service) encodeArchive(ctx context.Context, a db.Archive) ([]byte, erro
 	return content.Bytes(), err
 }
 
-// readArchive verifies an archive and calls visit for its entries. They count only if the verdict
-// is OK. previous is the hash of the entry before the archive, or "" to accept any. An error means
-// that the storage failed.
+// readArchive verifies an archive and calls visit for its entries. The caller may trust those entries
+// only if the verdict is OK. previous is the hash of the entry before the archive, or "" to accept any
+// hash. A missing or damaged archive gives a failed verdict; an error means that the storage failed.
 func (s *Service) readArchive(ctx context.Context, a db.Archive, previous string, visit func(api.AuditEntry)) (api.AuditVerdict, error) {
 	broken := func(reason string) (api.AuditVerdict, error) {
 		return api.AuditVerdict{VerifiedTo: a.First - 1, Head: previous, BrokenAt: a.First, Reason: reason}, nil
@@ -208,17 +245,15 @@ func (s *Service) readArchive(ctx context.Context, a db.Archive, previous string
 		return api.AuditVerdict{}, err
 	}
 	defer stored.Close()
-	var v audit.FileVerdict
-	start := previous
-	r, err := gzip.NewReader(stored)
-	if err == nil {
-		v, err = audit.ReadFile(r, audit.Known{After: a.First - 1, Signed: true}, func(e api.AuditEntry) {
-			if e.Seq == a.First {
-				start = e.PrevHash
-			}
-			visit(e)
-		})
-	}
+	start := previous // the hash that the archive's first entry follows
+	v, err := readCompressed(stored, audit.Known{After: a.First - 1, Signed: true}, func(e api.AuditEntry) {
+		if e.Seq == a.First {
+			start = e.PrevHash
+		}
+		visit(e)
+	})
+	startMatches := previous == "" || start == previous
+	endMatches := v.VerifiedTo == a.Last && v.Head == a.Hash
 	switch {
 	case errors.Is(err, blob.ErrUnavailable), err != nil && ctx.Err() != nil:
 		return api.AuditVerdict{}, err
@@ -226,13 +261,22 @@ func (s *Service) readArchive(ctx context.Context, a db.Archive, previous string
 		return damaged(err)
 	case !v.OK:
 		return damaged(v.Reason)
-	case v.VerifiedTo != a.Last || v.Head != a.Hash || previous != "" && start != previous:
+	case !startMatches || !endMatches:
 		return damaged("it belongs to another log")
 	}
 	return v.AuditVerdict, nil
 }
 
-// verifyArchives verifies the chain from its first entry to the end of newest.
+// readCompressed is audit.ReadFile for content that is compressed with gzip.
+func readCompressed(content io.Reader, known audit.Known, visit func(api.AuditEntry)) (audit.FileVerdict, error) {
+	r, err := gzip.NewReader(content)
+	if err != nil {
+		return audit.FileVerdict{}, err
+	}
+	return audit.ReadFile(r, known, visit)
+}
+
+// verifyArchives verifies the hash chain through all archives, from entry 1 to the end of newest.
 func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.AuditVerdict, error) {
 	v := api.AuditVerdict{OK: true}
 	for v.OK && v.VerifiedTo < newest.Last {
@@ -240,7 +284,9 @@ func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.Au
 		if err != nil {
 			return v, err
 		}
-		if len(next) == 0 || next[0].First != v.VerifiedTo+1 || next[0].Last >= newest.Last && next[0] != newest {
+		// Each archive must begin where the previous archive ended, and the final archive must be newest.
+		isContiguous := len(next) > 0 && next[0].First == v.VerifiedTo+1
+		if !isContiguous || (next[0].Last >= newest.Last && next[0] != newest) {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1
 			v.Reason = fmt.Sprintf("entry %d is missing: it is neither in the database nor in an archive", v.BrokenAt)
 			break
@@ -258,17 +304,23 @@ func (s *Service) verifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	if err != nil {
 		return live, err
 	}
-	if archived, err := s.verifyArchives(ctx, newest); err != nil || !archived.OK {
+	archived, err := s.verifyArchives(ctx, newest)
+	if err != nil {
 		return archived, s.archiveProblem(err)
 	}
+	if !archived.OK {
+		return archived, nil
+	}
 	if live.OK && newest.Last > 0 && !newest.Sealed(s.Signer.Verifier) {
-		return api.AuditVerdict{BrokenAt: newest.First, VerifiedTo: newest.First - 1,
-			Reason: fmt.Sprintf("entries up to %d are intact, but this control plane did not archive them; that is expected only from musterd adopt-master-key until the next archive", newest.Last)}, nil
+		reason := fmt.Sprintf("entries up to %d are intact, but this control plane did not archive them; "+
+			"that is expected only from musterd adopt-master-key until the next archive", newest.Last)
+		return api.AuditVerdict{BrokenAt: newest.First, VerifiedTo: newest.First - 1, Reason: reason}, nil
 	}
 	return live, nil
 }
 
-// archiveProblem converts a failure of the blob store for the caller.
+// archiveProblem logs a failure of the S3 storage, and returns an API problem without its details.
+// It returns any other error unchanged.
 func (s *Service) archiveProblem(err error) error {
 	if !errors.Is(err, blob.ErrUnavailable) {
 		return err
@@ -277,7 +329,8 @@ func (s *Service) archiveProblem(err error) error {
 	return api.Problemf(api.CodeUnavailable, "cannot read the audit archives: %v; see the musterd log, then try again", blob.ErrUnavailable)
 }
 
-// auditWithArchives returns one page of the whole log. A page ends with its archive.
+// auditWithArchives returns one page of the audit log, from an archive if the page's entries have left
+// the database. A page never spans two archives, so it may be short or empty and still have a next page.
 func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter, q audit.Query) (api.Page[api.AuditEntry], error) {
 	page := api.Page[api.AuditEntry]{}
 	if f.NewestFirst {
@@ -288,40 +341,50 @@ func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter, q au
 	if err != nil {
 		return page, err
 	}
-	if live, err := s.SearchAudit(ctx, q, f.Paging, false); !api.IsCode(err, api.CodeGone) {
+	// CodeGone means that the entries after the cursor have been archived.
+	live, err := s.SearchAudit(ctx, q, f.Paging, false)
+	if !api.IsCode(err, api.CodeGone) {
 		return live.Page, err
 	}
 	next, err := s.ArchivesAfter(ctx, after, 1)
-	if err != nil || len(next) == 0 {
+	if err != nil {
 		return page, err
 	}
-	end, limit := next[0].Last, cmp.Or(f.Limit, api.DefaultPageSize)
+	if len(next) == 0 {
+		return page, nil
+	}
+	end := next[0].Last // the last entry that this page covers
+	limit := cmp.Or(f.Limit, api.DefaultPageSize)
 	v, err := s.readArchive(ctx, next[0], "", func(e api.AuditEntry) {
 		if e.Seq > after && len(page.Items) < limit && q.Matches(e) {
-			if page.Items = append(page.Items, e); len(page.Items) == limit {
+			page.Items = append(page.Items, e)
+			if len(page.Items) == limit {
 				end = e.Seq
 			}
 		}
 	})
-	if err == nil && !v.OK {
-		err = api.Problemf(api.CodeGone, "cannot read archived audit entries: %s", v.Reason)
-	}
 	page.Next = api.AfterSeq(end).After
-	return page, s.archiveProblem(err)
+	if err != nil {
+		return page, s.archiveProblem(err)
+	}
+	if !v.OK {
+		return page, api.Problemf(api.CodeGone, "cannot read archived audit entries: %s", v.Reason)
+	}
+	return page, nil
 }
 
 // actionArchiveAudit is the audit action that records a new archive.
 const actionArchiveAudit = "archive_audit"
 
-// isAuditExcerpt reports whether the database must keep a copy of e when e is archived. It
-// covers every query that uses db.SelectWithExcerpts.
+// isAuditExcerpt reports whether the database must keep a copy of e when e is archived. It must be
+// true for every entry that a query with db.SelectWithExcerpts needs.
 func isAuditExcerpt(e api.AuditEntry) bool {
 	switch subjectType, _, _ := strings.Cut(e.Subject, "/"); {
-	case e.Seq == 1: // the planner's seed
+	case e.Seq == 1: // the planner derives its random seed from the first entry
 		return true
 	case subjectType == "registration":
 		return lifecycle.MayExtend(e)
-	case subjectType == "node", subjectType == "disk": // for a repeated expunge
+	case subjectType == "node", subjectType == "disk": // a repeated expunge request looks up the original
 		return e.Action == string(lifecycle.Expunge) || e.Action == string(lifecycle.ExpungeDisk)
 	}
 	return e.Subject == "store" && e.Action == "backup" // for LastBackup

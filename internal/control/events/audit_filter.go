@@ -15,11 +15,12 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// subjectTypes lists the types of all subjects. Webhooks do not receive refused requests.
+// subjectTypes lists the types of all audit subjects: those that webhooks can receive, and the type of
+// refused requests.
 var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffix(api.RefusalSubjectPrefix, "/"))
 
 // resolveAuditFilter replaces the names in a filter with the subjects and actor that the log uses
-// for them. Whatever it does not know, and a filter that cannot match, is a CodeInvalid problem.
+// for them. It returns a CodeInvalid problem for an unknown name, and for a filter that can never match.
 func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q audit.Query, err error) {
 	q = audit.Query{Kind: f.Kind, People: f.People, Text: strings.TrimSpace(f.Search)}
 	if f.Kind != "" {
@@ -43,18 +44,26 @@ func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q 
 	if f.Kind != "" && f.Subject != "" && !slices.ContainsFunc(q.Subjects, hasType) {
 		return q, api.Invalid("kind", "%.70q has no entries of the type %s; leave out the kind or the subject", f.Subject, subjectType)
 	}
-	q.Actor, err = s.resolveActor(ctx, f.Actor, f.Archived)
-	if err == nil && f.People && f.Actor != "" && f.Subject == "" && !strings.HasPrefix(q.Actor, "operator:") {
-		err = api.Invalid("people", "the actor %.70q is not a person; leave out one of the two filters", f.Actor)
+	if q.Actor, err = s.resolveActor(ctx, f.Actor, f.Archived); err != nil {
+		return q, err
 	}
-	return q, err
+	actorIsNotPerson := f.Actor != "" && !strings.HasPrefix(q.Actor, "operator:")
+	if f.People && f.Subject == "" && actorIsNotPerson {
+		return q, api.Invalid("people", "the actor %.70q is not a person; leave out one of the two filters", f.Actor)
+	}
+	return q, nil
 }
 
-// checkUntil returns a problem if all entries before a time are in the archives.
+// checkUntil returns a problem if all entries before until have been archived, because a search of the
+// database would then misleadingly find nothing.
 func (s *Service) checkUntil(ctx context.Context, until time.Time) error {
 	oldest, err := s.AuditAfter(ctx, 0, "", 1)
-	if err != nil || len(oldest) == 0 || oldest[0].Seq == 1 || oldest[0].At.Before(until) {
+	if err != nil {
 		return err
+	}
+	hasArchives := len(oldest) > 0 && oldest[0].Seq != 1
+	if !hasArchives || oldest[0].At.Before(until) {
+		return nil
 	}
 	return api.Invalid("until", "the entries before %s UTC have been archived; search them with muster audit export",
 		oldest[0].At.UTC().Format(time.DateTime))
@@ -64,13 +73,18 @@ func (s *Service) checkUntil(ctx context.Context, until time.Time) error {
 // for everything that belongs to the machine.
 func (s *Service) resolveSubjects(ctx context.Context, f api.AuditFilter) ([]string, error) {
 	subject, err := s.resolveSubject(ctx, f.Subject, f.Wait > 0, f.Archived)
-	if err != nil || subject == "" {
+	if err != nil {
 		return nil, err
 	}
+	if subject == "" {
+		return nil, nil // the filter names no subject
+	}
 	if !strings.Contains(f.Subject, "/") {
-		if uuid, err := s.machineOf(ctx, subject); err != nil {
+		uuid, err := s.machineOf(ctx, subject)
+		if err != nil {
 			return nil, err
-		} else if uuid != "" {
+		}
+		if uuid != "" {
 			return s.MachineSubjects(ctx, uuid)
 		}
 	}
@@ -85,18 +99,30 @@ func checkKindPrefix(prefix string) error {
 	return audit.CheckKindPrefix("kind", prefix, subjectTypes)
 }
 
-// resolveSubject returns the subject that TYPE/NAME or NAME stands for. A reader who waits may
-// name a machine or a refusal that is yet to come.
+// resolveSubject returns the audit subject that ref, which is TYPE/NAME or NAME, stands for. An empty
+// ref gives an empty subject.
+//
+// An unknown ref is an error, with two exceptions for the form TYPE/NAME. If the caller waits for new
+// entries, ref may name a machine or a refused request that has no entry yet. If the caller searches
+// the archives, ref may be a subject that occurs only there.
 func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archived bool) (string, error) {
-	if subject, err := s.findSubject(ctx, ref); err != nil || subject != "" || ref == "" {
-		return subject, err
+	subject, err := s.findSubject(ctx, ref)
+	if err != nil {
+		return "", err
+	}
+	if subject != "" || ref == "" {
+		return subject, nil
 	}
 	switch subjectType, name, hasType := strings.Cut(ref, "/"); {
 	case hasType && waits && mayAppear(subjectType, name):
 		return ref, nil
 	case hasType && archived:
-		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
-			return ref, err
+		newest, err := s.NewestArchive(ctx)
+		if err != nil {
+			return "", err
+		}
+		if newest.Last > 0 {
+			return ref, nil
 		}
 	}
 	return "", api.Invalid("subject", "nothing is named %.70q, and no audit entry outside the archives is about it; "+
@@ -105,9 +131,15 @@ func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archive
 
 // findSubject returns the subject that TYPE/NAME or NAME stands for, or "" if there is none.
 func (s *Service) findSubject(ctx context.Context, ref string) (string, error) {
-	if known, err := s.HasAuditSubject(ctx, ref); err != nil || known || ref == "" {
-		return ref, err
+	known, err := s.HasAuditSubject(ctx, ref)
+	if err != nil {
+		return "", err
 	}
+	if known || ref == "" {
+		return ref, nil
+	}
+
+	// Look the name up among the objects of the given type, or else of all types.
 	types, name := subjectTypes, ref
 	subjectType, rest, hasType := strings.Cut(ref, "/")
 	if hasType {
@@ -126,14 +158,16 @@ func (s *Service) findSubject(ctx context.Context, ref string) (string, error) {
 			found = append(found, t+"/"+id)
 		}
 	}
-	if len(found) == 0 && db.LimitOf(ctx) == nil { // former names are of the whole fleet
-		var err error
+	// The search for former names covers the whole fleet, so it is not for a caller who is limited to some nodes.
+	if len(found) == 0 && db.LimitOf(ctx) == nil {
 		if found, err = s.onceNamed(ctx, name, types); err != nil {
 			return "", err
 		}
 	}
-	if slices.ContainsFunc(found, func(set string) bool { return strings.HasPrefix(set, "node/") }) { // a node stands for its machine
-		found = slices.DeleteFunc(found, func(set string) bool { return strings.HasPrefix(set, "registration/") })
+
+	// A node and its machine's registration share their name, which does not make the name ambiguous.
+	if slices.ContainsFunc(found, func(subject string) bool { return strings.HasPrefix(subject, "node/") }) {
+		found = slices.DeleteFunc(found, func(subject string) bool { return strings.HasPrefix(subject, "registration/") })
 	}
 	if len(found) > 1 {
 		return "", api.Invalid("subject", "%.70q is ambiguous; use one of %s", ref, api.ListSome(found))
@@ -141,24 +175,44 @@ func (s *Service) findSubject(ctx context.Context, ref string) (string, error) {
 	return cmp.Or(found...), nil
 }
 
-// mayAppear reports whether a subject can be known before its first audit entry.
+// mayAppear reports whether an operator can know a subject's name before its first audit entry. That
+// holds for the operation of a refused request, a machine's UUID and a MAC address.
 func mayAppear(subjectType, name string) bool {
-	_, err := core.ParseMachineUUID(name)
-	mac, _ := api.ParseMAC(name)
-	return subjectType == "request" || subjectType == "registration" && err == nil || subjectType == "boot-record" && mac == name && mac != ""
+	switch subjectType {
+	case "request":
+		return true
+	case "registration":
+		_, err := core.ParseMachineUUID(name)
+		return err == nil
+	case "boot-record":
+		mac, _ := api.ParseMAC(name)
+		return mac == name && mac != ""
+	}
+	return false
 }
 
-// subjectIDs returns the IDs of the objects of one type that have a name, even if they no longer
-// exist. Types that only restate a machine are searched only on request.
-func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requested bool) (ids []string, err error) {
-	if mac, err := api.ParseMAC(name); err == nil && subjectType == "boot-record" {
-		name = mac
+// subjectIDs returns the IDs of the objects of one type that have the given name, even if they no
+// longer exist. typeGiven says that the user named the type, instead of leaving all types to be tried.
+// Only then does it accept an abbreviated ID.
+func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, typeGiven bool) (ids []string, err error) {
+	if subjectType == "boot-record" {
+		if mac, err := api.ParseMAC(name); err == nil {
+			name = mac
+		}
 	}
-	if name == "" || !requested && (subjectType == "power" || subjectType == "condition" || subjectType == "machine-of") {
+	if name == "" {
 		return nil, nil
 	}
-	if known, err := s.HasAuditSubject(ctx, subjectType+"/"+name); err != nil || known {
-		return []string{name}, err
+	// These types are keyed by a machine's UUID, so trying them would make every machine's name ambiguous.
+	if !typeGiven && slices.Contains([]string{"power", "condition", "machine-of"}, subjectType) {
+		return nil, nil
+	}
+	known, err := s.HasAuditSubject(ctx, subjectType+"/"+name)
+	if err != nil {
+		return nil, err
+	}
+	if known {
+		return []string{name}, nil
 	}
 	switch subjectType {
 	case "node":
@@ -166,10 +220,13 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 		return mapTo(nodes, func(n api.Node) string { return n.ID }), err
 	case "registration", "power", "condition", "machine-of":
 		machines, err := s.Store.Registrations(ctx, api.RegistrationFilter{Name: name})
-		if err != nil || len(machines.Items) > 0 {
-			return mapTo(machines.Items, func(r api.Registration) string { return r.ServerUUID }), err
+		if err != nil {
+			return nil, err
 		}
-		nodes, err := s.nodesNamed(ctx, name) // they outlive their machines
+		if len(machines.Items) > 0 {
+			return mapTo(machines.Items, func(r api.Registration) string { return r.ServerUUID }), nil
+		}
+		nodes, err := s.nodesNamed(ctx, name) // a node's record remains after its machine is deleted
 		return mapTo(nodes, func(n api.Node) string { return n.ServerUUID }), err
 	case "placement":
 		placements, err := s.planning.ListPlacements(ctx, api.PlacementFilter{Name: name, State: api.PlacementAny})
@@ -181,16 +238,18 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 		})
 		return mapTo(disks, func(d api.NodeDisk) string { return d.ID }), err
 	}
-	if !requested {
+	if !typeGiven {
 		return nil, nil
 	}
 	return s.expandShortID(ctx, subjectType, name)
 }
 
-// The range keeps the search to the index entries of one type.
+// shortIDQuery finds the subjects that match the pattern $3. The range from $1 to $2 lets the database
+// read only the index entries of one subject type.
 var shortIDQuery = db.Define("audit/short-id", `SELECT DISTINCT subject FROM audit WHERE subject > $1 AND subject < $2 AND subject LIKE $3`)
 
-// expandShortID returns the IDs of the subjects of one type that the list of entries abbreviates to short.
+// expandShortID returns the full IDs of the subjects of one type that end in short, which is how a
+// listing of audit entries abbreviates an ID. It leaves out the subjects that the caller may not see.
 func (s *Service) expandShortID(ctx context.Context, subjectType, short string) (ids []string, _ error) {
 	if len(short) != api.ShortIDLength || strings.Trim(short, "0123456789abcdef") != "" {
 		return nil, nil
@@ -213,10 +272,14 @@ func (s *Service) expandShortID(ctx context.Context, subjectType, short string) 
 	return ids, nil
 }
 
-// nodesNamed returns the nodes with a name or, if there are none, the decommissioned ones.
+// nodesNamed returns the live nodes with the given name or, if there are none, the decommissioned
+// nodes with that name.
 func (s *Service) nodesNamed(ctx context.Context, name string) ([]api.Node, error) {
 	page, err := s.nodes.ListNodes(ctx, api.NodeFilter{Name: name, Live: true})
-	if err == nil && len(page.Items) == 0 {
+	if err != nil {
+		return nil, err
+	}
+	if len(page.Items) == 0 {
 		page, err = s.nodes.ListNodes(ctx, api.NodeFilter{Name: name})
 	}
 	return page.Items, err
@@ -225,30 +288,39 @@ func (s *Service) nodesNamed(ctx context.Context, name string) ([]api.Node, erro
 var formerNamesQuery = db.Define("audit/former-names", `
 SELECT subject, detail FROM audit WHERE action IN ('rename', 'delete') AND seq > 0 AND lower(detail) LIKE $1 ORDER BY seq`)
 
-// onceNamed returns the subjects, among those of some types, of the nodes that have been renamed from
-// name, and of the deleted machines that had it as their hostname or serial number.
+// onceNamed returns the audit subjects that used to have the given name: nodes that were renamed, and
+// deleted machines that had the name as their hostname or serial number. It returns only subjects of
+// the listed types.
 func (s *Service) onceNamed(ctx context.Context, name string, types []string) (subjects []string, err error) {
-	if name == "" || !slices.Contains(types, "node") && !slices.Contains(types, "registration") {
+	wantsMachines := slices.Contains(types, "node") || slices.Contains(types, "registration")
+	if name == "" || !wantsMachines {
 		return nil, nil
 	}
 	err = s.Read(ctx, "searching for a former name", func(r *db.ReadTx) error {
 		subjects = nil
 		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan db.Scan) error {
 			var subject, detail string
+			if err := scan(&subject, &detail); err != nil {
+				return err
+			}
 			var d struct{ From, Hostname, Serial string }
-			err := scan(&subject, &detail)
 			json.Unmarshal([]byte(detail), &d) // all fields are optional
 			subjectType, _, _ := strings.Cut(subject, "/")
-			named := subjectType == "node" && strings.EqualFold(d.From, name) || strings.EqualFold(d.Hostname, name) || strings.EqualFold(d.Serial, name)
-			if named && slices.Contains(types, subjectType) && !slices.Contains(subjects, subject) {
+			isRenamedNode := subjectType == "node" && strings.EqualFold(d.From, name)
+			isDeletedMachine := strings.EqualFold(d.Hostname, name) || strings.EqualFold(d.Serial, name)
+			if !isRenamedNode && !isDeletedMachine {
+				return nil
+			}
+			if slices.Contains(types, subjectType) && !slices.Contains(subjects, subject) {
 				subjects = append(subjects, subject)
 			}
-			return err
+			return nil
 		})
 	})
 	return subjects, err
 }
 
+// mapTo returns the result of f for each item, without consecutive duplicates.
 func mapTo[T any](all []T, f func(T) string) (ids []string) {
 	for _, item := range all {
 		ids = append(ids, f(item))
@@ -256,7 +328,8 @@ func mapTo[T any](all []T, f func(T) string) (ids []string) {
 	return slices.Compact(ids)
 }
 
-// resolveActor returns the actor that TYPE:NAME or NAME stands for.
+// resolveActor returns the audit actor that ref, which is TYPE:NAME or NAME, stands for. If the caller
+// searches the archives, it accepts an unknown TYPE:NAME, which may occur only there.
 func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (string, error) {
 	if slices.Contains([]string{"", "system", "anonymous"}, ref) {
 		return ref, nil
@@ -267,28 +340,31 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 	if hasType {
 		types, name = []string{actorType}, rest
 	}
-	if db.LimitOf(ctx) != nil { // the caller may not learn which actors exist, except for their own nodes
+	if db.LimitOf(ctx) != nil {
+		// A caller who is limited to some nodes may not learn which other actors exist. So only the
+		// names of those nodes are looked up, and any other name is accepted unchecked.
 		nodes, err := s.nodesNamed(ctx, name)
 		switch {
+		case err != nil:
+			return "", err
 		case len(nodes) == 1 && slices.Contains(types, "node"):
-			return "node:" + nodes[0].ID, err
+			return "node:" + nodes[0].ID, nil
 		case hasType:
-			return ref, err
+			return ref, nil
 		}
-		return "operator:" + ref, err
+		return "operator:" + ref, nil
 	}
-	if known, err := s.HasAuditActor(ctx, ref); err != nil || known {
-		return ref, err
+
+	known, err := s.HasAuditActor(ctx, ref)
+	if err != nil {
+		return "", err
+	}
+	if known {
+		return ref, nil
 	}
 	var found []string
 	for _, t := range types {
-		ids, err := s.subjectIDs(ctx, t, name, true) // its creation is an entry, even if it has done nothing
-		if err == nil && len(ids) == 0 {
-			var acted bool
-			if acted, err = s.HasAuditActor(ctx, t+":"+name); acted {
-				ids = []string{name}
-			}
-		}
+		ids, err := s.actorIDs(ctx, t, name)
 		if err != nil {
 			return "", err
 		}
@@ -302,8 +378,12 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 	case len(found) > 1:
 		return "", api.Invalid("actor", "%.70q is ambiguous; use one of %s", ref, api.ListSome(found))
 	case hasType && archived:
-		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
-			return ref, err
+		newest, err := s.NewestArchive(ctx)
+		if err != nil {
+			return "", err
+		}
+		if newest.Last > 0 {
+			return ref, nil
 		}
 	}
 	operators, err := s.auth.Operators(ctx)
@@ -312,4 +392,24 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 	}
 	return "", api.Invalid("actor", "the audit log knows no actor %.70q; use system, anonymous, a node, the ID of a key, or an operator: %s",
 		ref, api.ListSome(mapTo(operators, func(o api.Operator) string { return o.Name })))
+}
+
+// actorIDs returns the IDs of the operators, keys or nodes that have the given name.
+func (s *Service) actorIDs(ctx context.Context, actorType, name string) ([]string, error) {
+	// Even an actor that has done nothing is the subject of the entry that created it.
+	ids, err := s.subjectIDs(ctx, actorType, name, true)
+	if err != nil {
+		return nil, err
+	}
+	if len(ids) > 0 {
+		return ids, nil
+	}
+	hasActed, err := s.HasAuditActor(ctx, actorType+":"+name)
+	if err != nil {
+		return nil, err
+	}
+	if hasActed {
+		return []string{name}, nil
+	}
+	return nil, nil
 }

@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// machineNameOf returns SQL for the name of a machine's live or newest node, or else for serial. The
-// hostname of a machine that nobody has approved is its own claim.
+// machineNameOf returns an SQL expression for a machine's name: the hostname of its live node, or else
+// of its newest node, or else serial. Both arguments are SQL expressions. It never uses the hostname
+// that an unapproved machine reports, because the machine can choose that freely.
 func machineNameOf(uuid, serial string) string {
 	return `COALESCE((SELECT NULLIF(n.hostname, '') FROM nodes n WHERE n.server_uuid = ` + uuid + `
  ORDER BY n.state = 'decommissioned', n.created_at DESC LIMIT 1), ` + serial + `, '')`
@@ -38,27 +39,45 @@ var (
 // addNames sets the names of the entries' subjects and actors.
 func (s *Service) addNames(ctx context.Context, entries []api.AuditEntry) error {
 	return s.Read(ctx, "naming the subjects of audit entries", func(r *db.ReadTx) (err error) {
-		names := map[string]string{}
-		nameOf := func(subject string) string {
-			name, known := names[subject]
-			subjectType, id, _ := strings.Cut(subject, "/")
-			if q := nameQueries[subjectType]; !known && q != nil && err == nil {
-				if _, err = r.Get(q, []any{id}, &name); subjectType == "disk" {
-					var d api.Disk
-					json.Unmarshal([]byte(name), &d) // an unknown disk has no name
-					name = strings.TrimSpace(d.Serial)
-				}
-				names[subject] = name
-			}
-			return name
-		}
+		names := subjectNames{from: r, cache: map[string]string{}}
 		for i := range entries {
 			e := &entries[i]
-			e.SubjectName = nameOf(e.Subject)
+			if e.SubjectName, err = names.find(e.Subject); err != nil {
+				return err
+			}
 			if id, isNode := strings.CutPrefix(e.Actor, "node:"); isNode && db.LimitOf(ctx).Allows(id) {
-				e.ActorName = nameOf(store.NodeSubject(id))
+				if e.ActorName, err = names.find(store.NodeSubject(id)); err != nil {
+					return err
+				}
 			}
 		}
-		return err
+		return nil
 	})
+}
+
+// subjectNames looks up the names of audit subjects, each only once.
+type subjectNames struct {
+	from  db.Querier
+	cache map[string]string
+}
+
+// find returns the name of an audit subject, or "" if it has none.
+func (n subjectNames) find(subject string) (string, error) {
+	name, isCached := n.cache[subject]
+	subjectType, id, _ := strings.Cut(subject, "/")
+	q := nameQueries[subjectType]
+	if isCached || q == nil {
+		return name, nil
+	}
+	if _, err := n.from.Get(q, []any{id}, &name); err != nil {
+		return "", err
+	}
+	if subjectType == "disk" {
+		// The query returns the disk's JSON document. An unknown disk has none, and so has no name.
+		var d api.Disk
+		json.Unmarshal([]byte(name), &d)
+		name = strings.TrimSpace(d.Serial)
+	}
+	n.cache[subject] = name
+	return name, nil
 }

@@ -18,8 +18,8 @@ import (
 // refusalBatch is the number of refusal entries per transaction.
 const refusalBatch = 100
 
-// A refusalLog holds this replica's refusals until they are in the audit log. Requests never
-// wait for that write, so refusing one stays cheap and works without the database.
+// A refusalLog holds this replica's refused requests until they are in the audit log. Requests never
+// wait for that write, so refusing a request stays cheap and works without the database.
 type refusalLog struct {
 	*refusal.Aggregator
 
@@ -29,7 +29,16 @@ type refusalLog struct {
 
 // ObserveRefusal counts a refused request for the audit log.
 func (s *Service) ObserveRefusal(f httpapi.Refusal) {
-	r := refusal.Refusal{Class: refusal.Anonymous, Source: f.Caller.Source, Operation: f.Operation, Request: f.Request, Code: string(f.Code), Reason: f.Reason}
+	r := refusal.Refusal{
+		Class:     refusal.Anonymous,
+		Source:    f.Caller.Source,
+		Operation: f.Operation,
+		Request:   f.Request,
+		Code:      string(f.Code),
+		Reason:    f.Reason,
+	}
+
+	// Rejected credentials may still prove who the caller is, or at least claim an identity.
 	caller := f.Caller
 	var wrong *auth.WrongPasswordError
 	var p *api.Problem
@@ -40,13 +49,15 @@ func (s *Service) ObserveRefusal(f httpapi.Refusal) {
 		if _, err := s.Authority.Verify(cert); err == nil {
 			caller.NodeID = cert.Subject.CommonName
 		}
-	case errors.As(f.Err, &p) && p.Type == api.TypeExpunged && f.Rejected.Bearer != "": // only for the right secret
+	case errors.As(f.Err, &p) && p.Type == api.TypeExpunged && f.Rejected.Bearer != "":
+		// This error is returned only for the correct secret of a revoked key, so the key ID is proven.
 		caller.KeyID, _ = store.ParseSecretID(store.KeyPrefix, f.Rejected.Bearer)
 		caller.Scope = api.ScopeAgent
 	default:
 		r.Claimed = claimedIdentity(f.Rejected.Bearer)
 	}
-	switch r.Actor = caller.String(); {
+	r.Actor = caller.String()
+	switch {
 	case caller.IsMachine():
 		r.Class = refusal.Machine
 	case r.Actor != "anonymous":
@@ -66,8 +77,9 @@ func claimedIdentity(bearer string) string {
 	return ""
 }
 
-// saveRefusals writes the entries that take returns. After a failure it takes no more until
-// those are written, so the aggregator keeps counting in bounded memory.
+// saveRefusals calls take to remove entries from the aggregator, and writes them to the audit log. If
+// an earlier write failed, it does not call take until the earlier entries are written. Meanwhile new
+// refusals stay in the aggregator, whose memory is bounded.
 func (s *Service) saveRefusals(ctx context.Context, take func(time.Time) []refusal.Entry) error {
 	l := s.refusals
 	l.saving.Lock()
@@ -80,7 +92,8 @@ func (s *Service) saveRefusals(ctx context.Context, take func(time.Time) []refus
 }
 
 func (s *Service) writeUnsavedRefusals(ctx context.Context) error {
-	for l := s.refusals; len(l.unsaved) > 0; {
+	l := s.refusals
+	for len(l.unsaved) > 0 {
 		batch := make([]db.Refusal, min(refusalBatch, len(l.unsaved)))
 		for i := range batch {
 			batch[i] = refusalRecord(l.unsaved[i])
@@ -93,16 +106,23 @@ func (s *Service) writeUnsavedRefusals(ctx context.Context) error {
 	return nil
 }
 
+// refusalRecord converts an entry of the aggregator to the form that the audit log stores.
 func refusalRecord(e refusal.Entry) db.Refusal {
 	d := db.Detail{"count": e.Count, "first_at": e.First.UTC()}
 	if e.Count > 1 {
 		d["last_at"] = e.Last.UTC()
 	}
 	if s := e.Summary; s != nil {
-		d["class"], d["actors"], d["sources"], d["operations"] = e.Class, s.Actors, s.Sources, s.Operations
+		d["class"] = e.Class
+		d["actors"] = s.Actors
+		d["sources"] = s.Sources
+		d["operations"] = s.Operations
 		return db.Refusal{Actor: api.SystemCaller.String(), Operation: "summary", Detail: d}
 	}
-	d["source"], d["request"], d["code"], d["reason"] = e.Source, e.Request, e.Code, e.Reason
+	d["source"] = e.Source
+	d["request"] = e.Request
+	d["code"] = e.Code
+	d["reason"] = e.Reason
 	if e.Claimed != "" {
 		d["claimed"] = e.Claimed
 	}

@@ -33,14 +33,18 @@ func (s *Service) machineOf(ctx context.Context, subject string) (string, error)
 // findMachine returns the UUID of the machine that ref names or once named.
 func (s *Service) findMachine(ctx context.Context, ref string) (string, error) {
 	if id, err := api.ParseUUID(ref); err == nil {
+		// The UUID is either a node's ID or the machine's own UUID.
 		uuid, err := s.machineOf(ctx, store.NodeSubject(id))
 		return cmp.Or(uuid, id), err
 	}
 	subject, err := s.findSubject(ctx, "registration/"+ref)
-	if err == nil && subject == "" {
-		err = api.Problemf(api.CodeNotFound, "no machine has or had the name %.70q; list machines with muster machine ls", ref)
+	if err != nil {
+		return "", err
 	}
-	return strings.TrimPrefix(subject, "registration/"), err
+	if subject == "" {
+		return "", api.Problemf(api.CodeNotFound, "no machine has or had the name %.70q; list machines with muster machine ls", ref)
+	}
+	return strings.TrimPrefix(subject, "registration/"), nil
 }
 
 // RegistrationHistory returns one page of a machine's history.
@@ -59,6 +63,7 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	}
 	periods = slices.DeleteFunc(periods, func(p api.Period) bool { return p.Seq < first })
 	if !op.by.May(api.ActAuditRead) {
+		// Without access to the audit log, the caller sees only the changes of state.
 		page.Items = audit.History(stateEntries(uuid, periods, math.MaxInt64), periods, true)
 		return page, nil
 	}
@@ -71,7 +76,8 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 		return page, err
 	}
 	var archived []api.AuditEntry
-	if found.Next == "" { // the changes of state are kept when their entries are archived
+	if found.Next == "" {
+		// The last page also shows the changes of state whose audit entries have been archived.
 		archive, err := op.NewestArchive(ctx)
 		if err != nil {
 			return page, err
@@ -89,10 +95,12 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	return page, err
 }
 
-// markArchived adds a row to a history, newest first, that says where its archived part ends. seq is the
-// newest row of that part.
+// markArchived inserts a note between the live rows and the archived rows of a history, which is sorted
+// newest first. seq is the sequence number of the newest archived row.
 func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntry, seq int64) ([]api.HistoryEntry, error) {
-	oldest, err := op.SearchAudit(db.WithLimit(ctx, nil), audit.Query{}, api.Paging{Limit: 1}, false) // only for its time
+	// The note has the time of the oldest entry in the database. Nothing else of that entry is shown, so
+	// the search may ignore the caller's limit to certain nodes.
+	oldest, err := op.SearchAudit(db.WithLimit(ctx, nil), audit.Query{}, api.Paging{Limit: 1}, false)
 	mark := api.HistoryEntry{Seq: seq, At: op.Now().UTC(), Action: "archived", Text: "earlier entries were archived; only the changes of state are shown"}
 	if len(oldest.Items) > 0 {
 		mark.At = oldest.Items[0].At
@@ -104,11 +112,12 @@ func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntr
 	return slices.Insert(history, at, mark), err
 }
 
-// stateEntries restores the audit entries up to last that began the periods, newest first.
+// stateEntries reconstructs the audit entry that began each of a machine's periods in one state, newest
+// first. It leaves out the entries whose sequence number is greater than last.
 func stateEntries(uuid string, periods []api.Period, last int64) (entries []api.AuditEntry) {
 	for _, p := range slices.Backward(periods) {
 		if p.Seq <= last {
-			detail, _ := json.Marshal(api.Cause{Reason: p.Reason}) // it has only strings
+			detail, _ := json.Marshal(api.Cause{Reason: p.Reason}) // cannot fail: a Cause has only strings
 			entries = append(entries, api.AuditEntry{
 				Seq: p.Seq, At: p.Since, Actor: p.By, Action: string(p.Event), Subject: store.RegistrationSubject(uuid), Detail: detail,
 			})

@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service serves the audit log and the event stream on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	auth         *auth.Service
@@ -48,7 +48,8 @@ func New(
 		Core: c, auth: auth, planning: planning, registration: registration, hardware: hardware,
 		nodes: nodes, recovery: recovery,
 	}
-	s.auditRetention, s.hub = cmp.Or(auditRetention, DefaultAuditRetention), newEventHub(s)
+	s.auditRetention = cmp.Or(auditRetention, DefaultAuditRetention)
+	s.hub = newEventHub(s)
 	s.OnStop(s.hub.close)
 
 	s.refusals = &refusalLog{Aggregator: refusal.NewAggregator()}
@@ -57,11 +58,11 @@ func New(
 		Help: "Refused requests that the audit log records, by class of caller: anonymous, login (a wrong password for an operator), machine or operator.",
 	}, []string{"class"})
 	for _, class := range refusal.Classes {
-		s.refusalCount.WithLabelValues(string(class))
+		s.refusalCount.WithLabelValues(string(class)) // export a zero before the first refusal
 	}
 	s.Tasks.Add(task.Task{
 		Name: "refusals", Interval: task.Tick / 2, Run: s.saveDueRefusals,
-		DuringRecovery: true, // requests are refused then too
+		DuringRecovery: true, // requests are refused in recovery mode too
 		Failure:        "cannot write refused requests to the audit log; will keep counting them and retry",
 	})
 	return s

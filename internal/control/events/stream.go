@@ -32,7 +32,7 @@ type eventHub struct {
 	subs map[*subscriber]struct{}
 	pos  int64 // last feed entry broadcast
 	stop context.CancelFunc
-	seen map[string]int64 // last line broadcast for each running install
+	seen map[string]int64 // last log line broadcast for each running install, by operation ID
 	work sync.WaitGroup
 }
 
@@ -43,7 +43,8 @@ func newEventHub(s *Service) *eventHub {
 	return &eventHub{service: s, subs: map[*subscriber]struct{}{}}
 }
 
-// subscribe adds a subscriber, which receives every event after pos.
+// subscribe adds a subscriber, which receives every event after the returned position. The first
+// subscriber starts the hub.
 func (h *eventHub) subscribe(ctx context.Context) (s *subscriber, pos int64, err error) {
 	s = &subscriber{make(chan api.FeedEvent, eventBuffer)}
 	h.mu.Lock()
@@ -95,11 +96,13 @@ func (h *eventHub) dropAll() {
 	}
 }
 
+// run broadcasts new events after each commit, until ctx ends.
 func (h *eventHub) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := h.service.Committed()
 		if err := safego.Call(func() error { return h.broadcastNew(ctx) }); err != nil {
-			if h.service.Outdated() != nil { // no more events will arrive here
+			if h.service.Outdated() != nil {
+				// A newer musterd has migrated the database, so this replica will deliver no more events.
 				h.dropAll()
 			}
 			if ctx.Err() == nil {
@@ -117,9 +120,8 @@ func (h *eventHub) run(ctx context.Context) {
 	}
 }
 
-// broadcastNew broadcasts new events. Install log lines precede changes, so an
-// install's final lines arrive before its completion. An install that started and
-// finished since the last call is found through its approval entry.
+// broadcastNew broadcasts the new audit entries and the new lines of install logs. The log lines go
+// first, so that an install's final lines arrive before the entry that records its completion.
 func (h *eventHub) broadcastNew(ctx context.Context) error {
 	for {
 		h.mu.Lock()
@@ -129,40 +131,51 @@ func (h *eventHub) broadcastNew(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// An install that both started and finished since the last call is no longer running, so its log
+		// must be requested explicitly.
 		for _, e := range entries {
-			var d struct {
-				Operation string `json:"operation_id"`
-			}
-			if e.Action != string(lifecycle.ApproveSetup) || json.Unmarshal(e.Detail, &d) != nil || d.Operation == "" {
-				continue
-			}
-			if _, known := seen[d.Operation]; !known {
-				seen[d.Operation] = 0
+			id := approvedOperation(e)
+			if _, known := seen[id]; id != "" && !known {
+				seen[id] = 0
 			}
 		}
 		logs, next, err := h.service.registration.InstallProgressSince(ctx, seen)
 		if err != nil {
 			return err
 		}
-		var es []api.FeedEvent
+		var events []api.FeedEvent
 		for _, l := range logs {
-			es = append(es, progressEvents(l)...)
+			events = append(events, progressEvents(l)...)
 		}
 		for _, e := range entries {
-			es = append(es, e.Event())
+			events = append(events, e.Event())
 			pos = e.Seq
 		}
-		h.broadcast(ctx, es, pos, next)
+		h.broadcast(ctx, events, pos, next)
 		if len(entries) < feed.PageSize {
 			return nil
 		}
 	}
 }
 
-// broadcast sends events to every subscriber without blocking. A subscriber whose
-// buffer is full is dropped and must resume from its last event. A stopped hub sends
-// nothing, because another run may have replaced it.
-func (h *eventHub) broadcast(ctx context.Context, es []api.FeedEvent, pos int64, seen map[string]int64) {
+// approvedOperation returns the ID of the install that e approves, or "" if e is not such an approval.
+func approvedOperation(e api.AuditEntry) string {
+	if e.Action != string(lifecycle.ApproveSetup) {
+		return ""
+	}
+	var d struct {
+		Operation string `json:"operation_id"`
+	}
+	if err := json.Unmarshal(e.Detail, &d); err != nil {
+		return ""
+	}
+	return d.Operation
+}
+
+// broadcast sends events to every subscriber without blocking, and stores pos and seen as the hub's
+// progress. A subscriber whose buffer is full is dropped and must resume from its last event. If ctx
+// has ended, broadcast does nothing, because a new goroutine may already be serving the subscribers.
+func (h *eventHub) broadcast(ctx context.Context, events []api.FeedEvent, pos int64, seen map[string]int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if ctx.Err() != nil {
@@ -170,22 +183,30 @@ func (h *eventHub) broadcast(ctx context.Context, es []api.FeedEvent, pos int64,
 	}
 	h.pos, h.seen = pos, seen
 	for s := range h.subs {
-		if cap(s.in)-len(s.in) < len(es) && len(s.in) > 0 {
+		if !s.send(events) {
 			h.dropLocked(s)
-			continue
-		}
-		for _, e := range es {
-			select {
-			case s.in <- e:
-				continue
-			default: // the batch exceeds the buffer; the client resumes from the database
-			}
-			h.dropLocked(s)
-			break
 		}
 	}
 }
 
+// send queues events without blocking, and reports whether all of them fit. A subscriber whose buffer
+// is empty receives as many as fit.
+func (s *subscriber) send(events []api.FeedEvent) bool {
+	free := cap(s.in) - len(s.in)
+	if free < len(events) && len(s.in) > 0 {
+		return false
+	}
+	for _, e := range events {
+		select {
+		case s.in <- e:
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+// progressEvents returns one event for each line of an install log.
 func progressEvents(l api.InstallLog) []api.FeedEvent {
 	var es []api.FeedEvent
 	for _, line := range l.Lines {
@@ -207,17 +228,25 @@ func (op Operations) Events(ctx context.Context, q api.EventQuery, f func(api.Fe
 	if q.Subject, err = op.resolveSubject(ctx, q.Subject, true, false); err != nil {
 		return err
 	}
-	r := eventReader{Operations: op, q: q, f: f, changes: op.by.May(api.ActAuditRead), progress: op.by.May(api.ActRegistrationRead)}
+	r := eventReader{
+		Operations:     op,
+		query:          q,
+		deliver:        f,
+		maySeeChanges:  op.by.May(api.ActAuditRead),
+		maySeeProgress: op.by.May(api.ActRegistrationRead),
+	}
 	head, err := op.Head(ctx)
 	if err != nil {
 		return err
 	}
-	switch r.pos = q.After; {
+	r.pos = q.After
+	switch {
 	case q.After == api.FromNow:
 		archived, err := op.NewestArchive(ctx)
 		if err != nil {
 			return err
 		}
+		// Begin q.Last entries before the end of the feed, but not within the archives.
 		r.pos = max(archived.Last, head-int64(max(0, q.Last)))
 	case q.After < 0:
 		return api.Invalid("after", "must be an event number; omit it to receive only new events")
@@ -238,21 +267,28 @@ func (op Operations) Events(ctx context.Context, q api.EventQuery, f func(api.Fe
 	return r.streamLive(ctx, sub)
 }
 
+// An eventReader is the state of one call of Events.
 type eventReader struct {
 	Operations
-	q                 api.EventQuery
-	f                 func(api.FeedEvent) error
-	changes, progress bool // kinds of event that the caller may see
-	pos               int64
+	query          api.EventQuery
+	deliver        func(api.FeedEvent) error
+	maySeeChanges  bool  // the caller may see audit entries
+	maySeeProgress bool  // the caller may see the lines of install logs
+	pos            int64 // the last audit entry that was delivered or skipped
 }
 
 // replay emits stored events up to position to.
 func (r *eventReader) replay(ctx context.Context, to int64) error {
-	var q audit.Query
-	if r.q.Subject != "" {
-		q.Subjects = []string{r.q.Subject}
+	if !r.maySeeChanges {
+		r.pos = max(r.pos, to)
+		return nil
 	}
-	for after := api.AfterSeq(r.pos).After; r.changes && r.pos < to && after != ""; {
+	var q audit.Query
+	if r.query.Subject != "" {
+		q.Subjects = []string{r.query.Subject}
+	}
+	after := api.AfterSeq(r.pos).After
+	for r.pos < to && after != "" {
 		page, err := r.SearchAudit(ctx, q, api.Paging{After: after, Limit: feed.PageSize}, false)
 		if err != nil {
 			return err
@@ -272,10 +308,12 @@ func (r *eventReader) replay(ctx context.Context, to int64) error {
 	return nil
 }
 
+// streamLive emits the hub's events until ctx ends or the hub drops sub. At the start and then every
+// eventMarkInterval, it also sends an empty event that tells the client its current position.
 func (r *eventReader) streamLive(ctx context.Context, sub *subscriber) error {
 	mark := time.NewTicker(eventMarkInterval)
 	defer mark.Stop()
-	if err := r.f(api.FeedEvent{ID: r.pos, At: r.Now()}); err != nil {
+	if err := r.deliver(api.FeedEvent{ID: r.pos, At: r.Now()}); err != nil {
 		return err
 	}
 	for {
@@ -294,7 +332,7 @@ func (r *eventReader) streamLive(ctx context.Context, sub *subscriber) error {
 				return err
 			}
 		case <-mark.C:
-			if err := r.f(api.FeedEvent{ID: r.pos, At: r.Now()}); err != nil {
+			if err := r.deliver(api.FeedEvent{ID: r.pos, At: r.Now()}); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -312,14 +350,14 @@ func errTooSlow(pos int64) error {
 // emit passes an event to the callback if it matches the query and the caller may see
 // it.
 func (r *eventReader) emit(e api.FeedEvent) error {
-	if e.ID != 0 {
+	maySee := r.maySeeProgress
+	if e.ID != 0 { // only audit entries have an ID
 		r.pos = e.ID
+		maySee = r.maySeeChanges
 	}
-	switch {
-	case e.ID != 0 && !r.changes, e.ID == 0 && !r.progress:
-	case r.q.Subject != "" && e.Subject != r.q.Subject, !strings.HasPrefix(e.Kind, r.q.Kind):
-	default:
-		return r.f(e)
+	matchesSubject := r.query.Subject == "" || e.Subject == r.query.Subject
+	if maySee && matchesSubject && strings.HasPrefix(e.Kind, r.query.Kind) {
+		return r.deliver(e)
 	}
 	return nil
 }

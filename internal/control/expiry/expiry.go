@@ -26,22 +26,36 @@ func (s *Service) Tick(ctx context.Context) error {
 	s.ticking.Lock()
 	defer s.ticking.Unlock()
 	s.LogClockStep()
+	err := s.expireAndLog(ctx)
+	return errors.Join(err, s.delivery.EmitFlapSummaries(ctx))
+}
+
+// expireAndLog ends overdue state and the sessions of silent booters, and logs what it ended.
+func (s *Service) expireAndLog(ctx context.Context) error {
 	now := s.Now() // read once, so a clock jump cannot reorder expirations
 	done, err := s.Expire(ctx, now)
 	if done != (Expired{}) {
-		s.Log.Info("expired overdue state", "setups", done.Setups, "approval_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
+		s.Log.Info("expired overdue state", "setups", done.Setups, "approval_codes", done.Codes, "keys", done.Keys,
+			"rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
 			"erasures", done.Erasures, "burn_ins", done.BurnIns, "reboots", done.Reboots,
 			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
-	excused := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-netboot.BooterSilence), netboot.BooterSilence).After(now)
-	if err == nil && !excused && now.Sub(s.History.ServingSince()) >= netboot.BooterSilence { // booters have had time to report
-		lost := 0
-		if lost, err = s.registration.EndSilentSessions(ctx, now); lost > 0 {
-			s.Log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
-		}
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, s.delivery.EmitFlapSummaries(ctx))
+
+	// A booter's silence means nothing if the control plane was too far behind to take its reports, or
+	// has only just begun to serve.
+	silenceDeadline := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-netboot.BooterSilence), netboot.BooterSilence)
+	if silenceDeadline.After(now) || now.Sub(s.History.ServingSince()) < netboot.BooterSilence {
+		return nil
+	}
+	lost, err := s.registration.EndSilentSessions(ctx, now)
+	if lost > 0 {
+		s.Log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
+	}
+	return err
 }
 
 // Expired counts the items that one expiry pass ended.
@@ -54,27 +68,39 @@ type Expired struct {
 }
 
 var (
-	overdueSetupsQuery  = db.Define("expiry/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
-	overdueCodesQuery   = db.Define("expiry/codes", `SELECT server_uuid FROM registrations WHERE code_expires IS NOT NULL AND code_expires <= $1 ORDER BY server_uuid`)
-	OverdueKeysQuery    = db.Define("expiry/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
+	overdueSetupsQuery = db.Define("expiry/setups", `
+SELECT server_uuid FROM registrations
+WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1)
+ORDER BY server_uuid`)
+	overdueCodesQuery = db.Define("expiry/codes", `
+SELECT server_uuid FROM registrations
+WHERE code_expires IS NOT NULL AND code_expires <= $1
+ORDER BY server_uuid`)
+	OverdueKeysQuery = db.Define("expiry/keys", `
+SELECT server_uuid FROM registrations
+WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1)
+ORDER BY server_uuid`)
 	overdueRescuesQuery = db.Define("expiry/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
 	overdueProbesQuery  = db.Define("expiry/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
 )
 
-// An expiryRule calls one for each key that q finds to be overdue at until, and counts those that it ends.
+// An expiryRule finds the overdue objects of one kind, and ends them.
 type expiryRule struct {
-	q     *db.Query
-	until time.Time
-	count *int
-	one   func(t *store.Tx, key string) (bool, error)
+	query *db.Query // selects the keys of the overdue objects
+	until time.Time // the argument of query
+	count *int      // counts the objects that were ended
+	// expire ends the object with the given key, and reports whether the object was still overdue.
+	expire func(t *store.Tx, key string) (bool, error)
 }
 
 // Expire ends everything whose deadline has passed. Each item gets its own transaction,
-// so that one failure does not block the others.
+// so that one failure does not block the others. It returns what it has ended even if it also returns
+// an error.
 func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	var done Expired
-	mayDelete, first := s.MayExpire(ctx)
-	// These end a state that must not last, whatever the clock says.
+	mayDelete, firstErr := s.MayExpire(ctx)
+	// These rules end temporary states, and apply even while the clock is in doubt. The rules that delete
+	// records apply only while it is trusted.
 	rules := []expiryRule{
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
@@ -96,37 +122,39 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 			{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
 		}...)
 	}
-	for _, w := range rules {
-		keys, err := db.Load(ctx, s.Read, "finding overdue items", func(r *db.ReadTx) ([]string, error) {
-			return db.Select[string](r, w.q, w.until)
-		})
-		for _, key := range keys {
-			ended := false
-			e := s.Write(ctx, "expiring an overdue item", now, api.SystemCaller, func(t *store.Tx) (err error) {
-				ended, err = w.one(t, key)
-				return err
-			})
-			if e != nil && !api.IsCode(e, api.CodeConflict) {
-				err = e
-			} else if ended {
-				*w.count++
-			}
-		}
-		if err != nil && first == nil {
-			first = err
-		}
+	for _, rule := range rules {
+		err := s.applyRule(ctx, now, rule)
+		firstErr = cmp.Or(firstErr, err)
 	}
-	nodes, err := s.nodes.AdvanceNodes(ctx, now)
-	if done.Nodes = nodes; err != nil && first == nil {
-		first = err
-	}
+
+	var err error
+	done.Nodes, err = s.nodes.AdvanceNodes(ctx, now)
+	firstErr = cmp.Or(firstErr, err)
 	if mayDelete {
 		done.NICs, err = s.netboot.ExpireUnannouncedNICs(ctx, now)
-		first = cmp.Or(first, err)
+		firstErr = cmp.Or(firstErr, err)
 	}
-	claims, err := s.nodes.ExpireClaims(ctx, now)
-	if done.Claims = claims; err != nil && first == nil {
-		first = err
+	done.Claims, err = s.nodes.ExpireClaims(ctx, now)
+	return done, cmp.Or(firstErr, err)
+}
+
+// applyRule ends each object that the rule finds overdue. It continues after a failure, and returns the
+// last error. A conflict is not an error: the object was changed in the meantime.
+func (s *Service) applyRule(ctx context.Context, now time.Time, rule expiryRule) error {
+	keys, lastErr := db.Load(ctx, s.Read, "finding overdue items", func(r *db.ReadTx) ([]string, error) {
+		return db.Select[string](r, rule.query, rule.until)
+	})
+	for _, key := range keys {
+		ended := false
+		err := s.Write(ctx, "expiring an overdue item", now, api.SystemCaller, func(t *store.Tx) (err error) {
+			ended, err = rule.expire(t, key)
+			return err
+		})
+		if err != nil && !api.IsCode(err, api.CodeConflict) {
+			lastErr = err
+		} else if ended {
+			*rule.count++
+		}
 	}
-	return done, first
+	return lastErr
 }

@@ -28,8 +28,12 @@ const retentionInterval = time.Hour
 // ApplyRetention archives old audit entries and deletes the rows that are past their retention.
 // Replicas may call it concurrently.
 func (s *Service) ApplyRetention(ctx context.Context) error {
-	if allowed, err := s.MayExpire(ctx); !allowed {
+	allowed, err := s.MayExpire(ctx)
+	if err != nil {
 		return err
+	}
+	if !allowed {
+		return nil // the clock is in doubt, so the rows' ages may be wrong
 	}
 	archiveErr := s.events.ArchiveAudit(ctx)
 	deleted, pruneErr := s.Prune(ctx, s.Now())
@@ -42,8 +46,7 @@ func (s *Service) ApplyRetention(ctx context.Context) error {
 // HistoryRetention is how long records of past work are kept. Their audit entries outlive them.
 const HistoryRetention = 365 * 24 * time.Hour
 
-// A retentionRule says what keeps tables from growing without limit. Every table needs one, and
-// docs/reference/retention.md is generated from them.
+// A retentionRule describes, for the documentation, what keeps some tables from growing without limit.
 type retentionRule struct {
 	Tables string // separated by spaces
 	Rule   string
@@ -53,11 +56,14 @@ var days = store.FormatDays
 
 var ofFormerNodeRule = "A decommissioned node's are deleted " + days(HistoryRetention) + " after it last connected."
 
-// RetentionRules says how long the rows of each table are kept. Its reference page is generated from it.
+// RetentionRules says how long the rows of each table are kept. Every table needs a rule.
+// docs/reference/retention.md is generated from this list.
 var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
 	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},
-	{"audit_excerpts", "Copies of the archived entries that muster reads: the first, the last backup, new operators, expunges and registrations' state changes. A deleted registration's go when its last entry is archived."},
+	{"audit_excerpts", "Copies of the archived entries that muster reads: " +
+		"the first, the last backup, new operators, expunges and registrations' state changes. " +
+		"A deleted registration's go when its last entry is archived."},
 	{"audit_head blueprint_target boot_policy budget clock last_pass master_key quorum_policy recovery", "One row."},
 	{"installation_keys", "Two rows."},
 	{"recent_writes", fmt.Sprintf("The keys of about the last %d rows that were written.", db.RecentKeys)},
@@ -68,15 +74,20 @@ var RetentionRules = []retentionRule{
 	{"replicas", "One per musterd replica, until a day after its last report."},
 
 	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",
-		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
+		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.",
+			netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
 	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", netboot.MaxUnannouncedNICs)},
 	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 5,000 for each booter and 20,000 in total."},
-	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
-	{"machine_settings setting_sets", fmt.Sprintf("Up to three lists of %d values per machine, until its registration is deleted. Machines share the values that they have in common.", inventory.MaxSettings)},
-	{"accepted_differences missing_parts", "One per accepted property, until the machine's registration is deleted, and one per node for the parts that have disappeared."},
+	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.",
+		hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
+	{"machine_settings setting_sets", fmt.Sprintf("Up to three lists of %d values per machine, until its registration is deleted. "+
+		"Machines share the values that they have in common.", inventory.MaxSettings)},
+	{"accepted_differences missing_parts",
+		"One per accepted property, until the machine's registration is deleted, and one per node for the parts that have disappeared."},
 	{"unapproved_storage unapproved_totals", "One per unapproved or conflicting machine, and one per source of such machines."},
 	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
-	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
+	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.",
+		store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
 	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
 	{"bmc_refusals", "One per user and BMC, until a login is accepted. A row that is 32 minutes old is deleted with the next refusal."},
 	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
@@ -100,7 +111,8 @@ var RetentionRules = []retentionRule{
 	{"log_streams", "Only open streams."},
 	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
 
-	{"blueprints", fmt.Sprintf("The last %d, or as many as fit in %d MiB, but at least %d. They are deleted %[3]d at a time. Most are stored as the changes to their parent.",
+	{"blueprints", fmt.Sprintf("The last %d, or as many as fit in %d MiB, but at least %d. They are deleted %[3]d at a time. "+
+		"Most are stored as the changes to their parent.",
 		planning.MaxBlueprints, planning.MaxBlueprintBytes>>20, planning.BlueprintBatch)},
 	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", planning.MaxRolloutHistory)},
 	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
@@ -112,9 +124,11 @@ var RetentionRules = []retentionRule{
 	{"api_keys", "Until revoked, or " + days(HistoryRetention) + " after they expire."},
 	{"tokens", "Until they expire."},
 	{"idempotency_keys", fmt.Sprintf("For 24 hours, and at most %d per caller.", store.MaxIdempotencyKeys)},
-	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook. Hook calls are kept until %s after they end.",
+	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook. "+
+		"Hook calls are kept until %s after they end.",
 		days(webhooks.Retention), webhooks.MaxDelivered, api.WebhookQueueLimit, days(webhooks.HookRetention))},
-	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
+	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks",
+		"Configuration; kept until an operator removes it."},
 }
 
 // A pruner deletes the rows of a table that match a condition on their age.
@@ -125,8 +139,9 @@ type pruner struct {
 	find, drop *db.Query
 }
 
-// newPruner returns a pruner for the table that name begins with. In where, $1 is the time that is
-// age ago. Rows that share a key are deleted together.
+// newPruner returns a pruner for a table. name is TABLE, or TABLE/SUFFIX if the table has several
+// pruners. where is the SQL condition for deleting a row, in which $1 is the current time minus age.
+// Matching rows with the same value in the column key are deleted together, batch values at a time.
 func newPruner(name, key string, batch int, age time.Duration, where string) pruner {
 	table, _, _ := strings.Cut(name, "/")
 	return pruner{table, age, batch,
@@ -134,8 +149,10 @@ func newPruner(name, key string, batch int, age time.Duration, where string) pru
 		db.Define("retention/drop-"+name, `DELETE FROM `+table+` WHERE `+key+` = $2 AND `+where)}
 }
 
+// logOfDeletedMachine selects the install logs that ended before $1 and whose machine was deleted.
 const logOfDeletedMachine = `ended_at <= $1 AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = install_logs.server_uuid)`
 
+// ofFormerNode selects the rows of decommissioned nodes that last connected before $1.
 const ofFormerNode = `node_id IN (SELECT n.node_id FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id
  WHERE n.state = 'decommissioned' AND COALESCE(l.linked_at, n.created_at) <= $1)`
 
@@ -176,47 +193,59 @@ func prunedTables() (tables []string) {
 }
 
 // Prune deletes the rows that are past their retention, and returns their number for each table
-// that it prunes. It searches outside of the writer and deletes in small transactions, so that
+// that it prunes. It searches in read transactions and deletes in small transactions, so that
 // other writes never wait long.
 func (s *Service) Prune(ctx context.Context, now time.Time) (deleted map[string]int64, err error) {
 	deleted = map[string]int64{}
 	for _, p := range pruners {
 		n, failure := s.prune(ctx, now, p)
-		if deleted[p.table] += n; failure != nil {
+		deleted[p.table] += n
+		if failure != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", p.table, failure))
 		}
 	}
 	return deleted, err
 }
 
+// prune deletes the old rows of one pruner in batches, and returns their number.
 func (s *Service) prune(ctx context.Context, now time.Time, p pruner) (total int64, err error) {
 	cutoff := db.Micros(now.Add(-p.age))
 	for {
 		keys, err := db.Load(ctx, s.Read, "finding old rows", func(r *db.ReadTx) ([]string, error) {
 			return db.Select[string](r, p.find, cutoff, p.batch)
 		})
-		if err != nil || len(keys) == 0 {
+		if err != nil {
 			return total, err
 		}
+		if len(keys) == 0 {
+			return total, nil
+		}
 		var deleted int64
-		if err := s.Write(ctx, "deleting old rows", now, api.SystemCaller, func(t *store.Tx) error {
-			deleted, t.LastSeenOnly = 0, true
+		err = s.Write(ctx, "deleting old rows", now, api.SystemCaller, func(t *store.Tx) error {
+			deleted = 0 // the transaction may be retried
+			t.LastSeenOnly = true
 			for _, key := range keys {
 				n, err := t.Exec(p.drop, cutoff, key)
-				if deleted += n; err != nil {
+				if err != nil {
 					return err
 				}
+				deleted += n
 			}
 			return nil
-		}); err != nil || deleted == 0 { // none: another replica is at work
+		})
+		if err != nil {
 			return total, err
+		}
+		if deleted == 0 {
+			return total, nil // another replica deleted the rows first, and will delete the rest
 		}
 		total += deleted
 	}
 }
 
-// newRetentionWait returns the pauses of ApplyRetention: a short one after the start, and then
-// retentionInterval. The jitter keeps replicas from doing the same work at once.
+// newRetentionWait returns the function that sleeps before each run of ApplyRetention: for about a
+// minute the first time, and then for about retentionInterval. The jitter keeps replicas from doing
+// the same work at once.
 func newRetentionWait() func(context.Context) {
 	pause := time.Minute
 	return func(ctx context.Context) {

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service runs expiry and retention on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	netboot      *netboot.Service
@@ -44,7 +44,7 @@ func New(
 		Help: "Rows that this replica's hourly retention run deleted, by table.",
 	}, []string{"table"})
 	for _, table := range prunedTables() {
-		s.prunedRows.WithLabelValues(table)
+		s.prunedRows.WithLabelValues(table) // export a zero before the first deletion
 	}
 	failures := promauto.With(c.Metrics).NewCounter(prometheus.CounterOpts{
 		Name: "muster_retention_failures_total",

@@ -18,11 +18,12 @@ SELECT node_id, hostname FROM nodes WHERE ca_version < $1 AND state <> 'decommis
 SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
 )
 
+// isRotating reports whether the previous version of the CA is still trusted. all is sorted oldest first.
 func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
 
-// RotateCA adds a version of the CA.
+// RotateCA starts a rotation by adding a version of the CA. The old version stays trusted until RetireCA.
 func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
 	err := op.Write(ctx, "rotating the CA", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := op.ReadAuthorities(t)
@@ -42,12 +43,16 @@ func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
 		_, err = t.Audit("rotate_ca", "store", db.Detail{"version": a.Version})
 		return err
 	})
-	return op.afterCAChange(ctx, err)
+	if err != nil {
+		return api.CAStatus{}, err
+	}
+	return op.afterCAChange(ctx)
 }
 
 // RetireCA retires every version of the CA but the newest.
 func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
+	// A restored database may lack some of the nodes and booters that still need the old CA.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.CAStatus{}, err
 	}
 	err := op.Write(ctx, "retiring the old CA", op.Now(), op.by, func(t *store.Tx) error {
@@ -59,7 +64,8 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: there is none; start a rotation with muster admin ca rotate")
 		}
 		if dependents := status.DescribeDependents(); dependents != "" && !r.Force {
-			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster admin ca show, and wait for them or use --force", dependents)
+			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; "+
+				"see muster admin ca show, and wait for them or use --force", dependents)
 		}
 		newest := all[len(all)-1].Version
 		if _, err := t.Exec(RetireAuthoritiesQuery, newest, t.Now); err != nil {
@@ -68,10 +74,14 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 		_, err = t.Audit("retire_ca", "store", db.Detail{"before_version": newest, "dependents": status.DependentCounts})
 		return err
 	})
-	return op.afterCAChange(ctx, err)
+	if err != nil {
+		return api.CAStatus{}, err
+	}
+	return op.afterCAChange(ctx)
 }
 
-// authorityStatus returns the versions of the CA, and its status without them.
+// authorityStatus returns the versions of the CA, oldest first, and the status of its rotation. It leaves
+// status.Versions empty.
 func (s *Service) authorityStatus(ctx context.Context, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
 	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {
 		all, status, err = s.findAuthorityStatus(r, now)
@@ -80,22 +90,30 @@ func (s *Service) authorityStatus(ctx context.Context, now time.Time) (all []sto
 	return all, status, err
 }
 
+// findAuthorityStatus is authorityStatus within a transaction. During a rotation, the status lists the
+// nodes, booters and unused enrollment tokens that still depend on the old CA.
 func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
-	if all, err = s.ReadAuthorities(from); err != nil || !isRotating(all) {
-		return all, status, err
+	if all, err = s.ReadAuthorities(from); err != nil {
+		return nil, status, err
+	}
+	if !isRotating(all) {
+		return all, status, nil
 	}
 	status = api.CAStatus{Rotating: true, DependentCounts: map[string]int{}}
 	add := func(d api.CADependent) {
-		if status.DependentCounts[d.Kind]++; status.DependentCounts[d.Kind] <= api.MaxCADependents {
+		status.DependentCounts[d.Kind]++
+		if status.DependentCounts[d.Kind] <= api.MaxCADependents {
 			status.Dependents = append(status.Dependents, d)
 		}
 	}
 	addRows := func(kind string, q *db.Query, args ...any) error {
 		return from.Each(q, args, func(scan db.Scan) error {
 			d := api.CADependent{Kind: kind}
-			err := scan(&d.ID, &d.Name)
+			if err := scan(&d.ID, &d.Name); err != nil {
+				return err
+			}
 			add(d)
-			return err
+			return nil
 		})
 	}
 	newest := all[len(all)-1]
@@ -106,6 +124,8 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 	if err != nil {
 		return nil, status, err
 	}
+	// A booter reports the digest of the CA certificates that it has. Any other set than the currently
+	// trusted one means that it has not learned the new CA yet.
 	var trusted []byte
 	for _, a := range all {
 		if a.RetiredAt == nil {
@@ -121,11 +141,8 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 	return all, status, err
 }
 
-// afterCAChange returns err, the outcome of a change to the CA, or else the status that it led to.
-func (s *Service) afterCAChange(ctx context.Context, err error) (api.CAStatus, error) {
-	if err != nil {
-		return api.CAStatus{}, err
-	}
+// afterCAChange puts a committed change of the CA into effect on this replica, and returns the new status.
+func (s *Service) afterCAChange(ctx context.Context) (api.CAStatus, error) {
 	if err := s.RefreshAuthority(ctx); err != nil { // the change has committed, and watchKeys retries
 		s.Log.Warn("cannot refresh the CA; will retry", "error", err)
 	}

@@ -7,9 +7,9 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
-// RefreshAuthority follows a rotation of the CA by any replica.
+// RefreshAuthority reloads the CA from the database, in which any replica may have rotated it.
 func (s *Service) RefreshAuthority(ctx context.Context) error {
-	s.refreshingCA.Lock() // an earlier read must not replace a later one
+	s.refreshingCA.Lock() // otherwise a slow call could overwrite a newer CA with the one that it read
 	defer s.refreshingCA.Unlock()
 	stored, err := s.loadCAs(ctx)
 	if err != nil {
@@ -17,29 +17,33 @@ func (s *Service) RefreshAuthority(ctx context.Context) error {
 	}
 	changed, err := s.Authority.Update(stored)
 	if changed {
-		s.auth.ForgetCallers() // it holds certificates that a retired CA signed
+		s.auth.ForgetCallers() // the cache may hold certificates that a retired CA signed
 		s.Log.Info("the trusted CAs have changed", "serving", s.Authority.Fingerprint(), "newest", s.Authority.Newest().Fingerprint())
 	}
 	return err
 }
 
+// CAStatus returns the versions of the CA and, during a rotation, what still depends on the old version.
 func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
 	stored, status, err := s.authorityStatus(ctx, s.Now())
 	if err != nil {
 		return status, err
 	}
 	cas, err := parseCAs(stored)
+	if err != nil {
+		return status, err
+	}
 	for i, ca := range cas {
-		g := api.CAVersion{Version: ca.Version, State: api.CAOld, Fingerprint: ca.Fingerprint(),
+		v := api.CAVersion{Version: ca.Version, State: api.CAOld, Fingerprint: ca.Fingerprint(),
 			CreatedAt: stored[i].CreatedAt, NotAfter: ca.Certificate.NotAfter, RetiredAt: stored[i].RetiredAt}
 		if ca.Retired {
-			g.State = api.CARetired
+			v.State = api.CARetired
 		} else if i == len(cas)-1 {
-			g.State = api.CACurrent
+			v.State = api.CACurrent
 		}
-		status.Versions = append(status.Versions, g)
+		status.Versions = append(status.Versions, v)
 	}
-	return status, err
+	return status, nil
 }
 
 var (
@@ -48,8 +52,10 @@ var (
 )
 
 func (s *Service) collectCA(ctx context.Context, scrape metrics.Scrape) {
-	if _, status, err := s.authorityStatus(ctx, s.Now()); err == nil { // muster_database_up reports a failure
-		scrape.AddBool(caRotatingGauge, status.Rotating)
-		metrics.AddCounts(scrape, caDependentsGauge, status.DependentCounts, api.CADependentKinds...)
+	_, status, err := s.authorityStatus(ctx, s.Now())
+	if err != nil {
+		return // the metric muster_database_up reports a failure of the database
 	}
+	scrape.AddBool(caRotatingGauge, status.Rotating)
+	metrics.AddCounts(scrape, caDependentsGauge, status.DependentCounts, api.CADependentKinds...)
 }

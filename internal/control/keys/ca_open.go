@@ -12,7 +12,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// OpenAuthority loads the CA from the database, after creating it if the database has none.
+// OpenAuthority loads the CA from the database, after creating it if the database has none. names
+// are the host names and addresses for the server certificate. It fails if the state directory has a copy
+// of another database's CA.
 func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 	dir := s.cfg.TLSDir
 	local, err := pki.ReadDirectory(dir)
@@ -20,16 +22,20 @@ func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 		return err
 	}
 	stored, err := s.loadCAs(ctx)
-	if err == nil && len(stored) == 0 {
+	if err != nil {
+		return err
+	}
+	if len(stored) == 0 {
 		if len(local) > 0 {
 			return ErrUnusedDatabase(dir)
 		}
-		if err = s.addFirstCA(ctx); err == nil {
-			stored, err = s.loadCAs(ctx)
+		if err := s.addFirstCA(ctx); err != nil {
+			return err
 		}
-	}
-	if err != nil {
-		return err
+		// Load the CA again, because another replica may have stored its own first.
+		if stored, err = s.loadCAs(ctx); err != nil {
+			return err
+		}
 	}
 	if len(local) > 0 {
 		if _, ok := pki.Find(stored, local[0]); !ok {
@@ -43,11 +49,7 @@ func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 
 // addFirstCA creates the CA of an unused database.
 func (s *Service) addFirstCA(ctx context.Context) error {
-	ca, err := pki.NewCA(1, s.Clock.Latest())
-	if err != nil {
-		return err
-	}
-	a, err := storedForm(ca)
+	a, err := NewStoredCA(1, s.Clock.Latest())
 	if err != nil {
 		return err
 	}
@@ -80,18 +82,15 @@ func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
 	return all, nil
 }
 
-func storedForm(ca pki.CA) (store.Authority, error) {
-	key, err := x509.MarshalPKCS8PrivateKey(ca.Key)
-	return store.Authority{Version: ca.Version, Certificate: ca.PEM(), Key: key}, err
-}
-
-// NewStoredCA creates a version of the CA, in the form in which it is stored.
+// NewStoredCA creates a version of the CA, in the form in which it is stored. Its lifetime counts from
+// latest; see pki.NewCA.
 func NewStoredCA(version int64, latest time.Time) (store.Authority, error) {
 	ca, err := pki.NewCA(version, latest)
 	if err != nil {
 		return store.Authority{}, err
 	}
-	return storedForm(ca)
+	key, err := x509.MarshalPKCS8PrivateKey(ca.Key)
+	return store.Authority{Version: ca.Version, Certificate: ca.PEM(), Key: key}, err
 }
 
 // authorities returns every version of the CA, oldest first.
@@ -105,8 +104,12 @@ func (s *Service) authorities(ctx context.Context) ([]store.Authority, error) {
 // together, the first wins. It is not audited.
 func (s *Service) AddFirstAuthority(ctx context.Context, now time.Time, a store.Authority) error {
 	return s.Write(ctx, "storing the CA", now, api.SystemCaller, func(t *store.Tx) error {
-		if all, err := s.ReadAuthorities(t); err != nil || len(all) > 0 {
+		all, err := s.ReadAuthorities(t)
+		if err != nil {
 			return err
+		}
+		if len(all) > 0 {
+			return nil
 		}
 		return t.AddAuthority(a)
 	})

@@ -24,27 +24,39 @@ import (
 // offerTimeout is how long the replicas have to save a new master key.
 const offerTimeout = 15 * time.Second
 
-// keyState is a replica's part in rotations of the master key.
+// masterKeySize is the length of a master key in bytes.
+const masterKeySize = 32
+
+// keyState is what one replica needs to take part in rotations of the master key.
 type keyState struct {
-	identity *age.X25519Identity // receives new keys; nil if the key file is not musterd's to write
-	rotating sync.Mutex
-	writing  sync.Mutex // the key file
+	identity *age.X25519Identity // decrypts offered keys; nil if musterd may not write the key file
+	rotating sync.Mutex          // held while this replica runs a rotation
+	writing  sync.Mutex          // held while the key file is updated
 }
 
+// MasterKey returns the master key's fingerprint, whether a rotation is unfinished, and the nodes that
+// have been given a master key.
 func (s *Service) MasterKey(ctx context.Context) (k api.MasterKeyStatus, err error) {
 	if k.Fingerprint, k.Unfinished, err = s.MasterKeyState(ctx); err != nil {
 		return k, err
 	}
 	all, err := s.KeyHolders(ctx)
+	if err != nil {
+		return k, err
+	}
 	k.Holders = []api.KeyHolder{}
 	for _, h := range all {
 		k.Holders = append(k.Holders, h.KeyHolder)
 	}
-	return k, err
+	return k, nil
 }
 
+// RotateMasterKey switches to a new master key and re-encrypts the database with it. If an earlier
+// rotation is unfinished, it only completes the re-encryption.
 func (op Operations) RotateMasterKey(ctx context.Context) (none api.MasterKeyStatus, err error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost an expunge
+	// A restored database may have forgotten that a replica's node was expunged, and would then give
+	// the new key to that replica.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return none, err
 	}
 	if !op.masterKey.rotating.TryLock() {
@@ -52,13 +64,15 @@ func (op Operations) RotateMasterKey(ctx context.Context) (none api.MasterKeySta
 	}
 	defer op.masterKey.rotating.Unlock()
 	_, unfinished, err := op.MasterKeyState(ctx)
-	if err == nil && !unfinished {
-		err = op.switchToNewKey(ctx)
-	}
-	if err == nil {
-		_, err = op.Reencrypt(ctx, op.Now, op.by)
-	}
 	if err != nil {
+		return none, err
+	}
+	if !unfinished {
+		if err := op.switchToNewKey(ctx); err != nil {
+			return none, err
+		}
+	}
+	if _, err := op.Reencrypt(ctx, op.Now, op.by); err != nil {
 		return none, err
 	}
 	return op.MasterKey(ctx)
@@ -67,14 +81,17 @@ func (op Operations) RotateMasterKey(ctx context.Context) (none api.MasterKeySta
 // switchToNewKey creates a master key, and makes it current once every running replica has saved it.
 func (op Operations) switchToNewKey(ctx context.Context) error {
 	if op.masterKey.identity == nil {
-		return api.Problemf(api.CodeConflict, "cannot rotate the master key: musterd does not write to the key file that it was given; use musterd rotate-master-key")
+		return api.Problemf(api.CodeConflict, "cannot rotate the master key: musterd does not write to the key file that it was given; "+
+			"use musterd rotate-master-key")
 	}
+
+	// Distribute the new key through the database to the key file of every running replica.
 	others, _, err := op.replicas.LoadReplicas(ctx)
 	if err != nil {
 		return err
 	}
 	others = slices.DeleteFunc(others, func(r api.Replica) bool { return r.Status != api.ReplicaRunning })
-	key := make([]byte, 32)
+	key := make([]byte, masterKeySize)
 	rand.Read(key)
 	holders, err := op.OfferMasterKey(ctx, op.Now(), op.by, key, others)
 	if err != nil {
@@ -83,21 +100,17 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 	if err := op.saveMasterKey(ctx, key); err != nil {
 		return err
 	}
-	deadline := time.Now().Add(offerTimeout)
-	for len(others) > 0 {
-		switch waits, err := op.HasOffer(ctx, others[0].ID); {
-		case err != nil:
-			return err
-		case !waits:
-			others = others[1:]
-		case time.Now().After(deadline):
-			return api.Problemf(api.CodeConflict, "the replica on %s has not saved the new master key, so the old one stays in use; check muster admin replicas and its log, then try again", others[0].Host)
-		case ctxtime.Sleep(ctx, task.Tick/4) != nil:
-			return ctx.Err()
-		}
-	}
-	if unfinished, err := op.ProposeMasterKey(ctx, op.Now(), op.by); err != nil || unfinished {
+	if err := op.waitUntilKeySaved(ctx, others); err != nil {
 		return err
+	}
+
+	// Propose the key, and give a replica that lacks it time to object before switching.
+	unfinished, err := op.ProposeMasterKey(ctx, op.Now(), op.by)
+	if err != nil {
+		return err
+	}
+	if unfinished {
+		return nil // another rotation has switched keys meanwhile, and the caller completes that one
 	}
 	if op.Shared() {
 		if err := ctxtime.Sleep(ctx, ObjectionTime); err != nil {
@@ -111,6 +124,30 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 	return err
 }
 
+// waitUntilKeySaved waits until each of the replicas has saved the master key that it was offered.
+// It gives up after offerTimeout.
+func (s *Service) waitUntilKeySaved(ctx context.Context, waiting []api.Replica) error {
+	deadline := time.Now().Add(offerTimeout)
+	for len(waiting) > 0 {
+		isPending, err := s.HasOffer(ctx, waiting[0].ID)
+		if err != nil {
+			return err
+		}
+		if !isPending {
+			waiting = waiting[1:]
+			continue
+		}
+		if time.Now().After(deadline) {
+			return api.Problemf(api.CodeConflict, "the replica on %s has not saved the new master key, so the old one stays in use; "+
+				"check muster admin replicas and its log, then try again", waiting[0].Host)
+		}
+		if err := ctxtime.Sleep(ctx, task.Tick/4); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // NeededMasterKeys returns the keys in this replica's file that the database uses or may come to use.
 func (s *Service) NeededMasterKeys(ctx context.Context) ([][]byte, error) {
 	keys, err := ReadMasterKeys(s.cfg.KeyFile)
@@ -120,13 +157,16 @@ func (s *Service) NeededMasterKeys(ctx context.Context) ([][]byte, error) {
 	return s.Store.NeededMasterKeys(ctx, keys)
 }
 
-// saveMasterKey adds a key to the key file, and drops those that earlier rotations replaced.
+// saveMasterKey adds a key to the key file, and drops the keys that earlier rotations replaced.
 func (s *Service) saveMasterKey(ctx context.Context, key []byte) error {
 	s.masterKey.writing.Lock()
 	defer s.masterKey.writing.Unlock()
 	keys, err := s.NeededMasterKeys(ctx)
-	if err != nil || slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+		return nil
 	}
 	return atomicfile.Replace(s.cfg.KeyFile, FormatMasterKeys(append(keys, key)), 0o600)
 }
@@ -142,8 +182,8 @@ func (s *Service) acceptMasterKey(ctx context.Context) error {
 // ObjectionTime is how long running replicas have to report that they lack a proposed key.
 const ObjectionTime = 3 * task.Tick
 
-// RefreshKeys follows rotations that other processes perform. A running control plane calls it
-// every second.
+// RefreshKeys reloads the master key and the CA, which other processes may have rotated. A running
+// control plane calls it every second.
 func (s *Service) RefreshKeys(ctx context.Context) error {
 	host, _ := os.Hostname()
 	if err := s.RefreshKeyring(ctx, s.Now(), fmt.Sprintf("on %s (%s)", host, s.cfg.Listen)); err != nil {
@@ -152,17 +192,18 @@ func (s *Service) RefreshKeys(ctx context.Context) error {
 	return s.RefreshAuthority(ctx)
 }
 
-// watchKeys calls RefreshKeys, and tells systemd if it succeeds. A watchdog restarts a replica that
-// has lost its database or lacks the key. The module's unit then fetches both again.
+// watchKeys calls RefreshKeys and, if that succeeds, notifies systemd's watchdog. The watchdog therefore
+// restarts a replica that has lost its database or lacks the master key. If musterd runs as a module, its
+// unit then fetches the database login and the key again.
 func (s *Service) watchKeys(ctx context.Context) error {
-	err := s.RefreshKeys(ctx)
-	if err == nil {
-		_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
+	if err := s.RefreshKeys(ctx); err != nil {
+		return err
 	}
-	return err
+	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
+	return nil
 }
 
-// AcceptOffers lets this replica receive new master keys from others, if it may write the key file.
+// AcceptOffers lets this replica receive new master keys from other replicas, if it may write the key file.
 func (s *Service) AcceptOffers() (err error) {
 	if s.cfg.OwnsKeyFile {
 		s.masterKey.identity, err = age.GenerateX25519Identity()

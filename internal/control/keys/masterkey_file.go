@@ -24,7 +24,7 @@ func FormatMasterKeys(keys [][]byte) (text []byte) {
 
 // CreateMasterKey creates a master key at path, unless there is one.
 func CreateMasterKey(path string) error {
-	key := make([]byte, 32)
+	key := make([]byte, masterKeySize)
 	rand.Read(key)
 	// If several processes create a key at once, the first to hard-link its file
 	// into place wins.
@@ -47,11 +47,19 @@ func ReadMasterKeys(path string) (keys [][]byte, err error) {
 		return nil, err
 	}
 	for i, line := range strings.Split(strings.TrimSpace(string(b)), "\n") {
-		key, err := hex.DecodeString(strings.TrimSpace(line))
-		if err != nil || len(key) != 32 {
+		key, ok := parseMasterKey(line)
+		if !ok {
 			return nil, fmt.Errorf("line %d of %s is not a master key of 64 hex digits; correct it, or restore the file from your backup", i+1, path)
 		}
 		keys = append(keys, key)
 	}
 	return keys, nil
+}
+
+func parseMasterKey(line string) (key []byte, ok bool) {
+	key, err := hex.DecodeString(strings.TrimSpace(line))
+	if err != nil {
+		return nil, false
+	}
+	return key, len(key) == masterKeySize
 }

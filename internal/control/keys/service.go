@@ -13,13 +13,13 @@ import (
 
 // Config holds the settings of the service.
 type Config struct {
-	TLSDir      string // holds the server certificate and a copy of the CA's
+	TLSDir      string // holds the server certificate and a copy of the CA certificate
 	KeyFile     string // holds the master keys
 	OwnsKeyFile bool   // musterd may write KeyFile
 	Listen      string // names this replica in messages
 }
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages the CA and the master key on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg      Config
@@ -36,13 +36,13 @@ func New(c *core.Core, cfg Config, replicas *replicas.Service, auth *auth.Servic
 	s.Collect(s.collectCA)
 	s.Tasks.Add(task.Task{
 		Name: "keys", Interval: task.Tick, Run: s.watchKeys,
-		DuringRecovery: true, // another replica may have rotated them
+		DuringRecovery: true, // another replica may have rotated the keys
 		Failure:        "cannot refresh the master key and the CA; will retry",
 	})
 	if s.Shared() {
 		s.Tasks.Add(task.Task{
 			Name: "master-key-offer", Interval: task.Tick, Run: s.acceptMasterKey, AtStart: true,
-			DuringRecovery: true, // it changes only this replica's key file
+			DuringRecovery: true, // the task changes only this replica's key file
 			Failure:        "cannot save an offered master key; will retry",
 		})
 	}

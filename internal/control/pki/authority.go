@@ -34,25 +34,26 @@ const (
 	caTTL     = 20 * 365 * 24 * time.Hour
 	serverTTL = 365 * 24 * time.Hour
 	renewAt   = serverTTL / 3 // remaining lifetime at which to renew
-	backdated = time.Hour     // node certificates, for replicas whose clocks are behind
+	backdated = time.Hour     // how early a node certificate starts, in case a replica's clock is behind
 )
 
 // EarliestTime is a time that had passed when this program was written. A clock that reads
 // less is wrong.
 var EarliestTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// validFrom starts the validity of a new CA. The server certificate starts with its CA, so a
-// client whose clock is behind accepts both, whatever the control plane's clock read when it
-// issued them. A later start would protect nothing.
+// validFrom is the NotBefore time of every CA and server certificate. A client whose clock is behind
+// therefore accepts them, whatever the control plane's clock read when it issued them. A later time
+// would add no security.
 var validFrom = time.Unix(0, 0)
 
 // An Authority is the CA of one installation, in all its versions. It also keeps the
 // server certificate renewed.
 //
-// Clients trust, and nodes may use the certificates of, every version that is not retired.
-// The newest signs node certificates. The oldest signs the server certificate, because every
-// client trusts it. A client that says it does not, such as one that has missed a whole
-// rotation, gets a certificate from a version that it names.
+// Every version that is not retired is trusted, by clients and for nodes' certificates. The newest
+// version signs node certificates. The oldest trusted version signs the server certificate, because
+// every client already has it. A client can list the versions that it trusts in the TLS handshake.
+// If it lacks the usual version, for example because it missed a whole rotation, it gets a server
+// certificate from a version that it listed.
 type Authority struct {
 	dir         string
 	now, latest func() time.Time
@@ -66,19 +67,19 @@ type Authority struct {
 	exported string                     // the digest of the certificates in dir
 }
 
-// versions is one state of the CA. It is not modified.
+// versions is an immutable snapshot of all versions of the CA.
 type versions struct {
 	all, trusted []CA     // oldest first
-	protocols    []string // for each of all
+	protocols    []string // the ALPN name by which a client lists all[i]
 	pool         *x509.CertPool
-	pem          []byte // of trusted
+	pem          []byte // the certificates of trusted
 	digest       string
 }
 
 // OpenAuthority returns the authority with the versions cas, oldest first, and writes their
 // certificates to dir. The server certificate covers names and the loopback addresses. now is
-// the control plane's clock, and latest the latest time that it may really be, at which clients
-// must still accept the server.
+// the control plane's clock. Because that clock may be wrong, latest returns an upper bound of the
+// real time, and the lifetime of the server certificate counts from there.
 func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time.Time) (*Authority, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -88,8 +89,8 @@ func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time
 	return a, err
 }
 
-// Update switches to the versions cas, and reports whether they have changed. They are in
-// use even if it cannot write its files.
+// Update switches to the versions cas, oldest first, and reports whether the set of trusted versions has
+// changed. The switch takes effect even if Update then fails to write the certificate files.
 func (a *Authority) Update(cas []CA) (changed bool, err error) {
 	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
 		return false, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
@@ -98,7 +99,8 @@ func (a *Authority) Update(cas []CA) (changed bool, err error) {
 	for _, ca := range cas {
 		next.protocols = append(next.protocols, api.CAProtocolPrefix+ca.Fingerprint())
 		if !ca.Retired {
-			next.trusted, next.pem = append(next.trusted, ca), append(next.pem, ca.PEM()...)
+			next.trusted = append(next.trusted, ca)
+			next.pem = append(next.pem, ca.PEM()...)
 			next.pool.AddCert(ca.Certificate)
 		}
 	}
@@ -121,20 +123,21 @@ func (a *Authority) Update(cas []CA) (changed bool, err error) {
 
 // export updates the copy of the trusted certificates. It writes nothing if the copy is
 // current, so that musterd can start on a full disk.
-func (a *Authority) export(g *versions) error {
-	if a.exported == g.digest {
+func (a *Authority) export(cas *versions) error {
+	if a.exported == cas.digest {
 		return nil
 	}
 	file := filepath.Join(a.dir, CertificateFile)
-	if have, _ := os.ReadFile(file); !bytes.Equal(have, g.pem) {
-		if err := atomicfile.Replace(file, g.pem, 0o644); err != nil {
+	if have, _ := os.ReadFile(file); !bytes.Equal(have, cas.pem) {
+		if err := atomicfile.Replace(file, cas.pem, 0o644); err != nil {
 			return err
 		}
 	}
-	a.exported = g.digest
+	a.exported = cas.digest
 	return nil
 }
 
+// serverNames returns names and the loopback names, normalized, sorted and without duplicates.
 func serverNames(names []string) []string {
 	all := append([]string{"localhost", "127.0.0.1", "::1"}, names...)
 	for i, n := range all {
@@ -151,7 +154,7 @@ func (a *Authority) PEM() []byte { return a.cas.Load().pem }
 func (a *Authority) Digest() string { return a.cas.Load().digest }
 
 // Fingerprint returns the fingerprint of the CA that signed the server certificate. Operators
-// compare it.
+// use it to verify the server when they first connect.
 func (a *Authority) Fingerprint() string { return a.servingCA().Fingerprint() }
 
 func (a *Authority) servingCA() CA {
@@ -190,22 +193,29 @@ func (a *Authority) Expiry() (ca, server time.Time) {
 // certPool returns a pool that contains only the trusted CAs.
 func (a *Authority) certPool() *x509.CertPool { return a.cas.Load().pool }
 
-// serverCertificate returns the server certificate for a client; see api.CAProtocolPrefix.
+// serverCertificate returns the server certificate for a client. A client may list the CA versions that it
+// trusts as ALPN protocols; see api.CAProtocolPrefix. If the list lacks the issuer of the default
+// certificate, the client gets a certificate from the newest listed version that still has its key.
 func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	standard, err := a.defaultCertificate()
-	if err != nil || hello == nil {
-		return standard, err
+	if err != nil {
+		return nil, err
 	}
-	g := a.cas.Load()
+	if hello == nil {
+		return standard, nil
+	}
+	cas := a.cas.Load()
 	var issuer *CA
-	for i, ca := range g.all {
-		switch {
-		case !slices.Contains(hello.SupportedProtos, g.protocols[i]):
-		case ca.Version == a.serving.Version:
+	for i, ca := range cas.all {
+		if !slices.Contains(hello.SupportedProtos, cas.protocols[i]) {
+			continue
+		}
+		if ca.Version == a.serving.Version {
 			return standard, nil
-		case ca.Key != nil:
+		}
+		if ca.Key != nil {
 			issuer = &ca
 		}
 	}
@@ -227,12 +237,15 @@ func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 	trusted := a.cas.Load().trusted
 	_, isTrusted := Find(trusted, a.serving)
-	if isTrusted && a.isCurrent(a.server, a.serving) { // runs for every connection; issuer and names were checked on load
+	// This runs for every connection, so it skips the signature and the names, which were checked on load.
+	if isTrusted && a.isCurrent(a.server, a.serving) {
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
 	notAfter := a.horizon().Add(serverTTL)
-	issuer := trusted[slices.IndexFunc(trusted, func(ca CA) bool { return ca.Key != nil })]
+	oldestWithKey := slices.IndexFunc(trusted, func(ca CA) bool { return ca.Key != nil })
+	issuer := trusted[oldestWithKey]
+	// Prefer the stored certificate. It may come from an older CA whose key has been lost.
 	if stored, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
 		for _, ca := range trusted {
 			if ca.Version <= issuer.Version && a.isUsable(&stored, ca) {
@@ -240,7 +253,7 @@ func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 				return a.server, nil
 			}
 		}
-		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // the clock may have been set back
+		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // never shorten it, even if the clock was set back
 	}
 	pair, err := a.issueServerCertificate(issuer, notAfter)
 	if err != nil {
@@ -254,13 +267,17 @@ func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 	return pair, nil
 }
 
-// isUsable reports whether a stored certificate from ca can be served. One whose CA has lost
-// its key cannot be replaced, so it is kept even if the names have changed.
+// isUsable reports whether ca issued the stored certificate c, and c can still be served.
 func (a *Authority) isUsable(c *tls.Certificate, ca CA) bool {
-	return a.isCurrent(c, ca) && c.Leaf.CheckSignatureFrom(ca.Certificate) == nil && (ca.Key == nil || slices.Equal(certificateNames(c.Leaf), a.names))
+	if !a.isCurrent(c, ca) || c.Leaf.CheckSignatureFrom(ca.Certificate) != nil {
+		return false
+	}
+	// A CA without its key cannot issue a replacement, so keep c even if the server's names have changed.
+	return ca.Key == nil || slices.Equal(certificateNames(c.Leaf), a.names)
 }
 
-// isCurrent reports whether a certificate starts with its CA and is not yet due for renewal.
+// isCurrent reports whether a server certificate from ca needs no renewal: it has enough lifetime left,
+// and the same NotBefore time as ca. If ca has lost its key, the certificate is current until it expires.
 func (a *Authority) isCurrent(c *tls.Certificate, ca CA) bool {
 	if ca.Key == nil {
 		return a.now().Before(c.Leaf.NotAfter)
@@ -317,6 +334,7 @@ func (a *Authority) issueServerCertificate(ca CA, notAfter time.Time) (*tls.Cert
 	return &tls.Certificate{Certificate: [][]byte{der, ca.Certificate.Raw}, PrivateKey: key, Leaf: leaf}, err
 }
 
+// serialNumber returns a random certificate serial number of 127 bits.
 func serialNumber() (*big.Int, error) {
 	return rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 }
@@ -334,5 +352,6 @@ func storePair(certFile, keyFile string, pair *tls.Certificate) error {
 	if err := atomicfile.Replace(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600); err != nil {
 		return err
 	}
-	return atomicfile.Replace(certFile, append(EncodeCertificate(pair.Certificate[0]), EncodeCertificate(pair.Certificate[1])...), 0o644)
+	leaf, ca := pair.Certificate[0], pair.Certificate[1]
+	return atomicfile.Replace(certFile, append(EncodeCertificate(leaf), EncodeCertificate(ca)...), 0o644)
 }

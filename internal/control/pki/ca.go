@@ -31,7 +31,8 @@ type CA struct {
 	Retired     bool
 }
 
-// NewCA creates a CA. latest is the latest time that it may really be.
+// NewCA creates a self-signed CA. Its lifetime counts from latest, which is an upper bound of the real
+// time, so that a clock that is behind does not shorten it.
 func NewCA(version int64, latest time.Time) (CA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -59,20 +60,24 @@ func NewCA(version int64, latest time.Time) (CA, error) {
 	return CA{Version: version, Certificate: cert, Key: key}, err
 }
 
-// ParseCA parses a PEM certificate and its PKCS #8 key, which is nil if it is lost.
+// ParseCA parses a PEM certificate and its PKCS #8 private key. Pass a nil key for a CA whose key is lost.
 func ParseCA(certificate, key []byte) (ca CA, err error) {
 	block, _ := pem.Decode(certificate)
 	if block == nil {
 		return ca, errors.New("the certificate is not in PEM format")
 	}
-	if ca.Certificate, err = x509.ParseCertificate(block.Bytes); err != nil || key == nil {
+	if ca.Certificate, err = x509.ParseCertificate(block.Bytes); err != nil {
 		return ca, err
+	}
+	if key == nil {
+		return ca, nil
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(key)
 	if err != nil {
 		return ca, err
 	}
-	if ca.Key, _ = parsed.(*ecdsa.PrivateKey); ca.Key == nil || !ca.Key.PublicKey.Equal(ca.Certificate.PublicKey) {
+	ca.Key, _ = parsed.(*ecdsa.PrivateKey)
+	if ca.Key == nil || !ca.Key.PublicKey.Equal(ca.Certificate.PublicKey) {
 		return ca, errors.New("the key does not belong to the certificate")
 	}
 	return ca, nil

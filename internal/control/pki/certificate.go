@@ -45,8 +45,12 @@ func parseRequest(csr string) (*ecdsa.PublicKey, error) {
 		return nil, api.Invalid("csr", "must be a PEM-encoded PKCS #10 request")
 	}
 	req, err := x509.ParseCertificateRequest(block.Bytes)
-	if err != nil || req.CheckSignature() != nil {
-		return nil, api.Invalid("csr", "must be a PKCS #10 request signed by its own key")
+	invalid := api.Invalid("csr", "must be a PKCS #10 request signed by its own key")
+	if err != nil {
+		return nil, invalid
+	}
+	if err := req.CheckSignature(); err != nil {
+		return nil, invalid
 	}
 	key, ok := req.PublicKey.(*ecdsa.PublicKey)
 	if !ok || key.Curve != elliptic.P256() {
@@ -58,9 +62,17 @@ func parseRequest(csr string) (*ecdsa.PublicKey, error) {
 // Verify checks that this CA issued c to a node, and reports whether c is outside its
 // validity period. The TLS handshake has already proved possession of the key.
 func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
-	if _, err := c.Verify(x509.VerifyOptions{Roots: a.certPool(), CurrentTime: c.NotAfter, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil ||
-		c.Subject.CommonName == "" || c.Subject.SerialNumber == "" {
-		return false, api.Problemf(api.CodeUnauthenticated, "the client certificate is not a node certificate of this control plane")
+	invalid := api.Problemf(api.CodeUnauthenticated, "the client certificate is not a node certificate of this control plane")
+	options := x509.VerifyOptions{
+		Roots:       a.certPool(),
+		CurrentTime: c.NotAfter, // accept an expired certificate here, and report its expiry below
+		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	if _, err := c.Verify(options); err != nil {
+		return false, invalid
+	}
+	if c.Subject.CommonName == "" || c.Subject.SerialNumber == "" {
+		return false, invalid
 	}
 	now := a.now()
 	return now.Before(c.NotBefore) || !now.Before(c.NotAfter), nil
@@ -77,8 +89,8 @@ func (a *Authority) SignPackage(ref api.PackageRef, f api.PackageFile) (api.Sign
 	return credential.SignPackage(a.statementCA().Key, ref, f)
 }
 
-// statementCA returns the version that signs statements for nodes, which is the one that
-// all of them trust unless its key is lost.
+// statementCA returns the version of the CA that signs tombstones and packages. That is the issuer of the
+// server certificate, which all nodes trust, or the newest version if the issuer's key is lost.
 func (a *Authority) statementCA() CA {
 	if ca := a.servingCA(); ca.Key != nil {
 		return ca

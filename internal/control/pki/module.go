@@ -24,30 +24,31 @@ const (
 	reasonHold   = 6
 )
 
-// RevocationTTL is how long a node that has left stays revoked. It allows for a certificate that
-// the node obtained long after its agent was last seen.
+// RevocationTTL is how long a removed node stays on the revocation lists. It is twice a certificate's
+// lifetime, in case the node obtained a certificate long after its agent was last seen.
 const RevocationTTL = 2 * api.ModuleCertificateTTL
 
-// A ModuleAuthority is the CA of one module, in all its versions, oldest first. Each key is derived from
-// that version of the installation's CA, so nothing is stored and both rotate together. Neither
-// trusts the other.
+// A ModuleAuthority is the CA of one module, in all its versions, oldest first. Each version's key is
+// derived from the same version of the installation's CA, so nothing is stored and the two CAs rotate
+// together. A module's CA is self-signed, so neither CA accepts the other's certificates.
 type ModuleAuthority struct {
 	versions []CA
 	now      time.Time
 	notAfter time.Time
 }
 
-// A Holder is one of the machines that a node has had.
+// A Holder identifies the machine that holds a module certificate. A node ID is not enough, because a
+// replacement machine can take over a node.
 type Holder struct {
 	NodeID    string
-	Takeovers int64 // of the node, up to and including the one by this machine
+	Takeovers int64 // how often the node had been taken over, including by this machine
 }
 
 // A ModuleSubject is the placement that a certificate is for.
 type ModuleSubject struct {
 	Holder
 	Module, Address string
-	Serves          bool // otherwise it is only a client
+	Serves          bool // the certificate is also for a TLS server, not only for a client
 }
 
 // A Revocation ends all of a holder's module certificates.
@@ -73,17 +74,20 @@ func (a *Authority) ForModule(name string) (ModuleAuthority, error) {
 	return m, nil
 }
 
+// deriveCA returns a module's CA for one version of the installation's CA. The result is deterministic.
 func deriveCA(root CA, module string) (CA, error) {
 	ca := CA{Version: root.Version, Retired: root.Retired}
 	secret, err := root.Key.Bytes()
-	// One result in 2^32 is not a valid key.
-	for try := byte(0); err == nil && ca.Key == nil; try++ {
-		var raw []byte
-		raw, err = hkdf.Key(sha256.New, secret, []byte{try}, "muster-module-ca "+module, len(secret))
-		ca.Key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
-	}
 	if err != nil {
 		return ca, err
+	}
+	// About one derived value in 2^32 is not a valid P-256 key. In that case, try the next salt.
+	for salt := byte(0); ca.Key == nil; salt++ {
+		raw, err := hkdf.Key(sha256.New, secret, []byte{salt}, "muster-module-ca "+module, len(secret))
+		if err != nil {
+			return ca, err
+		}
+		ca.Key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
 	}
 	t := &x509.Certificate{
 		SerialNumber: big.NewInt(root.Version),
@@ -91,25 +95,27 @@ func deriveCA(root CA, module string) (CA, error) {
 		NotBefore:    validFrom, NotAfter: root.Certificate.NotAfter,
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
-	// Without randomness, the signature is the same on every replica.
+	// With a nil source of randomness, the signature is the same on every replica.
 	der, err := x509.CreateCertificate(nil, t, t, ca.Key.Public(), ca.Key)
-	if err == nil {
-		ca.Certificate, err = x509.ParseCertificate(der)
+	if err != nil {
+		return ca, err
 	}
+	ca.Certificate, err = x509.ParseCertificate(der)
 	return ca, err
 }
 
 func (m ModuleAuthority) newest() CA { return m.versions[len(m.versions)-1] }
 
-// serial is the serial number of all of a holder's certificates, so that one entry revokes them
-// even if the database has lost track of them.
+// serial returns the serial number that all of a holder's module certificates share. One entry in a
+// revocation list therefore revokes all of them, without any record of which were issued.
 func (h Holder) serial() *big.Int {
 	sum := sha256.Sum256(fmt.Append(nil, h.NodeID, " ", h.Takeovers))
 	return new(big.Int).SetBytes(sum[:16])
 }
 
-// Issue signs a certificate for the key in csr. Many programs read their trusted CAs only at their
-// start, so the chain is also valid under each earlier version of the CA.
+// Issue signs a certificate for the key in csr, with the newest version of the CA. The chain also has that
+// version cross-signed by each earlier version, because many programs read their trusted CAs only when
+// they start and so may not know the newest one.
 func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCertificate, err error) {
 	key, err := parseRequest(csr)
 	if err != nil {
@@ -122,7 +128,8 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 		BasicConstraintsValid: true,
 	}
 	if ip := net.ParseIP(s.Address); s.Serves && ip != nil {
-		t.ExtKeyUsage, t.IPAddresses = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []net.IP{ip}
+		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+		t.IPAddresses = []net.IP{ip}
 	}
 	issuer := m.newest()
 	der, err := x509.CreateCertificate(rand.Reader, t, issuer.Certificate, key, issuer.Key)
@@ -144,8 +151,8 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 	return out, nil
 }
 
-// RevocationList returns a PEM list of the revoked holders. It keeps the permanent entries of
-// earlier, if that is a list of this authority.
+// RevocationList returns a certificate revocation list of the revoked holders, in PEM format. earlier is
+// a previous list or "". If this authority signed that list, its permanent entries are carried over.
 func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (string, error) {
 	entries := m.lastingEntries(earlier)
 	listed := map[string]bool{}
@@ -167,13 +174,19 @@ func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (s
 	return string(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})), err
 }
 
+// lastingEntries returns the entries of a PEM revocation list that are permanent and not older than
+// RevocationTTL. It returns nil unless a trusted version of this CA signed the list.
 func (m ModuleAuthority) lastingEntries(text string) []x509.RevocationListEntry {
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
 		return nil
 	}
 	list, err := x509.ParseRevocationList(block.Bytes)
-	if err != nil || !slices.ContainsFunc(m.versions, func(ca CA) bool { return !ca.Retired && list.CheckSignatureFrom(ca.Certificate) == nil }) {
+	if err != nil {
+		return nil
+	}
+	isTrustedSigner := func(ca CA) bool { return !ca.Retired && list.CheckSignatureFrom(ca.Certificate) == nil }
+	if !slices.ContainsFunc(m.versions, isTrustedSigner) {
 		return nil
 	}
 	return slices.DeleteFunc(list.RevokedCertificateEntries, func(e x509.RevocationListEntry) bool {

@@ -51,14 +51,15 @@ func (s *SiteCertificate) CheckValidity(now time.Time) error { return s.checkVal
 
 func (s *SiteCertificate) checkValidity(leaf *x509.Certificate, now time.Time) error {
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
-		return fmt.Errorf("%s is valid only from %s to %s; renew it or correct the clock", s.certFile, leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
+		return fmt.Errorf("%s is valid only from %s to %s; renew it or correct the clock",
+			s.certFile, leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
 	}
 	return nil
 }
 
 // Reload switches to the certificate in the files if they have changed, and reports
-// whether it did. On an error, such as between the renewal of one file and the other, the
-// previous certificate stays in use. Calls must not overlap.
+// whether it did. On an error, for example when the certificate has been renewed but its key not
+// yet, the previous certificate stays in use. Calls must not overlap.
 func (s *SiteCertificate) Reload(now time.Time) (changed bool, err error) {
 	return s.load(func(leaf *x509.Certificate) error {
 		if s.Host != "" && leaf.VerifyHostname(s.Host) != nil {
@@ -68,8 +69,8 @@ func (s *SiteCertificate) Reload(now time.Time) (changed bool, err error) {
 	})
 }
 
-// load compares contents, because modification times miss a replaced symbolic link or
-// a restored file.
+// load reads both files and, if they have changed and check accepts the certificate, puts it in use. It
+// detects a change by content, because modification times miss a replaced symbolic link or a restored file.
 func (s *SiteCertificate) load(check func(*x509.Certificate) error) (changed bool, err error) {
 	var files [2][]byte
 	for i, name := range []string{s.certFile, s.keyFile} {

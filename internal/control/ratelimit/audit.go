@@ -10,20 +10,22 @@ import (
 )
 
 // An AuditLimiter limits the audit entries that anonymous clients, nodes and booters cause.
-// Each caller has a budget for each action on each subject, so that a value that flips does
-// not delay other changes, and a budget for all of its entries. Entries are counted after
-// they were written, so a large transaction succeeds and leaves a debt.
+//
+// Each caller has one budget for all of its entries. It also has a smaller budget for each action on
+// each subject, so that one flapping value cannot use up the first budget. Entries are counted after
+// they were written, so a large transaction succeeds, and the caller then has to wait longer.
 type AuditLimiter struct {
 	mu      sync.Mutex
 	buckets map[auditKey]auditBucket
 	sweepAt int // map size at which expired buckets are dropped
 }
 
+// An auditKey identifies a budget. Subject and action are empty in the budget for all of a caller's entries.
 type auditKey struct{ caller, subject, action string }
 
 type auditBucket struct {
 	arrival ArrivalTime
-	omitted int
+	omitted int // entries that were left out since the last one that was written
 }
 
 // NewAuditLimiter returns a limiter in which every budget is full.
@@ -36,7 +38,8 @@ type auditTotal struct {
 	rate Rate
 }
 
-// auditTotals returns the budgets for all entries of a caller. The first is its own.
+// auditTotals returns the budgets that every entry of a caller counts against. The first is the caller's
+// own. Anonymous callers also share a second budget.
 func auditTotals(by api.Caller) []auditTotal {
 	switch {
 	case by.KeyID == "":
@@ -47,8 +50,8 @@ func auditTotals(by api.Caller) []auditTotal {
 	return []auditTotal{{by.KeyID, BooterAuditRate}}
 }
 
-// Wait returns how long it takes until the caller may cause such an entry, and how many of
-// them were omitted since the last.
+// Wait returns how long the caller must wait before it may cause an entry with this subject and action.
+// It also returns how many such entries have been left out since the last one that was written.
 func (lim *AuditLimiter) Wait(now time.Time, by api.Caller, subject, action string) (wait time.Duration, omitted int) {
 	totals := auditTotals(by)
 	lim.mu.Lock()
@@ -61,7 +64,7 @@ func (lim *AuditLimiter) Wait(now time.Time, by api.Caller, subject, action stri
 	return wait, own.omitted
 }
 
-// DescribeAuditLimits names the limits on the entries of a caller in a refusal.
+// DescribeAuditLimits describes the limits on a caller's audit entries, for an error message.
 func DescribeAuditLimits(by api.Caller) string {
 	totals := auditTotals(by)
 	text := fmt.Sprintf("the limit for one action on one subject is %s; for all of the caller's entries, in units of %d bytes, %s",
@@ -72,17 +75,20 @@ func DescribeAuditLimits(by api.Caller) string {
 	return text
 }
 
-// Record counts an entry whose detail has the given size.
+// Record counts an entry that was written. size is the length of its detail in bytes.
 func (lim *AuditLimiter) Record(now time.Time, by api.Caller, subject, action string, size int) {
 	totals := auditTotals(by)
 	lim.mu.Lock()
 	defer lim.mu.Unlock()
-	add := func(key auditKey, d time.Duration) {
-		lim.buckets[key] = auditBucket{arrival: now.Add(max(0, lim.buckets[key].arrival.Sub(now)) + d)}
+	// Unlike Rate.Add, this does not cap the backlog at one burst.
+	add := func(key auditKey, cost time.Duration) {
+		backlog := max(0, lim.buckets[key].arrival.Sub(now))
+		lim.buckets[key] = auditBucket{arrival: now.Add(backlog + cost)}
 	}
 	add(auditKey{totals[0].name, subject, action}, RepeatedAuditRate.Interval)
+	units := 1 + size/AuditUnit
 	for _, t := range totals {
-		add(auditKey{caller: t.name}, time.Duration(1+size/AuditUnit)*t.rate.Interval)
+		add(auditKey{caller: t.name}, time.Duration(units)*t.rate.Interval)
 	}
 	if len(lim.buckets) > lim.sweepAt {
 		maps.DeleteFunc(lim.buckets, func(_ auditKey, b auditBucket) bool { return !b.arrival.After(now) })
@@ -90,7 +96,7 @@ func (lim *AuditLimiter) Record(now time.Time, by api.Caller, subject, action st
 	}
 }
 
-// RecordOmitted counts an entry that was left out.
+// RecordOmitted counts an entry that was left out of the audit log because of the limit.
 func (lim *AuditLimiter) RecordOmitted(by api.Caller, subject, action string) {
 	key := auditKey{auditTotals(by)[0].name, subject, action}
 	lim.mu.Lock()

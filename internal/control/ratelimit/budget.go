@@ -19,7 +19,7 @@ func NewBudget(total, share int64) *Budget {
 	return &Budget{total: total, free: total, share: share, taken: map[string]int64{}}
 }
 
-// Describe names the limits in a refusal. unit is what the budget counts.
+// Describe describes the limits, for an error message. unit is what the budget counts.
 func (b *Budget) Describe(unit string) string {
 	return fmt.Sprintf("%d %s in total, and %d for each caller", b.total, unit, b.share)
 }
@@ -41,7 +41,8 @@ func (b *Budget) Return(key string, n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.free += n
-	if b.taken[key] -= n; b.taken[key] == 0 {
+	b.taken[key] -= n
+	if b.taken[key] == 0 {
 		delete(b.taken, key)
 	}
 }

@@ -32,18 +32,18 @@ type ConnLimiter struct {
 	// handshakes limits how many TLS handshakes compute at once. Without it, when a whole
 	// fleet reconnects, the handshakes share the CPUs and all finish after their clients
 	// have timed out. A slot is held from the ClientHello until the response is written.
-	// Agents use HTTP/1.1, so clients that offer HTTP/2 have a queue without them.
+	// Agents use HTTP/1.1, so a separate queue for HTTP/2 keeps other clients from waiting behind them.
 	handshakes, http2Handshakes *Queue
 	handshakeTimeout            time.Duration
 	fileLimit                   func() int
 
 	mu sync.Mutex
 	// Connections that wait for their handshake have their own pool, so that a burst of
-	// them cannot evict those that are about to authenticate.
+	// new connections cannot evict the ones that are about to authenticate.
 	connecting, anonymous, authenticated connPool
-	clock                                int64 // counts uses of connections
-	proxyWarned                          ArrivalTime
-	nodes                                int // see SetFleetSize
+	clock                                int64       // logical clock that advances with each use of a connection
+	proxyWarned                          ArrivalTime // limits the warnings about PROXY headers
+	nodes                                int         // see SetFleetSize
 }
 
 // Estimated memory of a connection and its requests, in bytes.
@@ -57,8 +57,8 @@ const (
 	// ordinaryCost covers a login, or the enrollment of a large machine.
 	ordinaryCost = 352 << 10
 
-	// Bytes that arrive outside a request are buffered, or parsed as HTTP/1 headers. Many short
-	// headers take sixteen times their size.
+	// The costs per byte that arrives while no request is being handled. Such bytes are either buffered
+	// or parsed as HTTP/1 headers, and many short headers take sixteen times their size in memory.
 	bufferedByteCost = 2
 	headerByteCost   = 16
 	maxReceivedCost  = 1 << 20
@@ -67,7 +67,7 @@ const (
 // NewConnLimiter returns a limiter. Connections from the networks in proxies must begin
 // with a PROXY protocol header.
 func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
-	slots := 2 * runtime.GOMAXPROCS(0) // one running and one ready to run
+	slots := 2 * runtime.GOMAXPROCS(0) // per CPU, one handshake that runs and one that is ready to
 	return &ConnLimiter{
 		proxies: proxies, log: log, handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
 		handshakes: NewQueue(slots, slots), http2Handshakes: NewQueue(slots, slots),
@@ -77,15 +77,17 @@ func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
 	}
 }
 
-// SetFleetSize sets the number of nodes that may connect. The budgets of unauthenticated
-// connections grow for each one that is not connected, by less than its connection will take
-// anyway. Otherwise a fleet that returns at once would evict its own connections.
+// SetFleetSize sets the number of nodes that may connect. The budgets for unauthenticated connections
+// grow with each node that is not connected. Otherwise, when a whole fleet reconnects at once, its
+// connections would evict each other. The increase is less than the memory that the node's connection
+// will use anyway.
 func (lim *ConnLimiter) SetFleetSize(nodes int) {
 	lim.mu.Lock()
 	defer lim.mu.Unlock()
 	lim.nodes = nodes
 }
 
+// fileLimit returns the process's limit on open files.
 func fileLimit() int {
 	var limit syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
@@ -103,24 +105,28 @@ type connPool struct {
 	evicted         int64
 }
 
+// A connOwner holds the connections of one source address or one authenticated caller.
 type connOwner struct {
 	name        string
 	pool        *connPool
-	share, cost int64
+	share, cost int64     // the owner's budget, and the cost of its connections, in bytes
 	conns       list.List // of *conn, least recently used first
 }
 
 func (o *connOwner) oldest() *conn { return o.conns.Front().Value.(*conn) }
 
-// heaviest returns the owner that loses a connection. Owners above ordinaryCost come first.
-// Within each group it is the one whose cost, multiplied by the age of its oldest connection,
-// is highest. The age spares a new connection when an attacker uses many addresses.
+// heaviest returns the owner that must lose a connection when the pool is over its budget. That is the
+// owner with the highest product of its cost and the idle time of its oldest connection. The idle time
+// protects a new connection when an attacker uses many addresses. Owners whose cost exceeds ordinaryCost
+// are chosen before all others.
 func (p *connPool) heaviest(clock int64) (heaviest *connOwner) {
+	const penalty = 1 << 40 // large enough to outweigh any idle time
 	var most float64
 	for _, o := range p.owners {
-		weight := float64(o.cost) * float64(clock-o.oldest().used+1)
+		idle := clock - o.oldest().used + 1
+		weight := float64(o.cost) * float64(idle)
 		if o.cost > ordinaryCost {
-			weight *= 1 << 40
+			weight *= penalty
 		}
 		if weight > most {
 			heaviest, most = o, weight
@@ -134,10 +140,10 @@ type conn struct {
 	net.Conn
 	limiter  *ConnLimiter
 	proxy    *proxyHeader          // nil unless the peer is a load balancer
-	slot     atomic.Pointer[Queue] // the queue of which it holds a slot, or nil
+	slot     atomic.Pointer[Queue] // the handshake queue in which the connection holds a slot, or nil
 	answered atomic.Bool           // something has been written
 	http2    atomic.Bool
-	requests atomic.Int32           // in progress
+	requests atomic.Int32           // number of requests in progress
 	peerLost atomic.Pointer[func()] // see WatchPeer
 
 	// Guarded by limiter.mu.
@@ -145,13 +151,15 @@ type conn struct {
 	owner           *connOwner // nil once closed
 	element         *list.Element
 	used            int64 // limiter.clock at the last use
-	base, received  int64
-	inRequests      int64
-	cost            int64 // as counted in owner and pool
+	base            int64 // cost of the idle connection
+	received        int64 // cost of the bytes that have arrived outside a request
+	inRequests      int64 // cost of the requests in progress
+	cost            int64 // the total that is currently counted in owner and pool
 	cancelHandshake context.CancelFunc
 }
 
-// attach makes c the most recently used connection of an owner.
+// attach moves c to the owner with the given name in pool p, as its most recently used connection. share
+// is the owner's budget, if the owner is new. The caller holds lim.mu, and must recount c afterwards.
 func (lim *ConnLimiter) attach(c *conn, p *connPool, name string, share int64) {
 	lim.detach(c)
 	o := p.owners[name]
@@ -161,9 +169,12 @@ func (lim *ConnLimiter) attach(c *conn, p *connPool, name string, share int64) {
 	}
 	p.count++
 	lim.clock++
-	c.owner, c.element, c.used = o, o.conns.PushBack(c), lim.clock
+	c.owner = o
+	c.element = o.conns.PushBack(c)
+	c.used = lim.clock
 }
 
+// detach removes c and its cost from its owner, if it has one. The caller holds lim.mu.
 func (lim *ConnLimiter) detach(c *conn) {
 	o := c.owner
 	if o == nil {
@@ -186,6 +197,7 @@ func (c *conn) update(change func()) {
 	}
 }
 
+// findVictimsAfter is the part of update that holds the lock. It returns the connections to close.
 func (c *conn) findVictimsAfter(change func()) []*conn {
 	c.limiter.mu.Lock()
 	defer c.limiter.mu.Unlock()
@@ -200,24 +212,30 @@ func (c *conn) findVictimsAfter(change func()) []*conn {
 func (lim *ConnLimiter) recount(c *conn) (victims []*conn) {
 	o, p := c.owner, c.owner.pool
 	delta := c.base + c.received + c.inRequests - c.cost
-	if p != &lim.authenticated { // no other budget covers their buffers, which grow by doubling
+	if p != &lim.authenticated {
+		// Count unauthenticated requests twice. No other budget covers the buffers of their bodies,
+		// and those grow by doubling.
 		delta += c.inRequests
 	}
-	c.cost, o.cost, p.cost = c.cost+delta, o.cost+delta, p.cost+delta
-	budget := p.budget + p.perAbsentNode*int64(max(0, lim.nodes-len(lim.authenticated.owners)))
+	c.cost += delta
+	o.cost += delta
+	p.cost += delta
+
+	absentNodes := max(0, lim.nodes-len(lim.authenticated.owners))
+	budget := p.budget + p.perAbsentNode*int64(absentNodes)
 	for {
-		var v *conn
+		var victim *conn
 		switch {
 		case o.cost > o.share:
-			v = o.oldest()
+			victim = o.oldest()
 		case p.cost > budget || p.count > p.maxCount:
-			v = p.heaviest(lim.clock).oldest()
+			victim = p.heaviest(lim.clock).oldest()
 		default:
 			return victims
 		}
-		lim.detach(v)
+		lim.detach(victim)
 		p.evicted++
-		victims = append(victims, v)
+		victims = append(victims, victim)
 	}
 }
 
@@ -239,12 +257,14 @@ func (l *listener) Accept() (net.Conn, error) {
 	if lim.isProxy(peer) {
 		c.proxy = new(proxyHeader)
 	}
-	files := max(1, lim.fileLimit()/UnauthenticatedFileDivisor/2) // prlimit can change it at any time
+	// Each of the two unauthenticated pools gets half of the files. The limit is read every time, because
+	// prlimit can change it while musterd runs.
+	files := max(1, lim.fileLimit()/UnauthenticatedFileDivisor/2)
 	lim.mu.Lock()
 	lim.connecting.maxCount, lim.anonymous.maxCount = files, files
 	lim.attach(c, &lim.connecting, c.source, math.MaxInt64)
 	lim.mu.Unlock()
-	c.update(func() {})
+	c.update(func() {}) // count the connection's cost, and enforce the budgets
 	return c, nil
 }
 
@@ -259,9 +279,12 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 	c := hello.Conn.(*conn)
 	ctx, cancel := context.WithCancel(hello.Context())
 	defer cancel()
-	c.http2.Store(slices.Contains(hello.SupportedProtos, "h2")) // the server prefers it
+	c.http2.Store(slices.Contains(hello.SupportedProtos, "h2")) // the server chooses HTTP/2 if it is offered
 	open := false
-	c.update(func() { open, c.cancelHandshake = true, cancel })
+	c.update(func() {
+		open = true
+		c.cancelHandshake = cancel
+	})
 	if !open {
 		return nil, net.ErrClosed
 	}
@@ -273,10 +296,12 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 		return nil, fmt.Errorf("too many pending TLS handshakes: %w", err)
 	}
 	c.slot.Store(queue)
-	// Leave the pool of waiting connections now. It evicts the oldest, which are the ones whose
-	// turn has come, so under overload no handshake would finish.
+	// Leave the connecting pool now, not after the handshake. That pool evicts its oldest connections,
+	// which are exactly the ones whose turn has come, so under overload no handshake would finish.
 	c.update(func() {
-		c.base, c.received, c.cancelHandshake = http1Cost, 0, nil
+		c.base = http1Cost
+		c.received = 0
+		c.cancelHandshake = nil
 		lim.attach(c, &lim.anonymous, c.source, math.MaxInt64)
 	})
 	return nil, nil
@@ -291,13 +316,14 @@ func (c *conn) releaseSlot() {
 // LongestWait is Queue.LongestWait for the handshakes of agents.
 func (lim *ConnLimiter) LongestWait() time.Duration { return lim.handshakes.LongestWait() }
 
+// Read reads from the connection, and charges the bytes that arrive while no request is being handled.
 func (c *conn) Read(b []byte) (n int, err error) {
 	if c.proxy != nil {
 		n, err = c.readAfterHeader(b)
 	} else {
 		n, err = c.Conn.Read(b)
 	}
-	c.noticeLostPeer(err) // the server reads from idle connections too
+	c.noticeLostPeer(err) // net/http always has a read pending, so this also covers idle connections
 	if n > 0 && c.requests.Load() == 0 {
 		perByte := int64(bufferedByteCost)
 		if c.answered.Load() && !c.http2.Load() {
@@ -310,7 +336,7 @@ func (c *conn) Read(b []byte) (n int, err error) {
 
 func (c *conn) Write(b []byte) (int, error) {
 	if c.answered.CompareAndSwap(false, true) {
-		c.releaseSlot()
+		c.releaseSlot() // the first write is the server's part of the TLS handshake, so that is computed
 	}
 	return c.Conn.Write(b)
 }
@@ -327,8 +353,8 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Identify gives the connection of a request to its authenticated caller. ctx is the
-// request's context.
+// Identify moves the connection of a request from the budget of its source address to that of its
+// authenticated caller. ctx is the request's context.
 func Identify(ctx context.Context, caller api.Caller) {
 	c, ok := ctx.Value(connKey{}).(*conn)
 	if !ok {
@@ -344,7 +370,7 @@ func Identify(ctx context.Context, caller api.Caller) {
 		share = BooterShare
 	}
 	c.update(func() {
-		// A connection that several callers use stays with the first that has the largest share.
+		// A connection that several callers use changes its owner only to a caller with a larger share.
 		if c.owner.pool != &c.limiter.authenticated || share > c.owner.share {
 			c.limiter.attach(c, &c.limiter.authenticated, name, share)
 		}

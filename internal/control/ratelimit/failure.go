@@ -7,6 +7,7 @@ package ratelimit
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"sync"
 	"time"
@@ -20,7 +21,7 @@ type Rate struct {
 	Burst    int
 }
 
-// Describe names the limit in a refusal.
+// Describe describes the limit, for an error message.
 func (r Rate) Describe() string {
 	return fmt.Sprintf("%d at once, then one every %s", r.Burst, r.Interval)
 }
@@ -79,7 +80,8 @@ func NewFailureLimiter(description string, perSource, total Rate) *FailureLimite
 // Strict makes the total limit apply to all untrusted sources, and returns the limiter.
 func (lim *FailureLimiter) Strict() *FailureLimiter { lim.strictTotal = true; return lim }
 
-// Per says in errors what the sources are, if they are not addresses, and returns the limiter.
+// Per replaces the word "source" in the limiter's errors with kind, and returns the limiter. Use it if
+// the sources are not addresses.
 func (lim *FailureLimiter) Per(kind string) *FailureLimiter { lim.sourceKind = kind; return lim }
 
 // SourcePrefix returns the unit in which sources are limited: an IPv4 address or an
@@ -89,7 +91,8 @@ func SourcePrefix(source string) string {
 	if err != nil {
 		return source
 	}
-	if a = a.Unmap().WithZone(""); a.Is4() {
+	a = a.Unmap().WithZone("")
+	if a.Is4() {
 		return a.String()
 	}
 	p, _ := a.Prefix(64) // cannot fail for an IPv6 address
@@ -138,25 +141,29 @@ func (lim *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (
 	return lim.refundFor(source), nil
 }
 
-// ReserveTurn is like Reserve, but gives a source that is over its own limit the next free
-// turn, if that is at most maxWait away. The caller must wait for it. Attempts are then no
-// more frequent than if they were refused, but someone who keeps failing cannot take every
-// turn from others at the same address.
+// ReserveTurn is like Reserve, but delays an attempt from a source that is over its own limit instead of
+// refusing it, if the delay is at most maxWait. The caller must sleep for the returned wait before it
+// makes the attempt. The rate of attempts is the same as with refusals, but they are served in order, so
+// someone who keeps failing cannot lock out others at the same address.
 func (lim *FailureLimiter) ReserveTurn(now time.Time, source string, maxWait time.Duration) (wait time.Duration, refund func(), err error) {
 	source = SourcePrefix(source)
 	lim.mu.Lock()
 	defer lim.mu.Unlock()
 	own := lim.sources[source]
 	wait = lim.perSource.Wait(own, now)
-	if err := lim.checkLocked(now, source, false); err != nil && (wait > maxWait || lim.total.Wait(lim.totalArrival, now) > 0) {
+	mayWait := wait <= maxWait && lim.total.Wait(lim.totalArrival, now) == 0
+	if err := lim.checkLocked(now, source, false); err != nil && !mayWait {
 		return 0, nil, err
 	}
-	if lim.recordLocked(now, source); wait > 0 {
+	lim.recordLocked(now, source)
+	if wait > 0 {
+		// recordLocked caps the backlog at one burst, but the next attempt must queue behind this one.
 		lim.sources[source] = own.Add(lim.perSource.Interval)
 	}
 	return wait, lim.refundFor(source), nil
 }
 
+// refundFor returns a function that undoes one recorded failure of source.
 func (lim *FailureLimiter) refundFor(source string) func() {
 	return func() {
 		lim.mu.Lock()
@@ -173,8 +180,13 @@ func (lim *FailureLimiter) refundFor(source string) func() {
 // intervene.
 func (lim *FailureLimiter) checkLocked(now time.Time, source string, trusted bool) error {
 	own := lim.sources[source]
-	wait, totalWait := lim.perSource.Wait(own, now), time.Duration(0)
-	if lim.strictTotal && !trusted || !lim.strictTotal && own.After(now) {
+	wait := lim.perSource.Wait(own, now)
+	totalApplies := own.After(now) // the source has failed recently
+	if lim.strictTotal {
+		totalApplies = !trusted
+	}
+	var totalWait time.Duration
+	if totalApplies {
 		totalWait = lim.total.Wait(lim.totalArrival, now)
 	}
 	if wait == 0 && totalWait == 0 {
@@ -182,13 +194,17 @@ func (lim *FailureLimiter) checkLocked(now time.Time, source string, trusted boo
 	}
 	rate, scope := lim.perSource, "for each "+lim.sourceKind
 	if totalWait > wait {
-		wait, rate, scope = totalWait, lim.total, "in total"
+		wait = totalWait
+		rate, scope = lim.total, "in total"
 	}
 	p := api.Problemf(api.CodeTooMany, "too many %s (the limit %s is %s); wait before retrying",
 		lim.description, scope, rate.Describe())
-	p.RetryAfter = int((wait + time.Second - 1) / time.Second)
+	p.RetryAfter = ceilSeconds(wait)
 	return p
 }
+
+// ceilSeconds returns d in seconds, rounded up.
+func ceilSeconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }
 
 func (lim *FailureLimiter) recordLocked(now time.Time, source string) {
 	if _, known := lim.sources[source]; !known && len(lim.sources) >= maxSources {
@@ -198,13 +214,10 @@ func (lim *FailureLimiter) recordLocked(now time.Time, source string) {
 	lim.totalArrival = lim.total.Add(lim.totalArrival, now)
 }
 
-// evict frees space by dropping expired sources, then arbitrary ones.
+// evict drops the sources whose failures have expired, and then arbitrary sources until a quarter of the
+// table is free.
 func (lim *FailureLimiter) evict(now time.Time) {
-	for s, d := range lim.sources {
-		if !d.After(now) {
-			delete(lim.sources, s)
-		}
-	}
+	maps.DeleteFunc(lim.sources, func(_ string, arrival ArrivalTime) bool { return !arrival.After(now) })
 	for s := range lim.sources {
 		if len(lim.sources) < maxSources*3/4 {
 			return

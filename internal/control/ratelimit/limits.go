@@ -9,8 +9,9 @@ const (
 	WriteTimeout  = 30 * time.Second // for each WriteChunk bytes of a response
 	WriteChunk    = 256 << 10
 	IdleTimeout   = 2 * time.Minute
-	// HandshakeQueueTimeout is below the five seconds after which our clients try another replica.
-	// Under overload, most handshakes wait this long, and their clients must still be there.
+	// HandshakeQueueTimeout is how long a TLS handshake may wait for its turn. It is below the five
+	// seconds after which our clients try another replica. Under overload most handshakes wait almost
+	// this long, and would be wasted if their clients had already given up.
 	HandshakeQueueTimeout = 4 * time.Second
 )
 
@@ -27,7 +28,7 @@ const (
 // Budgets for the estimated memory of connections and their requests; see ConnLimiter.
 const (
 	ConnectingBudget = 12 << 20  // all connections before their TLS handshake
-	AnonymousBudget  = 16 << 20  // all connections after it, until they authenticate
+	AnonymousBudget  = 16 << 20  // all connections after their handshake, until they authenticate
 	NodeShare        = 4 << 20   // each node
 	BooterShare      = 24 << 20  // each booter key
 	OperatorShare    = 256 << 20 // each operator and each other API key
@@ -51,19 +52,20 @@ var (
 	AnonymousAuditRate = Rate{Interval: time.Second, Burst: 50_000} // all sources together
 )
 
-// AuditUnit is in bytes.
+// AuditUnit is the number of bytes of an audit entry's detail that count as one more entry.
 const AuditUnit = 1 << 10
 
 // Budgets for the stored bytes of machines that nobody has approved.
 const (
 	SourceStorage    = 16 << 20  // each anonymous source
-	AnonymousStorage = 128 << 20 // all of them
-	BooterStorage    = 128 << 20 // each booter, which therefore cannot take all places of waiting machines
-	// MinMachineStorage is what a machine counts at least. Anonymous clients therefore cannot
-	// reach the limit on waiting machines, which booters need too.
+	AnonymousStorage = 128 << 20 // all anonymous sources together
+	BooterStorage    = 128 << 20 // each booter
+	// MinMachineStorage is the least that one machine counts against a budget. The budgets therefore
+	// also limit the number of machines, so that neither anonymous clients nor a single booter can use
+	// up the fleet's limit on unapproved machines.
 	MinMachineStorage = 16 << 10
-	// A machine above LargeMachineStorage is stored only in the first quarter of a budget, so
-	// that a few padded reports cannot keep ordinary machines out.
+	// A machine above LargeMachineStorage is stored only if it fits in the first quarter of a
+	// budget, so that a few padded reports cannot keep ordinary machines out.
 	LargeMachineStorage = 128 << 10
 )
 

@@ -27,8 +27,8 @@ const (
 )
 
 // Budgets for the large and the huge bodies that nodes and booters are sending, by declared
-// size. The bodies of anonymous callers count towards their connections instead, where a
-// slow one is evicted and cannot keep a token from enrolling.
+// size. A body from an anonymous caller counts against its connection instead. A slow anonymous
+// upload is then evicted, and cannot block a machine that enrolls with a token.
 const (
 	LargeBodyBudget, LargeBodyShare = 16 << 20, 4 << 20
 	HugeBodyBudget, HugeBodyShare   = 2 * api.MirrorBodyLimit, api.MirrorBodyLimit
@@ -38,14 +38,14 @@ const (
 // node may have one.
 const HugeResponses = 2
 
-// Slots of the queues. Callers take turns.
+// The numbers of requests that each Queue of the API runs at once.
 const (
 	AnonymousDecodeSlots = 1 // large bodies of anonymous callers
 	LargeDecodeSlots     = 3 // large bodies of nodes and booters
-	HugeDecodeSlots      = 1 // their huge bodies, and api.LargeReadQueue
+	HugeDecodeSlots      = 1 // huge bodies of nodes and booters, and api.LargeReadQueue
 	ExpensiveSlots       = 3 // api.ExpensiveQueue; one caller may hold all but one
 	DocumentReadSlots    = 3 // operators' reads of what nodes have uploaded; one for each caller
-	// QueueRetrySeconds is how long a node stays away after it got no turn.
+	// QueueRetrySeconds is how long a node is told to wait after its request timed out in a queue.
 	QueueRetrySeconds = 10
 )
 
@@ -64,7 +64,7 @@ const MaxLongPolls = 4096
 const MaxEventStreams = 256
 
 // The streams and long polls of operators with a selector have their own budget, so that one team cannot use up
-// those of the others, the admins and the booters.
+// the streams that other teams, admins and booters need. These are its total and one operator's share.
 const LimitedStreams, LimitedStreamShare = MaxEventStreams / 2, 8
 
 // MaxNodePolls limits the concurrent long polls of agents. Each node has one.

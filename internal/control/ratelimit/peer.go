@@ -8,19 +8,24 @@ import (
 	"time"
 )
 
-// A peer that loses power closes no connection. Its loss takes at most twice peerTimeout to
-// notice, because sending data restarts the timer.
+// peerTimeout is how long a watched peer may leave TCP segments unacknowledged. It is how a peer that has
+// lost power, and so never closes its connection, is detected. The detection can take twice this long,
+// because sending data restarts the timer.
 const peerTimeout = 20 * time.Second
 
 var peerKeepalive = net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 2, Interval: peerTimeout / 10, Count: 5}
 
 // WatchPeer calls lost if the peer of a request's connection stops acknowledging TCP segments,
-// even after the request has ended. It replaces the connection's previous function. ctx is the
+// even after the request has ended. A later call on the connection replaces lost. ctx is the
 // request's context. Behind a load balancer, the peer is the balancer.
 func WatchPeer(ctx context.Context, lost func()) {
 	c, ok := ctx.Value(connKey{}).(*conn)
-	if !ok || c.peerLost.Swap(&lost) != nil {
+	if !ok {
 		return
+	}
+	previous := c.peerLost.Swap(&lost)
+	if previous != nil {
+		return // an earlier call has set the socket options
 	}
 	if tcp, ok := c.Conn.(*net.TCPConn); ok {
 		// These fail only on a closed connection.

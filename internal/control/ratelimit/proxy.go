@@ -35,16 +35,19 @@ func (lim *ConnLimiter) isProxy(peer netip.Addr) bool {
 // the header. net/http calls it first, before it sets any deadline.
 func (c *conn) RemoteAddr() net.Addr {
 	if c.proxy != nil {
-		if c.proxy.once.Do(c.readHeader); c.proxy.client != nil {
+		c.proxy.once.Do(c.readHeader)
+		if c.proxy.client != nil {
 			return c.proxy.client
 		}
 	}
 	return c.Conn.RemoteAddr()
 }
 
+// readAfterHeader reads the data that follows the PROXY header. It reads the header first if necessary.
 func (c *conn) readAfterHeader(b []byte) (int, error) {
 	h := c.proxy
-	if h.once.Do(c.readHeader); h.err != nil {
+	h.once.Do(c.readHeader)
+	if h.err != nil {
 		return 0, h.err
 	}
 	if len(h.rest) == 0 {
@@ -55,18 +58,21 @@ func (c *conn) readAfterHeader(b []byte) (int, error) {
 	return n, nil
 }
 
-// readHeader requires a header. If it were optional, a load balancer that fails to send one
-// would let its clients send their own without anyone noticing.
+// readHeader reads the PROXY header into c.proxy, and charges the connection to the client that it names.
+// The header is mandatory. If it were optional, a load balancer that sends none would let its clients
+// forge their address with their own header, and nobody would notice.
 func (c *conn) readHeader() {
 	h := c.proxy
 	r := bufio.NewReaderSize(c.Conn, 256)
-	_ = c.SetReadDeadline(time.Now().Add(HeaderTimeout)) // fails only if closed, and then so does the read
+	// This fails only on a closed connection, which the read below reports.
+	_ = c.SetReadDeadline(time.Now().Add(HeaderTimeout))
 	defer c.SetReadDeadline(time.Time{})
-	if _, h.err = r.Peek(1); h.err != nil { // such as a TCP health check
-		return
+	if _, h.err = r.Peek(1); h.err != nil {
+		return // no warning: a connection that sends nothing may be a TCP health check
 	}
 	header, err := proxyproto.Read(r)
-	if h.err = err; err != nil {
+	if err != nil {
+		h.err = err
 		if !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
 			c.limiter.warnAboutHeader(c.Conn.RemoteAddr(), err)
 		}
@@ -92,7 +98,8 @@ func (lim *ConnLimiter) warnAboutHeader(peer net.Addr, err error) {
 	}
 	lim.mu.Unlock()
 	if due {
-		lim.log.Warn("closed a connection from a load balancer that sent no valid PROXY protocol header; enable the protocol there, for health checks too, or remove the address from --proxy-from",
+		lim.log.Warn("closed a connection from a load balancer that sent no valid PROXY protocol header; "+
+			"enable the protocol there, for health checks too, or remove the address from --proxy-from",
 			"peer", peer.String(), "error", err)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// A Queue is a semaphore that serves keys in turn, so that a caller waits behind each
-// other caller once, however many requests that one has queued.
+// A Queue is a semaphore that serves its callers round-robin. Each caller has a key. A request waits
+// behind at most one request of each other caller, however many requests those callers have queued.
 type Queue struct {
 	slots, perKey int
 
@@ -20,14 +20,15 @@ type Queue struct {
 	keys  map[string]*queueKey
 	ready list.List // of *queueKey: keys that have a waiter and may take another slot
 
-	longestWait time.Duration // of the turns that have left ready since LongestWait
+	longestWait time.Duration // longest time that a key spent in ready since the last call of LongestWait
 }
 
+// A queueKey is the state of one caller.
 type queueKey struct {
 	running int
 	waiters list.List     // of chan struct{}
 	turn    *list.Element // in Queue.ready, or nil
-	readyAt time.Time     // when it got that turn
+	readyAt time.Time     // when the key was added to Queue.ready
 }
 
 // NewQueue returns a queue with the given number of slots, of which one key may hold perKey.
@@ -35,7 +36,7 @@ func NewQueue(slots, perKey int) *Queue {
 	return &Queue{slots: slots, free: slots, perKey: perKey, keys: map[string]*queueKey{}}
 }
 
-// Describe names the limits in a refusal.
+// Describe describes the limits, for an error message.
 func (q *Queue) Describe() string {
 	if q.slots == math.MaxInt {
 		return fmt.Sprintf("%d at a time for each caller", q.perKey)
@@ -75,6 +76,8 @@ func (q *Queue) Acquire(ctx context.Context, key string, timeout time.Duration) 
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
+
+	// Give up, unless the slot was granted before the lock could be taken.
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
@@ -100,11 +103,14 @@ func (q *Queue) Release(key string) {
 	if q.ready.Len() == 0 {
 		return
 	}
+
+	// Pass the slot to the oldest waiter of the next key, which then goes to the back of the queue.
 	next := q.ready.Front().Value.(*queueKey)
 	q.endTurn(next)
 	q.free--
 	next.running++
-	close(next.waiters.Remove(next.waiters.Front()).(chan struct{}))
+	granted := next.waiters.Remove(next.waiters.Front()).(chan struct{})
+	close(granted)
 	q.schedule(next)
 }
 
@@ -118,9 +124,11 @@ func (q *Queue) schedule(k *queueKey) {
 	}
 }
 
+// endTurn removes k from q.ready, and records how long it waited there.
 func (q *Queue) endTurn(k *queueKey) {
 	q.ready.Remove(k.turn)
-	k.turn, q.longestWait = nil, max(q.longestWait, time.Since(k.readyAt))
+	k.turn = nil
+	q.longestWait = max(q.longestWait, time.Since(k.readyAt))
 }
 
 // Prefer gives the next free slot to key, if it is waiting.
@@ -132,12 +140,15 @@ func (q *Queue) Prefer(key string) {
 	}
 }
 
-// LongestWait returns the longest wait for a turn since the previous call, including one that goes on. It
-// omits the time that a key waits behind its own requests, so one busy caller cannot raise it.
+// LongestWait returns the longest time that a key has waited for a slot since the previous call, including
+// a wait that has not ended yet. It omits the time that a key waits behind its own requests, so that one
+// busy caller cannot raise the result.
 func (q *Queue) LongestWait() (wait time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if wait, q.longestWait = q.longestWait, 0; q.ready.Len() > 0 {
+	wait = q.longestWait
+	q.longestWait = 0
+	if q.ready.Len() > 0 {
 		wait = max(wait, time.Since(q.ready.Front().Value.(*queueKey).readyAt))
 	}
 	return wait

@@ -6,10 +6,10 @@ import (
 )
 
 const (
-	// hugeDocument is the size in bytes above which a document's copies are worth a collection.
+	// hugeDocument is the size in bytes above which a document's garbage is worth a forced collection.
 	hugeDocument = 1 << 20
-	// reclaimRatio bounds the cost of that collection, which grows with the heap, to about that of
-	// decoding the document. A larger heap has room for the copies anyway.
+	// The collection is skipped if the live heap is at least reclaimRatio times the document. Its cost
+	// grows with the heap and would exceed that of decoding the document, and the garbage matters little then.
 	reclaimRatio = 32
 )
 
@@ -17,13 +17,14 @@ const (
 // document is huge. Otherwise the collector takes the copies that it last saw in use as the
 // normal size of the heap, and lets the heap grow to twice that.
 //
-// It belongs to the admission of requests. Call it elsewhere only if TestFloods fails otherwise.
+// The code that admits requests calls it. Add another call only if TestFloods fails without it.
 func Reclaim(size int) {
 	if size <= hugeDocument {
 		return
 	}
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	if metrics.Read(live); live[0].Value.Uint64() < reclaimRatio*uint64(size) {
+	metrics.Read(live)
+	if live[0].Value.Uint64() < reclaimRatio*uint64(size) {
 		debug.FreeOSMemory()
 	}
 }

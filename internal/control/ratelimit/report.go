@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -33,16 +34,12 @@ func (lim *ReportLimiter) Take(now time.Time, node string) error {
 		p := api.Problemf(api.CodeTooMany, "node %s exceeded its report rate limit (%s); retry shortly. "+
 			"If this persists, check the muster-host log and look for cloned machines sharing its certificate",
 			node, reportRate.Describe())
-		p.RetryAfter = int((wait + time.Second - 1) / time.Second)
+		p.RetryAfter = ceilSeconds(wait)
 		return p
 	}
 	lim.nodes[node] = reportRate.Add(lim.nodes[node], now)
 	if len(lim.nodes) > lim.sweepAt {
-		for id, d := range lim.nodes {
-			if !d.After(now) {
-				delete(lim.nodes, id)
-			}
-		}
+		maps.DeleteFunc(lim.nodes, func(_ string, arrival ArrivalTime) bool { return !arrival.After(now) })
 		lim.sweepAt = max(maxSources, 2*len(lim.nodes))
 	}
 	return nil

@@ -24,7 +24,7 @@ func (lim *ConnLimiter) NewServer(h http.Handler, config *tls.Config) *http.Serv
 		ReadHeaderTimeout:            HeaderTimeout,
 		IdleTimeout:                  IdleTimeout,
 		MaxHeaderBytes:               MaxHeaderBytes,
-		DisableGeneralOptionsHandler: true, // it would read a body without a deadline
+		DisableGeneralOptionsHandler: true, // that handler would read a body without a deadline
 		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: MaxStreams, MaxReadFrameSize: 16 << 10, WriteByteTimeout: WriteTimeout},
 		ErrorLog:                     slog.NewLogLogger(lim.log.Handler(), slog.LevelDebug), // mostly failed handshakes from anonymous clients
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
@@ -41,7 +41,8 @@ func serveLimited(h http.Handler, w http.ResponseWriter, r *http.Request) {
 	out := &limitedResponse{ResponseWriter: w, conn: r.Context().Value(connKey{}).(*conn)}
 	out.begin(r)
 	defer out.end()
-	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
+	if r.ContentLength != 0 {
+		// Set the deadline here, because net/http waits for the body even if the handler does not read it.
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyTimeout))
 	}
 	h.ServeHTTP(out, r)
@@ -64,6 +65,7 @@ const (
 	maxBodyCost = 1 << 20
 )
 
+// begin estimates the memory of a request, charges it to the connection, and marks the connection as used.
 func (w *limitedResponse) begin(r *http.Request) {
 	w.cost = requestCost + int64(len(r.RequestURI))
 	for name, values := range r.Header {
@@ -72,18 +74,20 @@ func (w *limitedResponse) begin(r *http.Request) {
 		}
 	}
 	body := min(r.ContentLength, maxBodyCost)
-	if body < 0 {
+	if body < 0 { // the length is unknown
 		body = maxBodyCost
 	}
 	w.cost += body
 	c, lim := w.conn, w.conn.limiter
 	c.requests.Add(1)
 	c.update(func() {
-		c.base, c.received, c.inRequests = http1Cost, 0, c.inRequests+w.cost
+		c.received = 0
+		c.inRequests += w.cost
+		c.base = http1Cost
 		if r.ProtoMajor == 2 {
 			c.base = http2Cost
 		}
-		if c.owner.pool == &lim.connecting { // no TLS
+		if c.owner.pool == &lim.connecting { // without TLS, no handshake has moved the connection
 			lim.attach(c, &lim.anonymous, c.source, math.MaxInt64)
 		}
 		lim.clock++
@@ -92,8 +96,9 @@ func (w *limitedResponse) begin(r *http.Request) {
 	})
 }
 
+// end releases the memory that begin charged.
 func (w *limitedResponse) end() {
-	w.setDeadline(time.Now().Add(WriteTimeout)) // for the rest of the buffer
+	w.setDeadline(time.Now().Add(WriteTimeout)) // net/http flushes its buffer after the handler returns
 	w.conn.update(func() { w.conn.inRequests -= w.cost })
 	w.conn.requests.Add(-1)
 }
@@ -112,14 +117,18 @@ func (w *limitedResponse) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
+// Write sends b in chunks, each with its own deadline, so that a slow client succeeds and a stalled one fails.
 func (w *limitedResponse) Write(b []byte) (n int, err error) {
-	if w.written += len(b); w.written <= bufferedBytes {
+	w.written += len(b)
+	if w.written <= bufferedBytes {
 		return w.ResponseWriter.Write(b)
 	}
 	if c := w.conn; len(b) > requestCost {
+		// Charge b to the connection while it is being written. The charge is capped, so that a single
+		// large response does not evict its own connection.
 		var held int64
 		c.update(func() {
-			held = min(int64(len(b)), c.owner.share/2, c.owner.pool.budget/4) // one response always fits
+			held = min(int64(len(b)), c.owner.share/2, c.owner.pool.budget/4)
 			c.inRequests += held
 		})
 		defer c.update(func() { c.inRequests -= held })
@@ -127,7 +136,8 @@ func (w *limitedResponse) Write(b []byte) (n int, err error) {
 	for n < len(b) {
 		w.setDeadline(time.Now().Add(WriteTimeout))
 		part, err := w.ResponseWriter.Write(b[n:min(len(b), n+WriteChunk)])
-		if n += part; err != nil {
+		n += part
+		if err != nil {
 			return n, err
 		}
 	}
@@ -139,9 +149,9 @@ func (w *limitedResponse) Flush() { _ = w.FlushError() }
 
 func (w *limitedResponse) FlushError() error {
 	w.setDeadline(time.Now().Add(WriteTimeout))
-	err := http.NewResponseController(w.ResponseWriter).Flush()
-	if err == nil {
-		w.setDeadline(time.Time{})
+	if err := http.NewResponseController(w.ResponseWriter).Flush(); err != nil {
+		return err
 	}
-	return err
+	w.setDeadline(time.Time{})
+	return nil
 }

@@ -20,45 +20,48 @@ const (
 
 const clockCheckInterval = 2 * time.Second
 
-// CheckClock compares this replica's clock with the record and with its nodes. It raises or ends the doubt,
-// and after the latter rewinds the times that were stored from the future.
+// CheckClock compares this replica's clock with the time recorded in the database and with the clocks of
+// its nodes, and records whether the clock is in doubt. Once a clock that was ahead is plausible again,
+// CheckClock corrects the future times that were stored meanwhile.
 func (s *Service) CheckClock(ctx context.Context) error {
 	s.checkingClock.Lock()
 	defer s.checkingClock.Unlock()
-	r, err := s.ClockRecord(ctx)
+	record, err := s.ClockRecord(ctx)
 	if err != nil {
 		return err
 	}
-	o, err := s.observeClock(ctx)
+	observed, err := s.observeClock(ctx)
 	if err != nil {
 		return err
 	}
-	o.SavedAt = s.clockSavedAt
-	next := r.Next(o)
+	observed.SavedAt = s.clockSavedAt
+	next := record.Next(observed)
 	s.logDoubt(next.Doubt)
-	if next != r {
-		if err := s.saveObservation(ctx, o); err != nil {
+	if next != record {
+		if err := s.saveObservation(ctx, observed); err != nil {
 			return err
 		}
-		s.clockSavedAt = o.Now
+		s.clockSavedAt = observed.Now
 	}
 	if next.Doubt.Exists() {
 		return nil
 	}
 	if !next.MustRewind {
-		s.SetPassedTime(time.Time{}) // another replica may have rewound
+		// Another replica may have corrected the stored times, so judge credentials by this clock again.
+		s.SetPassedTime(time.Time{})
 		return nil
 	}
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error { return s.RewindTimes(ctx, s.Now()) })
 }
 
+// observeClock returns this replica's time, and whether the clocks of the connected nodes agree with it.
 func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 	o := clock.Observation{Now: s.Now().UTC(), Nodes: clock.Summarize(s.Presence.ClockSkews())}
 	if s.Shared() {
 		o.Replica = s.Self.ReplicaID
 	}
 	if o.Now.Before(pki.EarliestTime) {
-		o.Nodes.Agree = false // they have lost their time too
+		o.Nodes.Agree = false // nodes that agree with an impossible time have a wrong clock too
 	}
 	isStarting := o.Now.Sub(s.History.Opened()) < api.NodeSilence
 	disagree := o.Nodes.Count > 0 && !o.Nodes.Agree
@@ -69,7 +72,8 @@ func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	if isStarting && total > 0 && o.Nodes.Count <= total/2 { // the first to connect do not speak for all
+	if isStarting && total > 0 && o.Nodes.Count <= total/2 {
+		// The first nodes to connect after a start may not be representative, so wait for a majority.
 		o.Nodes = clock.Nodes{Awaited: true}
 	} else {
 		o.Nodes = o.Nodes.Among(total)
@@ -77,6 +81,7 @@ func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 	return o, nil
 }
 
+// logDoubt logs when the clock comes into doubt, when the cause changes, and when the doubt ends.
 func (s *Service) logDoubt(d clock.Doubt) {
 	switch {
 	case d.Cause == s.loggedDoubt:
@@ -88,9 +93,10 @@ func (s *Service) logDoubt(d clock.Doubt) {
 	s.loggedDoubt = d.Cause
 }
 
+// saveObservation applies o to the clock's record in the database, and audits any change of the doubt.
 func (s *Service) saveObservation(ctx context.Context, o clock.Observation) error {
 	return s.Write(ctx, "recording the time", o.Now, api.SystemCaller, func(t *store.Tx) error {
-		r, err := store.FindClockRecord(t) // another replica may have been first
+		r, err := store.FindClockRecord(t) // read it again, because another replica may have changed it
 		if err != nil {
 			return err
 		}
@@ -110,6 +116,8 @@ func (s *Service) saveObservation(ctx context.Context, o clock.Observation) erro
 	})
 }
 
+// ConfirmClock ends a doubt about the clock, because an admin has stated that the time is right. It does
+// nothing if there is no doubt.
 func (op Operations) ConfirmClock(ctx context.Context, confirmed api.ConfirmClockRequest) error {
 	o, err := op.observeClock(ctx)
 	if err != nil {

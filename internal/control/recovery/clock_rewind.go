@@ -15,29 +15,33 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file corrects, in one place, the times that a clock stored while it was ahead, so that no reader
-// has to allow for them. A test fails for a column of times that it does not consider.
+// This file corrects the times that were stored while the clock was ahead, so that the code that reads
+// them need not handle times from the future. A test fails if a new time column has no rule here and is
+// not listed as exempt.
 
-// actionRewindTimes is the audit action for that correction.
+// actionRewindTimes is the audit action that records a correction of the stored times.
 const actionRewindTimes = "rewind_times"
 
-// A rewindRule corrects one column. In its query, $1 is the new time and $2 the latest plausible one.
+// A rewindRule corrects one column. In its query, $1 is the new time and $2 is the latest time that
+// is plausible. Only later times are corrected.
 type rewindRule struct {
 	column  string        // as TABLE.COLUMN
-	longest time.Duration // how far ahead of the clock the time can rightly be
-	forget  bool          // the new time is 0, and not the latest that it can rightly be
+	longest time.Duration // how far in the future a correct value can be
+	forget  bool          // the new time is 0, instead of the current time plus longest
 	query   *db.Query
 	shift   *db.Query // if set, it runs first, and moves the times back by $1
 }
 
-// newRewindRule returns the rule for a column, which also makes the assignments in more.
+// newRewindRule returns the rule for a column, given as TABLE.COLUMN. more is "" or further SQL assignments
+// for the corrected rows, with a leading comma.
 func newRewindRule(column, more string) rewindRule {
 	table, name, _ := strings.Cut(column, ".")
 	text := fmt.Sprintf(`UPDATE %s SET %s = $1%s WHERE %[2]s > $2`, table, name, more)
 	return rewindRule{column: column, query: db.Define("rewind/"+column, text)}
 }
 
-// restarted returns the rules for times that become the present: waits begin again, and schedules are due.
+// restarted returns rules that set a future time to the current time, so that a wait begins again and a
+// scheduled action is due. columns is a list of TABLE.COLUMN, separated by white space.
 func restarted(columns string) (rules []rewindRule) {
 	for column := range strings.FieldsSeq(columns) {
 		rules = append(rules, newRewindRule(column, ""))
@@ -45,7 +49,8 @@ func restarted(columns string) (rules []rewindRule) {
 	return rules
 }
 
-// forgotten returns the rules for times that prove something, and so must not become recent.
+// forgotten returns rules that set a future time to zero. They are for the times of observations, which
+// would wrongly count as fresh evidence if they were set to the current time.
 func forgotten(columns string) []rewindRule {
 	rules := restarted(columns)
 	for i := range rules {
@@ -61,8 +66,10 @@ func deadline(column string, longest time.Duration) rewindRule {
 	return rule
 }
 
-// lifetime returns the rule for the start of something that ends at another column. Both move back by the
-// clock's lead, so that what had ended by the wrong clock stays ended. What is still ahead then starts now.
+// lifetime returns the rule for a validity period, such as a token's. start is TABLE.COLUMN, and end is
+// another column of that table. Both times first move back by the amount that the clock was ahead, so a
+// period that had ended by the wrong clock stays ended. A period that still starts in the future is then
+// moved to start now, with its length unchanged.
 func lifetime(start, end string) rewindRule {
 	table, name, _ := strings.Cut(start, ".")
 	rule := newRewindRule(start, fmt.Sprintf(`, %s = %[1]s - (%s - $1)`, end, name))
@@ -101,7 +108,7 @@ UPDATE claims SET expires_at = $1 + lease_seconds * 1000000 WHERE expires_at > $
 	},
 )
 
-// apply corrects the times of a clock that was ahead by lead, and returns the number of corrections.
+// apply corrects the rule's column after the clock was ahead by lead. It returns the number of row updates.
 func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, err error) {
 	latest := t.Now.Add(rule.longest)
 	plausible := db.Micros(clock.Horizon(t.Now, rule.longest))
@@ -118,7 +125,8 @@ func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, er
 	return shifted + n, err
 }
 
-// RewindTimes corrects the tables and the target blueprint, if the clock's record still asks for that.
+// RewindTimes corrects the future times in the tables and in the target blueprint. It does nothing if
+// another replica has already done so, or if the clock is in doubt.
 func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 	rewound := false
 	err := s.Write(ctx, "correcting times from the future", now, api.SystemCaller, func(t *store.Tx) error {
@@ -157,7 +165,8 @@ func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	if rewound { // the credentials are now dated by this clock
+	if rewound {
+		// The credentials' times now match this clock, so their expiry is judged by it again.
 		s.SetPassedTime(time.Time{})
 	}
 	return nil

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// ObserveCheckpoint implements httpapi.RecoveryGate. It enters recovery mode if the database
-// lacks a checkpoint that this installation signed. Anything else is ignored, so a client
-// cannot force the mode with a forged checkpoint.
+// ObserveCheckpoint implements httpapi.RecoveryGate. It enters recovery mode if a client presents a
+// checkpoint of an audit entry that the database lacks. It ignores a checkpoint that this installation
+// did not sign, so a client cannot force the mode with a forgery.
 func (s *Service) ObserveCheckpoint(ctx context.Context, signed, source string) error {
 	sum := sha256.Sum256([]byte(signed))
 	if s.History.IsKnown(sum) {
@@ -23,16 +23,20 @@ func (s *Service) ObserveCheckpoint(ctx context.Context, signed, source string) 
 		return nil
 	}
 	found, err := s.Contains(ctx, db.Position{Seq: cp.Seq, Hash: cp.Hash})
-	if err == nil && !found {
-		err = s.enterRecovery(ctx, Evidence{Checkpoint: cp,
-			Cause: fmt.Sprintf("an agent or booter at %s has a checkpoint of audit entry %d, which the database lacks", source, cp.Seq)})
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		s.History.Remember(sum)
+	if !found {
+		cause := fmt.Sprintf("an agent or booter at %s has a checkpoint of audit entry %d, which the database lacks", source, cp.Seq)
+		if err := s.enterRecovery(ctx, Evidence{Checkpoint: cp, Cause: cause}); err != nil {
+			return err
+		}
 	}
-	return err
+	s.History.Remember(sum)
+	return nil
 }
 
+// enterRecovery calls EnterRecovery for this replica, logs the result, and refreshes the cached mode.
 func (s *Service) enterRecovery(ctx context.Context, e Evidence) error {
 	e.OpenedAt = s.History.Opened()
 	entered, err := s.EnterRecovery(ctx, s.Now(), api.SystemCaller, e)
@@ -50,13 +54,15 @@ func (s *Service) enterRecovery(ctx context.Context, e Evidence) error {
 // revoked by a lost change, so it admits only operators, monitoring, and the reports of agents.
 // Polls are refused later, once they have shown which declaration the node has.
 func (s *Service) Admit(ctx context.Context, by api.Caller, actions []api.Action) error {
-	includes := func(some ...api.Action) bool {
-		return slices.ContainsFunc(actions, func(a api.Action) bool { return slices.Contains(some, a) })
+	for _, a := range actions {
+		switch a {
+		case api.ActHealth, api.ActLogin, api.ActMetricsRead, api.ActLink, api.ActRefresh:
+			return nil
+		}
 	}
-	switch {
-	case includes(api.ActHealth, api.ActLogin, api.ActMetricsRead, api.ActLink, api.ActRefresh):
-		return nil
-	case by.Operator != "" && !includes(api.ActTicketIssue): // a ticket is signed with a machine's secret
+	// Even operators get no tickets, because a ticket is signed with a machine's secret, which a lost
+	// change may have revoked.
+	if by.Operator != "" && !slices.Contains(actions, api.ActTicketIssue) {
 		return nil
 	}
 	return s.History.CheckNotRecovering(ctx)

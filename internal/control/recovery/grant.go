@@ -6,9 +6,12 @@ import (
 )
 
 var (
-	// The account of a pending grant may have been created since, and is then muster's. The first
-	// condition selects the partial index.
-	distrustGrantsQuery = db.Define("recovery/distrust-grants", `UPDATE grants SET creations = creations + 1 WHERE state IN ('wanted', 'revoking') AND state <> 'revoking'`)
+	// distrustGrantsQuery counts an attempt to create the account of each pending grant. A lost change may
+	// have created that account, which must then be treated as muster's own. The redundant first condition
+	// lets the database use the partial index.
+	distrustGrantsQuery = db.Define("recovery/distrust-grants", `
+UPDATE grants SET creations = creations + 1
+WHERE state IN ('wanted', 'revoking') AND state <> 'revoking'`)
 
 	canRestoreGrantQuery = db.Define("recovery/can-restore-grant", `
 SELECT 1 FROM providers p, nodes n WHERE p.name = $2 AND n.node_id = $3 AND NOT EXISTS (SELECT 1 FROM grants WHERE name = $1)`)
@@ -32,23 +35,34 @@ type lostGrant struct {
 // restoreGrant records an account that a lost change created, so that it can be revoked. The
 // node keeps using it, but its secret cannot be delivered again.
 func restoreGrant(c lostChange) (outcome, error) {
-	g, nodeID, now := detailOf[lostGrant](c), c.name, db.Micros(c.Now)
-	if can, err := c.Get(canRestoreGrantQuery, []any{g.Role, g.Provider, nodeID}, new(int)); err != nil || !can {
+	g := detailOf[lostGrant](c)
+	nodeID := c.name
+	now := db.Micros(c.Now)
+	canRestore, err := c.Get(canRestoreGrantQuery, []any{g.Role, g.Provider, nodeID}, new(int))
+	if err != nil {
 		return outcome{}, err
 	}
-	// A node gets a new grant only after its previous one was revoked.
+	if !canRestore {
+		return outcome{}, nil // the database has the grant already, or lacks its provider or node
+	}
+	// A node gets a new grant only after its previous grant at that provider was revoked, so any such
+	// grant in the database is in fact revoked.
 	if _, err := c.Exec(supersedeGrantQuery, nodeID, g.Provider, []byte{}, now); err != nil {
 		return outcome{}, err
 	}
 	const problem = "the database lost its secret, so templates cannot use it; revoke it and grant again"
-	_, err := c.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, now, c.entry.Actor, problem)
+	_, err = c.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, now, c.entry.Actor, problem)
 	return repeated(true, "the account is recorded without its secret; revoke it and grant again"), err
 }
 
+// revokeGrant repeats the lost revocation of a grant.
 func revokeGrant(c lostChange) (outcome, error) {
 	g := detailOf[lostGrant](c)
 	n, err := c.Exec(revokeGrantQuery, g.Role, c.Now)
-	if err == nil && n > 0 {
+	if err != nil {
+		return outcome{}, err
+	}
+	if n > 0 {
 		_, err = c.Audit("revoke_grant", store.NodeSubject(c.name), db.Detail{"provider": g.Provider, "role": g.Role})
 	}
 	return repeated(n > 0, "the grant is revoked at its provider after you resume"), err

@@ -25,13 +25,13 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// HistoryDir is the part of the state directory that holds these files.
 const (
+	// HistoryDir is the subdirectory of the state directory that holds the files below.
 	HistoryDir = "history"
 
-	checkpointFile = "checkpoint"      // signed, and at most a tick old
+	checkpointFile = "checkpoint"      // the signed position of the audit log, at most a tick old
 	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
-	oldJournalFile = "changes.1.jsonl" // its predecessor
+	oldJournalFile = "changes.1.jsonl" // the previous journalFile, after that became full
 	startFile      = "start"           // the number of the entry from which the journal has no gap
 
 	maxJournalBytes = 8 << 20 // about 20,000 entries
@@ -46,11 +46,11 @@ type localHistory struct {
 
 	mu        sync.Mutex
 	saved     checkpoint.Checkpoint // the content of checkpointFile
-	lost      bool                  // the files hold changes that the database lacks, and stay as they are until an admin resumes
+	lost      bool                  // the files hold changes that the database lacks; they are not written until an admin resumes
 	journaled int64                 // the journal is complete up to this entry
 	journal   *os.File              // nil until the first entry
-	size      int64
-	unsynced  bool
+	size      int64                 // of journal, in bytes
+	unsynced  bool                  // journal has been written since its last fsync
 }
 
 // isNotable reports whether an admin would want to know that e was lost: it may have taken
@@ -62,9 +62,10 @@ func isNotable(e api.AuditEntry) bool {
 		return false
 	case audit.EffectOf(e.Action) != audit.KeepsAccess:
 		return true
-	case e.Action == registration.ActionAddBooter: // its actor is the key in an admin's token
-		return true
-	case strings.HasPrefix(e.Actor, "key:"): // booters and agents have keys too
+	case e.Action == registration.ActionAddBooter:
+		return true // the actor is a key, but only because an admin issued it as a booter token
+	case strings.HasPrefix(e.Actor, "key:"):
+		// Booters and agents have keys too. Leave out the kinds of subject that they change routinely.
 		return kind != "boot-record" && kind != "registration" && kind != "booter"
 	}
 	return strings.HasPrefix(e.Actor, "operator:") && e.Action != "login"
@@ -81,6 +82,8 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// Look for the newest recorded position in the database. The journal can be ahead of the checkpoint.
 	e := Evidence{Checkpoint: saved}
 	if n := len(entries); n > 0 && entries[n-1].Seq > saved.Seq {
 		last := entries[n-1]
@@ -90,7 +93,9 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if l.saved, l.lost = saved, !found; l.lost {
+	l.saved = saved
+	l.lost = !found
+	if l.lost {
 		e.Cause = fmt.Sprintf("a musterd replica's state directory records audit entry %d, which the database lacks", e.Checkpoint.Seq)
 		if e.Changes, err = s.lostChanges(ctx, entries); err != nil {
 			return err
@@ -99,7 +104,8 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 		if err := s.enterRecovery(ctx, e); err != nil {
 			return err
 		}
-		if err := s.keys.RefreshAuthority(ctx); err != nil { // the old CA may have been retired again
+		// Entering recovery mode repeats lost revocations, which may include retiring the old CA.
+		if err := s.keys.RefreshAuthority(ctx); err != nil {
 			return err
 		}
 	}
@@ -110,12 +116,16 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	if v.Active {
 		s.Log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster admin recovery show")
 	}
+
+	// Choose where the journal continues. If that skips entries, record that it is complete only from there.
 	archived, err := s.NewestArchive(ctx)
 	if err != nil {
 		return err
 	}
 	l.journaled = max(saved.Seq, v.Head.Seq-maxJournalCatchUp, archived.Last)
-	if !l.lost && (l.journaled > saved.Seq || saved.Seq == 0 && len(entries) == 0) {
+	skipsEntries := l.journaled > saved.Seq
+	isNew := saved.Seq == 0 && len(entries) == 0
+	if !l.lost && (skipsEntries || isNew) {
 		if err := l.setStart(l.journaled + 1); err != nil {
 			return err
 		}
@@ -128,15 +138,20 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	return err
 }
 
-// start returns the audit entry from which the journal has every notable one. ok is false if
-// that is unknown.
+// start returns the sequence number from which the journal has every notable audit entry. entries is the
+// sorted content of the journal. ok is false if the journal is empty or its start is unknown.
 func (l *localHistory) start(entries []api.AuditEntry) (seq int64, ok bool) {
 	text, _ := os.ReadFile(filepath.Join(l.dir, startFile))
 	seq, err := strconv.ParseInt(string(text), 10, 64)
-	if _, err := os.Stat(filepath.Join(l.dir, oldJournalFile)); err == nil && len(entries) > 0 { // older ones may have been dropped
+	isKnown := err == nil
+	if len(entries) == 0 {
+		return seq, false
+	}
+	if _, err := os.Stat(filepath.Join(l.dir, oldJournalFile)); err == nil {
+		// The journal has been rotated, which may have deleted its oldest entries.
 		seq = max(seq, entries[0].Seq)
 	}
-	return seq, err == nil && len(entries) > 0
+	return seq, isKnown
 }
 
 func (l *localHistory) setStart(seq int64) error {
@@ -146,11 +161,15 @@ func (l *localHistory) setStart(seq int64) error {
 // maxJournalCatchUp is the number of audit entries that a replica reads back when it starts.
 const maxJournalCatchUp = 10_000
 
-// lostChanges returns the entries, which are sorted, that the database lacks.
+// lostChanges returns those of the journal's entries that the database lacks. entries must be sorted.
 func (s *Service) lostChanges(ctx context.Context, entries []api.AuditEntry) ([]api.AuditEntry, error) {
 	for i, e := range slices.Backward(entries) {
-		if found, err := s.Contains(ctx, db.Position{Seq: e.Seq, Hash: e.Hash}); err != nil || found {
-			return entries[i+1:], err // the hash chain covers all earlier ones
+		found, err := s.Contains(ctx, db.Position{Seq: e.Seq, Hash: e.Hash})
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			return entries[i+1:], nil // the hash chain proves that the database has all earlier entries too
 		}
 	}
 	return entries, nil
@@ -158,19 +177,23 @@ func (s *Service) lostChanges(ctx context.Context, entries []api.AuditEntry) ([]
 
 // load returns the saved checkpoint, which is zero if there is none, and the sorted journal.
 func (l *localHistory) load() (saved checkpoint.Checkpoint, entries []api.AuditEntry, err error) {
+	const unreadable = "cannot read %s: %w; delete it if you are sure that the database is current"
 	for _, name := range []string{checkpointFile, oldJournalFile, journalFile} {
 		path := filepath.Join(l.dir, name)
 		text, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		if err == nil && name == checkpointFile {
-			// The signature is not verified: whoever can replace the key in the database must
-			// not be able to void this file.
-			saved, err = checkpoint.Parse(string(text))
-		}
 		if err != nil {
-			return saved, nil, fmt.Errorf("cannot read %s: %w; delete it if you are sure that the database is current", path, err)
+			return saved, nil, fmt.Errorf(unreadable, path, err)
+		}
+		if name == checkpointFile {
+			// The signature is not verified. Otherwise an attacker who can replace the signing key in the
+			// database could make this file invalid, and so hide a rollback.
+			if saved, err = checkpoint.Parse(string(text)); err != nil {
+				return saved, nil, fmt.Errorf(unreadable, path, err)
+			}
+			continue
 		}
 		for line := range bytes.Lines(text) {
 			var e api.AuditEntry
@@ -183,8 +206,9 @@ func (l *localHistory) load() (saved checkpoint.Checkpoint, entries []api.AuditE
 	return saved, slices.CompactFunc(entries, func(a, b api.AuditEntry) bool { return a.Hash == b.Hash }), nil
 }
 
-// record appends the notable ones among consecutive entries to the journal. After a commit it
-// runs before the change is acknowledged, so a crash of musterd cannot lose a revocation.
+// record takes consecutive audit entries, and appends those that are notable to the journal. It is called
+// after each commit and before the client gets its response, so a crash of musterd cannot lose an
+// acknowledged revocation.
 func (l *localHistory) record(entries []api.AuditEntry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -198,18 +222,22 @@ func (l *localHistory) record(entries []api.AuditEntry) error {
 			if err != nil {
 				return err
 			}
-			text = append(append(text, '\n'), line...) // the leading newline ends a line that was cut
+			// The newline comes first, in case a power failure left the file's last line incomplete.
+			text = append(text, '\n')
+			text = append(text, line...)
 		}
 	}
 	if err := l.append(text); err != nil {
 		return err
 	}
-	if entries[0].Seq <= l.journaled+1 { // otherwise saveLocalHistory fetches the entries in between
+	// If other processes committed entries in between, the position stays until catchUpJournal adds them.
+	if entries[0].Seq <= l.journaled+1 {
 		l.journaled = max(l.journaled, entries[len(entries)-1].Seq)
 	}
 	return nil
 }
 
+// append writes text to the journal, after rotating the file if it is full. The caller holds l.mu.
 func (l *localHistory) append(text []byte) (err error) {
 	if len(text) == 0 {
 		return nil
@@ -229,13 +257,17 @@ func (l *localHistory) append(text []byte) (err error) {
 		}
 	}
 	n, err := l.journal.Write(text)
-	l.size, l.unsynced = l.size+int64(n), true
+	l.size += int64(n)
+	l.unsynced = true
 	return err
 }
 
 func (l *localHistory) closeJournal() error {
 	f := l.journal
-	if l.journal, l.size, l.unsynced = nil, 0, false; f == nil {
+	l.journal = nil
+	l.size = 0
+	l.unsynced = false
+	if f == nil {
 		return nil
 	}
 	return errors.Join(f.Sync(), f.Close())
@@ -252,17 +284,30 @@ func (s *Service) saveLocalHistory(ctx context.Context) error {
 			return err
 		}
 	}
-	for pos, lost := s.local.position(); !lost && pos < v.Head.Seq; {
+	err = s.catchUpJournal(ctx, v.Head.Seq)
+	return errors.Join(err, s.SaveCheckpoint())
+}
+
+// catchUpJournal reads the audit entries up to head that the journal has not seen, and records them.
+func (s *Service) catchUpJournal(ctx context.Context, head int64) error {
+	pos, lost := s.local.position()
+	if lost {
+		return nil
+	}
+	for pos < head {
 		entries, err := s.AuditAfter(ctx, pos, "", feed.PageSize)
-		if err == nil {
-			err = s.local.record(entries)
+		if err != nil {
+			return err
 		}
-		if err != nil || len(entries) == 0 {
-			return errors.Join(err, s.SaveCheckpoint())
+		if len(entries) == 0 {
+			return nil
+		}
+		if err := s.local.record(entries); err != nil {
+			return err
 		}
 		pos = entries[len(entries)-1].Seq
 	}
-	return s.SaveCheckpoint()
+	return nil
 }
 
 func (l *localHistory) position() (journaled int64, lost bool) {
@@ -271,8 +316,9 @@ func (l *localHistory) position() (journaled int64, lost bool) {
 	return l.journaled, l.lost
 }
 
-// discardLost deletes a record whose loss an admin has accepted. The new journal starts after
-// the entry restoredSeq, so that it has the revocations made during the recovery.
+// discardLost deletes the journal and the checkpoint if they hold changes that the database lacks. Call it
+// after an admin has accepted that loss. The new journal starts after the entry restoredSeq, so that it
+// includes the revocations that were made during the recovery.
 func (l *localHistory) discardLost(restoredSeq int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -287,7 +333,9 @@ func (l *localHistory) discardLost(restoredSeq int64) error {
 			return err
 		}
 	}
-	l.lost, l.saved, l.journaled = false, checkpoint.Checkpoint{}, restoredSeq
+	l.lost = false
+	l.saved = checkpoint.Checkpoint{}
+	l.journaled = restoredSeq
 	return nil
 }
 
@@ -300,25 +348,29 @@ func (s *Service) SaveCheckpoint() error {
 	l.mu.Lock()
 	p, incarnation := s.LastSeenPosition(), s.History.Incarnation()
 	journal, unsynced := l.journal, l.unsynced
-	current := l.lost || l.saved.Seq == p.Seq && l.saved.Incarnation == incarnation
+	isSaved := l.saved.Seq == p.Seq && l.saved.Incarnation == incarnation
+	keepFile := l.lost || isSaved
 	l.unsynced = false
 	l.mu.Unlock() // commits must not wait for the disk
 	if unsynced {
-		_ = journal.Sync() // fails only if it was closed, and so synced, meanwhile, or like the write below
+		// The error is ignored. Either the journal was closed meanwhile, which also syncs it, or the disk
+		// has failed, which writing a checkpoint reports.
+		_ = journal.Sync()
 	}
-	if current {
+	if keepFile {
 		return nil
 	}
 	signed, err := s.History.SignCheckpoint(p, incarnation)
-	if err == nil {
-		err = atomicfile.Replace(filepath.Join(l.dir, checkpointFile), []byte(signed), 0o600)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		l.mu.Lock()
-		l.saved = checkpoint.Checkpoint{Seq: p.Seq, Incarnation: incarnation}
-		l.mu.Unlock()
+	if err := atomicfile.Replace(filepath.Join(l.dir, checkpointFile), []byte(signed), 0o600); err != nil {
+		return err
 	}
-	return err
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.saved = checkpoint.Checkpoint{Seq: p.Seq, Incarnation: incarnation}
+	return nil
 }
 
 func (l *localHistory) Close() error {

@@ -7,9 +7,10 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// withdrawPower cancels pending power actions, which may already have been carried out, and
-// clears the observed states, which fencing takes as evidence. An expunged machine loses its BMC:
-// it may have been readmitted and be in use, and would be powered off as soon as recovery ends.
+// withdrawPower discards the power state that a restored database can no longer vouch for. It cancels
+// pending power actions, which may already have been carried out. It clears the observed power states,
+// because fencing takes them as evidence. It also removes the BMC of each expunged machine. A lost change
+// may have readmitted that machine, which would otherwise be powered off as soon as recovery ends.
 func withdrawPower(t *store.Tx) error {
 	all, err := store.FindBMCs(t, store.AllBMCsQuery)
 	if err != nil {
@@ -39,24 +40,31 @@ func withdrawPower(t *store.Tx) error {
 	return nil
 }
 
-// removeBMC removes the BMC of a registered or expected machine.
+// removeBMC repeats the lost removal of the BMC of a registered or expected machine.
 func removeBMC(c lostChange) (outcome, error) {
 	b, err := store.FindBMC(c.Tx, c.name)
-	if err == nil && b == nil {
-		b, err = store.FindExpectedBMC(c.Tx, c.name)
-	}
 	if err != nil {
 		return outcome{}, err
+	}
+	if b == nil {
+		if b, err = store.FindExpectedBMC(c.Tx, c.name); err != nil {
+			return outcome{}, err
+		}
 	}
 	return repeated(b != nil, "the BMC is removed"), c.RemoveBMC(b, "it was removed by a change that the database lost")
 }
 
+// markShared repeats a lost change that marked a machine as shared, which also removes its BMC.
 func markShared(c lostChange) (outcome, error) {
 	if detailOf[struct{ Ownership api.Ownership }](c).Ownership != api.SharedMachine {
 		return outcome{}, nil
 	}
-	if o, err := power.FindOwnership(c.Tx, c.name); err != nil || o == api.SharedMachine {
-		return repeated(false, ""), err
+	ownership, err := power.FindOwnership(c.Tx, c.name)
+	if err != nil {
+		return outcome{}, err
+	}
+	if ownership == api.SharedMachine {
+		return nothingToRevoke, nil
 	}
 	if _, err := c.Exec(power.PutOwnershipQuery, c.name, string(api.SharedMachine)); err != nil {
 		return outcome{}, err
@@ -64,6 +72,6 @@ func markShared(c lostChange) (outcome, error) {
 	if _, err := c.Audit(power.ActionSetOwnership, store.PowerSubject(c.name), db.Detail{"ownership": api.SharedMachine}); err != nil {
 		return outcome{}, err
 	}
-	_, err := removeBMC(c)
+	_, err = removeBMC(c)
 	return repeated(true, "the machine is shared, and has no BMC"), err
 }

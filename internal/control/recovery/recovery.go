@@ -33,8 +33,9 @@ ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since,
 	hasLostChangeQuery    = db.Define("lost-changes/has", `SELECT 1 FROM lost_changes WHERE hash = $1`)
 	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes WHERE seq > 0 ORDER BY seq DESC`)
 	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
-	// A node with a pending command gets the baseline -1, which holds it whatever its generation.
-	// An existing row keeps its lower baseline.
+	// holdAllNodesQuery stores each node's baseline, which is its highest generation as of $1. A node with
+	// a pending command gets the baseline -1, so it is held whatever generation its agent reports. If the
+	// node already has a baseline, the lower one is kept.
 	holdAllNodesQuery = db.Define("node-holds/add-all", `
 INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
 SELECT n.node_id, CASE WHEN EXISTS (SELECT 1 FROM node_commands c WHERE c.node_id = n.node_id) THEN -1
@@ -56,64 +57,84 @@ func putState(t *store.Tx, st history.State) error {
 type Evidence struct {
 	// Cause completes "muster is in recovery mode because …".
 	Cause string
-	// Checkpoint is one that the database lacks. It is zero for a deliberate restore.
+	// Checkpoint names an audit entry that the database lacks. It is zero for a deliberate restore.
 	Checkpoint checkpoint.Checkpoint
 	// Changes lists audit entries that the database lacks, oldest first.
 	Changes []api.AuditEntry
 	// HasJournal is set if Changes has every notable entry from JournalStart up to Checkpoint.
 	HasJournal   bool
 	JournalStart int64
-	// OpenedAt is when the process that found the evidence opened the database. What it has
-	// declared since then cannot have reached a node that has lost changes. The default is now.
+	// OpenedAt is when the process that found the evidence opened the database. The default is the
+	// current time. Declarations made after OpenedAt do not count toward a node's baseline, because they
+	// may have the same generation as a declaration that the database lost.
 	OpenedAt time.Time
 }
 
 // EnterRecovery enters recovery mode, or adds evidence if the mode is active. It reports whether
-// it entered the mode. A checkpoint whose loss an admin has accepted does not start it again.
+// it entered the mode. A checkpoint whose loss an admin has already accepted does not start the mode again.
 func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Caller, e Evidence) (entered bool, err error) {
 	err = s.Write(ctx, "entering recovery mode", now, by, func(t *store.Tx) error {
-		t.Essential = true // musterd cannot start without it
-		st, err := history.FindState(t, s.Signer)
-		deliberate := e.Checkpoint.Seq == 0
+		t.Essential = true // musterd cannot start without this write, so allow it even on a full disk
 		entered = false
+		st, err := history.FindState(t, s.Signer)
 		if err != nil {
 			return err
 		}
-		if !deliberate && e.Checkpoint.Incarnation < st.Incarnation { // as from a replica that was stopped throughout
+		isDeliberate := e.Checkpoint.Seq == 0
+		if !isDeliberate && e.Checkpoint.Incarnation < st.Incarnation {
+			// The evidence is from before a recovery that has ended, for example from a replica that was
+			// stopped the whole time. Only its revocations may still be new.
 			return s.saveLostChanges(t, e.Changes)
 		}
-		switch entered = !st.Active; {
+		entered = !st.Active
+		switch {
 		case entered:
 			st, err = enter(t, st, e)
-		case deliberate || e.Checkpoint.Incarnation > max(st.Incarnation, st.Lost.Incarnation): // it went back to a time in recovery mode
+		case isDeliberate || e.Checkpoint.Incarnation > max(st.Incarnation, st.Lost.Incarnation):
+			// The database went back again, to a time at which it was already in recovery mode.
 			st.Journaled = false
 			err = distrustState(t, st, e)
 		}
 		if err != nil {
 			return err
 		}
-		isNewest := e.Checkpoint.Incarnation > st.Lost.Incarnation || e.Checkpoint.Incarnation == st.Lost.Incarnation && e.Checkpoint.Seq > st.Lost.Seq
-		if e.HasJournal && e.JournalStart <= st.RestoredSeq+1 && (isNewest || !isMuchLater(st.Lost, e.Checkpoint)) {
-			st.Journaled = true
-		} else if isNewest && isMuchLater(e.Checkpoint, st.Lost) {
-			st.Journaled = false
-		}
-		if isNewest {
-			st.Lost = e.Checkpoint
-		}
-		if err := putState(t, st); err != nil {
+		if err := putState(t, withEvidence(st, e)); err != nil {
 			return err
 		}
 		return s.saveLostChanges(t, e.Changes)
 	})
-	return entered && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return entered, nil
 }
 
-// isMuchLater reports whether a is later than b by more than a journal's checkpoint can lag
-// when musterd is killed. The journal's entries do not lag.
+// withEvidence returns st with two fields updated from e: Lost, the newest checkpoint that the database
+// lacks, and Journaled, which says that some replica's journal covers all the lost changes.
+func withEvidence(st history.State, e Evidence) history.State {
+	isNewest := e.Checkpoint.Incarnation > st.Lost.Incarnation
+	if e.Checkpoint.Incarnation == st.Lost.Incarnation {
+		isNewest = e.Checkpoint.Seq > st.Lost.Seq
+	}
+	coversStart := e.HasJournal && e.JournalStart <= st.RestoredSeq+1
+	coversEnd := isNewest || !isMuchLater(st.Lost, e.Checkpoint)
+	switch {
+	case coversStart && coversEnd:
+		st.Journaled = true
+	case isNewest && isMuchLater(e.Checkpoint, st.Lost):
+		st.Journaled = false // more was lost than the earlier journals cover
+	}
+	if isNewest {
+		st.Lost = e.Checkpoint
+	}
+	return st
+}
+
+// isMuchLater reports whether checkpoint a is more than two seconds later than b. A smaller difference does
+// not show a gap in a journal: if musterd is killed, its saved checkpoint can be that far behind the journal.
 func isMuchLater(a, b checkpoint.Checkpoint) bool { return a.At.Sub(b.At) > 2*time.Second }
 
-// enter returns the state of a new recovery.
+// enter starts a new recovery, and returns its state for the caller to store. prev is the state before.
 func enter(t *store.Tx, prev history.State, e Evidence) (history.State, error) {
 	st := history.State{Active: true, Since: t.Now, Cause: e.Cause, Resumed: prev.Resumed}
 	var at int64
@@ -127,7 +148,8 @@ func enter(t *store.Tx, prev history.State, e Evidence) (history.State, error) {
 	return st, distrustState(t, st, e)
 }
 
-// distrustState has every node checked, and withdraws what may have been used up since.
+// distrustState invalidates the state that the lost changes may have made obsolete. Every node and quorum
+// member must be checked again, and single-use permissions are withdrawn.
 func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if _, err := t.Audit(actionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
 		return err
@@ -135,10 +157,12 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if err := clearReplicas(t); err != nil {
 		return err
 	}
-	// A declaration from after the database went back may have the generation of a lost one.
-	// That was before this process started, and after the checkpoint was signed.
+	// A declaration that was made after the rollback may have the same generation as a lost declaration,
+	// so it must not count toward a node's baseline. The time of the rollback is unknown. Use the earlier of
+	// the times at which this process opened the database and at which the lost checkpoint was signed.
 	asOf := cmp.Or(e.OpenedAt, t.Now)
-	if signed := e.Checkpoint.At.Add(time.Second); !e.Checkpoint.At.IsZero() && signed.Before(asOf) { // At is rounded down
+	signed := e.Checkpoint.At.Add(time.Second) // At is rounded down to a second
+	if !e.Checkpoint.At.IsZero() && signed.Before(asOf) {
 		asOf = signed
 	}
 	if err := holdAllNodes(t, asOf); err != nil {
@@ -150,7 +174,9 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if _, err := t.Exec(distrustGrantsQuery); err != nil {
 		return err
 	}
-	if !e.HasJournal { // their operators may have been removed, and only a login asks the identity provider
+	if !e.HasJournal {
+		// A lost change may have removed a single sign-on operator. End their sessions, because only a
+		// new login asks the identity provider again.
 		if _, err := t.Exec(dropSSOSessionsQuery); err != nil {
 			return err
 		}
@@ -158,7 +184,8 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	return withdrawSingleUse(t)
 }
 
-// saveLostChanges stores changes for the review, and repeats the revocations among the new ones.
+// saveLostChanges stores lost audit entries for the admin's review, and repeats the revocations among
+// them. It skips the entries that are already stored.
 func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 	for _, e := range changes {
 		known, err := t.Get(hasLostChangeQuery, []any{e.Hash}, new(int))
@@ -188,14 +215,18 @@ func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
 		st, err := history.FindState(t, s.Signer)
-		if err != nil || !st.Active {
+		if err != nil {
 			return err
+		}
+		if !st.Active {
+			return nil
 		}
 		e, row, err := t.NextAuditEntry(actionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.Lost.Seq})
 		if err != nil {
 			return err
 		}
-		// The time puts the incarnation above those of lost recoveries that no checkpoint has shown yet.
+		// The database may also have lost recoveries that no checkpoint has revealed yet. Using the current
+		// time makes the new incarnation higher than theirs.
 		incarnation := max(t.Now.Unix(), st.Incarnation+1, st.Lost.Incarnation+1)
 		if st.Resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Incarnation: incarnation, At: t.Now}); err != nil {
 			return err
@@ -215,14 +246,22 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 		if err != nil {
 			return err
 		}
-		out = api.Recovery{Active: st.Active, Since: st.Since, Cause: st.Cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.RestoredAt,
-			LostSeq: st.Lost.Seq, LostAt: st.Lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.Since.IsZero() && !st.Journaled}
+		out = api.Recovery{
+			Active: st.Active, Since: st.Since, Cause: st.Cause,
+			RestoredSeq: st.RestoredSeq, RestoredAt: st.RestoredAt,
+			LostSeq: st.Lost.Seq, LostAt: st.Lost.At, LostChanges: []api.LostChange{},
+			RevocationsUnknown: !st.Since.IsZero() && !st.Journaled,
+		}
+		// List the newest lost changes, and all those whose revocation an admin must repeat manually.
 		return r.Each(listLostChangesQuery, nil, func(scan db.Scan) error {
 			c, err := db.Document[api.LostChange](scan)
+			if err != nil {
+				return err
+			}
 			if len(out.LostChanges) < api.MaxRecoveryItems || c.Revocation == api.RevocationNotRepeated {
 				out.LostChanges = append(out.LostChanges, c)
 			}
-			return err
+			return nil
 		})
 	})
 	slices.Reverse(out.LostChanges)
@@ -230,13 +269,14 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 }
 
 // holdAllNodes records each node's generation as of a time. A node whose agent turns out to
-// have a higher one has a declaration that the database lost.
+// have a higher generation has a declaration that the database lost.
 func holdAllNodes(t *store.Tx, asOf time.Time) error {
 	_, err := t.Exec(holdAllNodesQuery, asOf)
 	return err
 }
 
-// distrustQuorums has every member report again, after the database went back in time.
+// distrustQuorums marks every trust quorum as restored and discards its members' reports, so that the
+// members must report again.
 func distrustQuorums(t *store.Tx) error {
 	if _, err := t.Exec(restoreQuorumsQuery); err != nil {
 		return err

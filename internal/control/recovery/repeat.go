@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// A repeater takes away the access that a lost change took away. It grants nothing, so a
-// replacement that the change issued stays unknown. The zero outcome says that this change
+// A repeater repeats the revocation that a lost change made. It never grants access, so if the change also
+// issued a replacement, such as a new key, that stays lost. It returns the zero outcome if the change
 // revoked nothing.
 type repeater func(c lostChange) (outcome, error)
 
@@ -43,13 +43,15 @@ var repeaters = map[string]repeater{
 	"revoke_grant":            revokeGrant, "set_provider_roles": removeProviderRoles,
 	"remove": removeWebhook, "retire_ca": retireCA,
 
-	// The database has lost the new key or value of these, so only an admin can replace the old one.
+	// These actions replaced a key or a value. The database has lost the new one, so an admin must
+	// replace the old one again.
 	secrets.ActionSetSecret: replaceSecret,
-	"rotate_master_key":     byHand("the old master key is in use; run muster admin master-key rotate"),
-	"adopt_master_key":      byHand("the old master key is in use; run muster admin master-key rotate"),
-	"revoke_member":         byHand("members report it when they connect; check muster disk encryption status, and repeat the expunge"),
+	"rotate_master_key":     manualRepeater("the old master key is in use; run muster admin master-key rotate"),
+	"adopt_master_key":      manualRepeater("the old master key is in use; run muster admin master-key rotate"),
+	"revoke_member":         manualRepeater("members report it when they connect; check muster disk encryption status, and repeat the expunge"),
 
-	"grant": restoreGrant, // gives access, which could otherwise never be revoked
+	// This action gave access. It is repeated because muster could never revoke an account that it does not know.
+	"grant": restoreGrant,
 
 	registration.ActionAddBooter: adviseJoiningAgain,
 }
@@ -59,22 +61,23 @@ func adviseJoiningAgain(lostChange) (outcome, error) {
 		"with --join and a token from muster boot booter token unless musterd runs there"}, nil
 }
 
-// actionRevokeAgain records a lost revocation in the new history, from which it can be lost again.
+// actionRevokeAgain is the audit action for a repeated revocation. Its entry contains the original action,
+// so that the revocation can be repeated once more if the database goes back a second time.
 const actionRevokeAgain = "revoke_again"
 
-// CanRepeat reports whether the loss of an action's revocation is handled.
+// CanRepeat reports whether recovery knows what to do about a lost audit entry with this action.
 func CanRepeat(action string) bool { return repeaters[action] != nil || action == actionRevokeAgain }
 
 // A lostChange is an audit entry that is being repeated in a transaction.
 type lostChange struct {
 	*store.Tx
 	entry      api.AuditEntry
-	kind, name string // of the subject
+	kind, name string // the entry's subject is "KIND/NAME"
 }
 
 // detailOf decodes the detail of a lost change. Fields that it lacks stay zero.
 func detailOf[T any](c lostChange) (d T) {
-	_ = json.Unmarshal(c.entry.Detail, &d) // the control plane encoded it
+	_ = json.Unmarshal(c.entry.Detail, &d) // the control plane wrote the detail, so it is valid JSON
 	return d
 }
 
@@ -84,10 +87,14 @@ type outcome struct {
 	note  string
 }
 
-// repeated returns the outcome of a revocation that holds again. note describes the change, if one was needed.
+// nothingToRevoke is the outcome if the restored database does not give the revoked access in the first place.
+var nothingToRevoke = outcome{api.RevocationRepeated, "the database does not give that access"}
+
+// repeated returns the outcome of a revocation that is in effect again. changed says whether the database
+// had to be changed for that, and note describes the change.
 func repeated(changed bool, note string) outcome {
 	if !changed {
-		note = "the database does not give that access"
+		return nothingToRevoke
 	}
 	return outcome{api.RevocationRepeated, note}
 }
@@ -96,7 +103,8 @@ func notRepeated(format string, args ...any) outcome {
 	return outcome{api.RevocationNotRepeated, fmt.Sprintf(format, args...)}
 }
 
-func byHand(note string) repeater {
+// manualRepeater returns a repeater that changes nothing, and tells the admin what to do.
+func manualRepeater(note string) repeater {
 	return func(lostChange) (outcome, error) { return notRepeated("%s", note), nil }
 }
 
@@ -105,6 +113,7 @@ func (s *Service) repeat(t *store.Tx, e api.AuditEntry) (api.LostChange, error) 
 	c := lostChange{Tx: t, entry: e}
 	c.kind, c.name, _ = strings.Cut(e.Subject, "/")
 	if e.Action == actionRevokeAgain {
+		// The entry is itself a repetition from an earlier recovery. Repeat the original that it contains.
 		d := detailOf[struct {
 			Action string          `json:"lost_action"`
 			Detail json.RawMessage `json:"lost_detail"`
@@ -118,10 +127,14 @@ func (s *Service) repeat(t *store.Tx, e api.AuditEntry) (api.LostChange, error) 
 	} else if audit.EffectOf(c.entry.Action) != audit.KeepsAccess {
 		o = notRepeated("this version of musterd does not know the action; check whether it took access away")
 	}
-	if refusal := new(api.Problem); errors.As(err, &refusal) { // one refusal must not keep musterd from starting
+	if refusal := new(api.Problem); errors.As(err, &refusal) {
+		// One refused revocation must not keep musterd from starting, so leave it to the admin.
 		o, err = notRepeated("%v", refusal), nil
 	}
-	if err == nil && o.state != "" && c.entry.Action != actionEnter {
+	if err != nil {
+		return api.LostChange{}, err
+	}
+	if o.state != "" && c.entry.Action != actionEnter {
 		_, err = t.Audit(actionRevokeAgain, e.Subject, db.Detail{"lost_action": c.entry.Action, "lost_detail": c.entry.Detail, "outcome": o.state})
 	}
 	return api.LostChange{AuditEntry: e, Revocation: o.state, Note: o.note}, err

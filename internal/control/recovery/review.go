@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
+// Recovery describes the latest recovery, including the nodes that are held and the guests that they report.
 func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	if r, err = s.LatestRecovery(ctx); err != nil {
 		return r, err
@@ -21,42 +22,60 @@ func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	if r.HeldTotal, r.Unchecked, err = s.delivery.CountHolds(ctx); err != nil {
 		return r, err
 	}
-	if r.Held, err = s.delivery.HeldNodes(ctx); err != nil || len(r.Held) == 0 {
+	if r.Held, err = s.delivery.HeldNodes(ctx); err != nil {
 		return r, err
 	}
+	if len(r.Held) == 0 {
+		return r, nil
+	}
 	_, claims, err := s.readGuestClaims(ctx)
+	if err != nil {
+		return r, err
+	}
 	for _, c := range claims {
 		if i := slices.IndexFunc(r.Held, func(n api.HeldNode) bool { return n.NodeID == c.Node }); i >= 0 {
 			r.Held[i].ReportedGuests = append(r.Held[i].ReportedGuests, c.Guest)
 		}
 	}
-	return r, err
+	return r, nil
 }
 
+// readGuestClaims returns the planner's input, and the virtual machines that held nodes claim to run.
 func (s *Service) readGuestClaims(ctx context.Context) (planner.Input, []planner.GuestClaim, error) {
 	in, _, err := s.planning.ReadInput(ctx, false)
-	if err != nil || len(in.Lost) == 0 {
+	if err != nil {
 		return in, nil, err
+	}
+	if len(in.Lost) == 0 {
+		return in, nil, nil // no node has a declaration that the database lost
 	}
 	return in, planner.GuestClaims(in), nil
 }
 
-// acceptGuestClaims gives held nodes the guests that they claim. That must precede their release,
-// which would remove the guests.
+// acceptGuestClaims sets a new target blueprint in which the given held nodes have the virtual machines
+// that they claim to run. Call it before releasing the nodes, or their next declarations would remove
+// those guests.
 func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) error {
 	in, claims, err := op.readGuestClaims(ctx)
-	claims = slices.DeleteFunc(claims, func(c planner.GuestClaim) bool { return !slices.Contains(nodeIDs, c.Node) })
-	if err != nil || len(claims) == 0 {
+	if err != nil {
 		return err
 	}
-	in.Accepting, in.Reason = nodeIDs, "accepted the guests of held nodes"
-	for i := range in.Nodes { // stops are left to the planning loop, which checks their evidence at the commit
+	claims = slices.DeleteFunc(claims, func(c planner.GuestClaim) bool { return !slices.Contains(nodeIDs, c.Node) })
+	if len(claims) == 0 {
+		return nil
+	}
+	in.Accepting = nodeIDs
+	in.Reason = "accepted the guests of held nodes"
+	// Make all health evidence count as too old, so that this plan stops no workload. Stops are left to the
+	// planning loop, which checks the evidence again when it commits.
+	for i := range in.Nodes {
 		in.Nodes[i].EvidenceLeeway = -planning.NoEvidence
 	}
 	b, report := planner.Plan(in)
 	violations := blueprint.LintPlanned(&b)
 	for _, c := range claims {
-		if !slices.ContainsFunc(b.Guests, func(g api.Guest) bool { return g.Name == c.Guest && g.Node == c.Node }) || len(violations) > 0 {
+		isKept := slices.ContainsFunc(b.Guests, func(g api.Guest) bool { return g.Name == c.Guest && g.Node == c.Node })
+		if !isKept || len(violations) > 0 {
 			return api.Problemf(api.CodeConflict, "cannot accept node %s yet, because it could not keep its guest %s: %s",
 				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster rollout plan"))
 		}
@@ -65,23 +84,26 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 	return err
 }
 
+// ResumeFromRecovery ends recovery mode. Held nodes stay held until AcceptRollback.
 func (op Operations) ResumeFromRecovery(ctx context.Context) error {
 	if err := op.SaveResumption(ctx, op.Now(), op.by); err != nil {
 		return err
 	}
-	if err := op.saveLocalHistory(ctx); err != nil { // also updates this replica's view
+	if err := op.saveLocalHistory(ctx); err != nil { // this also refreshes the replica's cached mode
 		op.Log.Warn("cannot save a checkpoint in the state directory; will retry", "error", err)
 	}
 	return nil
 }
 
+// AcceptRollback releases held nodes, so that they receive the declarations of the restored database.
 func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest) error {
 	v, err := op.History.Current(ctx)
 	if err != nil {
 		return err
 	}
 	if v.Active {
-		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; run muster admin recovery resume first, which releases no node that differs")
+		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; "+
+			"run muster admin recovery resume first, which releases no node that differs")
 	}
 	// The next steps commit changes of their own, so a refusal has to come first.
 	if err := op.delivery.CheckHeld(ctx, r.Nodes); err != nil {
@@ -90,9 +112,10 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 	if err := op.acceptGuestClaims(ctx, r.Nodes); err != nil {
 		return err
 	}
-	// The declarations must first lose the overlay peers and accounts whose revocation was repeated.
-	// The pass gets none of the request's values, such as its idempotency key.
+	// Run the planner before the release, so that the declarations no longer have the overlay peers and
+	// accounts whose revocation was repeated.
 	if !api.IsDryRun(ctx) {
+		// The planner's context ends with the request, but has none of its values, such as the idempotency key.
 		pass, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		defer safego.OnDone(ctx, cancel)()

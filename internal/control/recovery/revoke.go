@@ -30,13 +30,17 @@ UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS N
 		db.Define("recovery/end-codes", `UPDATE registrations SET code_expires = $1 WHERE code_expires > $1`),
 		db.Define("recovery/end-rescues", `UPDATE boot_records SET rescue_until = $1 WHERE rescue_until > $1`),
 	}
-	// A poll token fetches the key of an approved machine. Without approved_at, that key is overdue.
+	// dropPollTokensQuery deletes the tokens with which approved machines can still fetch their keys. It
+	// also clears approved_at, so that the expiry task treats those undelivered keys as overdue.
 	dropPollTokensQuery = db.Define("recovery/drop-poll-tokens", `
 UPDATE registrations SET poll_hash = NULL, approved_at = NULL WHERE state = 'approved' AND credential = 'undelivered'`)
 	dropJoinKeysQuery    = db.Define("recovery/drop-join-keys", `DELETE FROM api_keys WHERE scope <> 'agent' AND scope = 'join'`)
 	dropSSOSessionsQuery = db.Define("recovery/drop-sso-sessions", `
 DELETE FROM tokens WHERE operator IN (SELECT name FROM operators WHERE issuer <> '')`)
-	unstartedSetupsQuery = db.Define("recovery/unstarted-setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND bundle <> 'taken' ORDER BY server_uuid`)
+	unstartedSetupsQuery = db.Define("recovery/unstarted-setups", `
+SELECT server_uuid FROM registrations
+WHERE state = 'setting_up' AND bundle <> 'taken'
+ORDER BY server_uuid`)
 
 	dropKeyQuery        = db.Define("recovery/drop-key", `DELETE FROM api_keys WHERE id = $1 AND server_uuid = ''`)
 	machineOfKeyQuery   = db.Define("recovery/machine-of-key", `SELECT server_uuid FROM api_keys WHERE id = $1 AND server_uuid <> ''`)
@@ -79,26 +83,24 @@ func withdrawSingleUse(t *store.Tx) error {
 	}
 	for _, uuid := range machines {
 		const reason = "the database went back in time, so the setup may have run since; check the machine's disks before you approve again"
-		if err := transition(t, uuid, lifecycle.CancelSetup, reason); err != nil {
+		m, err := t.LoadMachine(uuid)
+		if err != nil {
+			return err
+		}
+		if err := t.EndWithReason(m, lifecycle.CancelSetup, lifecycle.Facts{}, reason); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func transition(t *store.Tx, uuid string, e api.Event, reason string) error {
-	m, err := t.LoadMachine(uuid)
-	if err != nil {
-		return err
-	}
-	return t.EndWithReason(m, e, lifecycle.Facts{}, reason)
-}
-
-// withdrawn is the repeater of what withdrawSingleUse has already withdrawn.
+// withdrawn is the repeater for a lost revocation of something that withdrawSingleUse withdraws in every
+// recovery. It has nothing left to do.
 func withdrawn(lostChange) (outcome, error) {
 	return repeated(true, "unused enrollment tokens are revoked, and enrollment windows are closed"), nil
 }
 
+// removeBooterNetworks takes from a booter the networks that a lost change took from it.
 func removeBooterNetworks(c lostChange) (outcome, error) {
 	d := detailOf[struct{ Was, Networks []string }](c)
 	removed := missing(d.Was, d.Networks)
@@ -110,7 +112,7 @@ func removeBooterNetworks(c lostChange) (outcome, error) {
 		return outcome{}, err
 	}
 	if b == nil {
-		return repeated(false, ""), nil
+		return nothingToRevoke, nil
 	}
 	left := missing(b.Networks, removed)
 	return repeated(len(left) < len(b.Networks), "only its removal of networks"), registration.PutBooterNetworks(c.Tx, b, left)
@@ -133,21 +135,22 @@ func endSession(c lostChange) (outcome, error) {
 	return repeated(n > 0, "the session has ended"), err
 }
 
-// restrictOperator locks a removed operator instead of deleting it, so that musterd
-// reset-password still has an account to work on if the database lost the only other admin.
+// restrictOperator repeats an operator's lost demotion, password change or removal. For the last two, it
+// ends the operator's sessions and invalidates the password. It does not delete a removed operator, so that
+// musterd reset-password still has an account to work on if the database lost the only other admin.
 func restrictOperator(c lostChange) (o outcome, err error) {
 	d := detailOf[struct {
 		Password bool
 		To       api.Role
 		Selector string
 	}](c)
-	isUnsure := false
+	selectorsDiffer := false
 	if d.To != "" && d.To != api.Admin {
-		if o, isUnsure, err = demoteOperator(c, d.To, d.Selector); err != nil {
+		if o, selectorsDiffer, err = demoteOperator(c, d.To, d.Selector); err != nil {
 			return o, err
 		}
 	}
-	if c.entry.Action == "change_operator" && !d.Password && !isUnsure {
+	if c.entry.Action == "change_operator" && !d.Password && !selectorsDiffer {
 		return o, nil
 	}
 	locked, err := c.Exec(lockOperatorQuery, c.name)
@@ -155,34 +158,49 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 		return o, err
 	}
 	ended, err := c.Exec(dropSessionsQuery, c.name)
-	if isUnsure && locked > 0 { // with single sign-on, the next login sets the selector
+	if err != nil {
+		return o, err
+	}
+	// A single sign-on operator is never locked, and needs no admin: their next login sets the selector.
+	if selectorsDiffer && locked > 0 {
 		return notRepeated("the operator has another selector, and is locked; set the selector and a password "+
-			"with muster auth operator set %s", c.name), err
+			"with muster auth operator set %s", c.name), nil
 	}
-	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), err
+	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), nil
 }
 
-// demoteOperator gives an operator the lower of two roles, and the selector of the lost change if they have
-// none. It does not replace a selector: that would give them other nodes, which a later change may have taken
-// away again. isUnsure reports that the two selectors differ.
-func demoteOperator(c lostChange, role api.Role, selector string) (_ outcome, isUnsure bool, _ error) {
-	var has api.Operator
-	if found, err := c.Get(operatorAccessQuery, []any{c.name}, &has.Role, &has.Selector); err != nil || !found {
-		return repeated(false, ""), false, err
+// demoteOperator applies the role and selector of a lost change, but only where they reduce access. The
+// operator gets the lower of the two roles, and gets the selector only if they have none.
+//
+// Replacing an existing selector would give the operator other nodes, which a later lost change may have
+// taken away again. So demoteOperator keeps the stored selector, and reports selectorsDiffer.
+func demoteOperator(c lostChange, role api.Role, selector string) (_ outcome, selectorsDiffer bool, _ error) {
+	var stored api.Operator
+	found, err := c.Get(operatorAccessQuery, []any{c.name}, &stored.Role, &stored.Selector)
+	if err != nil {
+		return outcome{}, false, err
 	}
-	if role.Includes(has.Role) {
-		role = has.Role
+	if !found {
+		return nothingToRevoke, false, nil
 	}
-	note, kept := "the operator is a "+string(role), cmp.Or(has.Selector, selector)
-	if kept != "" {
-		note += ", limited to " + kept
+	if role.Includes(stored.Role) {
+		role = stored.Role
 	}
-	_, err := c.Exec(demoteOperatorQuery, c.name, string(role), kept)
-	return repeated(role != has.Role || kept != has.Selector, note), selector != "" && selector != kept, err
+	newSelector := cmp.Or(stored.Selector, selector)
+	if _, err := c.Exec(demoteOperatorQuery, c.name, string(role), newSelector); err != nil {
+		return outcome{}, false, err
+	}
+	note := "the operator is a " + string(role)
+	if newSelector != "" {
+		note += ", limited to " + newSelector
+	}
+	changed := role != stored.Role || newSelector != stored.Selector
+	selectorsDiffer = selector != "" && selector != newSelector
+	return repeated(changed, note), selectorsDiffer, nil
 }
 
-// distrustLabels keeps the labels that a lost change removed or replaced from giving a limited operator
-// the node again.
+// distrustLabels marks the labels of a node that a lost change removed or replaced. Marked labels match no
+// operator's selector, so the restored labels cannot give the node back to an operator who had lost it.
 func distrustLabels(c lostChange) (outcome, error) {
 	if c.kind != "node" {
 		return outcome{}, nil
@@ -199,7 +217,9 @@ func distrustLabels(c lostChange) (outcome, error) {
 	}](c)
 	var keys []string
 	for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
-		if value, set := d.Set[key]; set && value != n.Labels[key] || slices.Contains(d.Removed, key) {
+		value, wasSet := d.Set[key]
+		wasReplaced := wasSet && value != n.Labels[key]
+		if wasReplaced || slices.Contains(d.Removed, key) {
 			keys = append(keys, key)
 		}
 	}
@@ -210,9 +230,9 @@ func distrustLabels(c lostChange) (outcome, error) {
 	return repeated(true, note), c.MarkLabelsLost(&n, keys)
 }
 
-// disableMachine disables the machine whose agent key a change revoked, which also ends its
-// certificate, its grants and its place in the overlay. A lost expunge is not repeated, because
-// that cannot be undone.
+// disableMachine disables the machine whose agent key a lost change revoked. That also revokes its
+// certificate, its grants and its membership in the overlay network. Even after a lost expunge the machine
+// is only disabled, because an expunge cannot be undone.
 func disableMachine(c lostChange) (outcome, error) {
 	keyID := detailOf[struct {
 		RevokedKey string `json:"revoked_key"`
@@ -221,8 +241,12 @@ func disableMachine(c lostChange) (outcome, error) {
 		return outcome{}, nil
 	}
 	var uuid string
-	if found, err := c.Get(machineOfKeyQuery, []any{keyID}, &uuid); err != nil || !found {
-		return repeated(false, ""), err
+	found, err := c.Get(machineOfKeyQuery, []any{keyID}, &uuid)
+	if err != nil {
+		return outcome{}, err
+	}
+	if !found {
+		return nothingToRevoke, nil
 	}
 	m, err := c.LoadMachine(uuid)
 	if err != nil {
@@ -238,8 +262,10 @@ func disableMachine(c lostChange) (outcome, error) {
 	return repeated(true, note), c.EndWithReason(m, e, lifecycle.Facts{}, "its key was revoked by a change that the database lost")
 }
 
-// supersedeMachine repeats the two entries of a takeover. Counting it again also keeps the node's next
-// machine from getting a serial number that modules have seen revoked.
+// supersedeMachine repeats a lost takeover, in which another machine replaced a node's machine. A takeover
+// has two audit entries. For the machine's entry, the old machine is disabled. For the node's entry, the
+// node's count of takeovers is increased, which revokes the old machine's module certificates. It also keeps
+// the node's next machine from getting a certificate serial number that has already been revoked.
 func supersedeMachine(c lostChange) (outcome, error) {
 	if c.kind != "node" {
 		return disableMachine(c)
@@ -248,9 +274,12 @@ func supersedeMachine(c lostChange) (outcome, error) {
 	return repeated(n > 0, "the module certificates of the node's previous machine are revoked"), err
 }
 
+// restrictBootPolicy repeats the parts of a lost change to the boot policy that reduced access.
 func restrictBootPolicy(c lostChange) (outcome, error) {
 	d := detailOf[struct{ Was, Policy api.BootPolicy }](c)
-	if len(missing(d.Was.SSHKeys, d.Policy.SSHKeys)) == 0 && (!d.Was.AutoEnroll || d.Policy.AutoEnroll) {
+	removedKeys := missing(d.Was.SSHKeys, d.Policy.SSHKeys)
+	disabledAutoEnroll := d.Was.AutoEnroll && !d.Policy.AutoEnroll
+	if len(removedKeys) == 0 && !disabledAutoEnroll {
 		return outcome{}, nil
 	}
 	changed, err := netboot.RestrictBootPolicy(c.Tx, d.Was, d.Policy)
@@ -267,6 +296,8 @@ func clearRootPassword(c lostChange) (outcome, error) {
 	return repeated(changed, "the earlier root password is deleted"), err
 }
 
+// revokeAccounts repeats the lost removal of access to user accounts, from a module or from a node's own
+// declaration.
 func revokeAccounts(c lostChange) (outcome, error) {
 	revoked := detailOf[struct{ Access []resource.Access }](c).Access
 	if len(revoked) == 0 {
@@ -284,8 +315,9 @@ func revokeAccounts(c lostChange) (outcome, error) {
 	return repeated(changed, "the node's declaration lacks "+what), err
 }
 
-// denyMasterKey leaves the revocation of the node's database login to the control plane's loop,
-// which waits until no replica runs there. This replica might.
+// denyMasterKey repeats a lost change that denied a node the master key. It does not revoke the node's
+// database login, because this very replica may be running on that node. A background task does that once
+// no replica runs there.
 func denyMasterKey(c lostChange) (outcome, error) {
 	changed, err := selfhost.DenyKeyHolder(c.Tx, c.name)
 	if !changed && c.entry.Action == selfhost.ActionMasterKeyExposed {
@@ -309,66 +341,74 @@ func removeWebhook(c lostChange) (outcome, error) {
 	return repeated(changed, "the webhook is removed"), err
 }
 
+// retireCA repeats the lost retirement of the old CA, unless the database has also lost the new CA.
 func retireCA(c lostChange) (outcome, error) {
 	version := detailOf[struct {
 		Before int64 `json:"before_version"`
 	}](c).Before
-	if found, err := retireAuthoritiesBefore(c.Tx, version); err != nil || !found {
-		return notRepeated("the database lost the new CA, and trusts the old one; run muster admin ca rotate, then muster admin ca retire"), err
-	}
-	return repeated(true, "the old CA is retired"), nil
-}
-
-func replaceSecret(c lostChange) (outcome, error) {
-	x, _, err := store.FindSecret(c.Tx, c.name)
-	if x.Version == 0 { // there is no earlier value to return to
+	all, err := c.Store.ReadAuthorities(c.Tx)
+	if err != nil {
 		return outcome{}, err
 	}
-	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), err
+	if int64(len(all)) < version {
+		return notRepeated("the database lost the new CA, and trusts the old one; run muster admin ca rotate, then muster admin ca retire"), nil
+	}
+	_, err = c.Exec(keys.RetireAuthoritiesQuery, version, c.Now)
+	return repeated(true, "the old CA is retired"), err
 }
 
-// exposeSecret assumes that a node which knew a lost value also knew the one that the database has.
+// replaceSecret tells the admin to set a secret again, because the database has lost its new value.
+func replaceSecret(c lostChange) (outcome, error) {
+	secret, _, err := store.FindSecret(c.Tx, c.name)
+	if err != nil {
+		return outcome{}, err
+	}
+	if secret.Version == 0 {
+		return outcome{}, nil // the database has no earlier value either
+	}
+	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), nil
+}
+
+// exposeSecret records again that an expunged node knows a secret. If the version that the node knew is
+// lost too, it assumes that the node also knew the newest version that the database has.
 func exposeSecret(c lostChange) (outcome, error) {
 	d := detailOf[struct {
 		NodeID  string `json:"node_id"`
 		Version int64
 	}](c)
-	x, _, err := store.FindSecret(c.Tx, c.name)
-	if err != nil || x.Version == 0 {
-		return repeated(false, ""), err
+	secret, _, err := store.FindSecret(c.Tx, c.name)
+	if err != nil {
+		return outcome{}, err
+	}
+	if secret.Version == 0 {
+		return nothingToRevoke, nil // the secret does not exist
 	}
 	if _, err := store.FindNodeByID(c, d.NodeID); api.IsCode(err, api.CodeNotFound) {
 		return notRepeated("the database lost the expunged node that knows the secret; run muster secret set %s", c.name), nil
 	} else if err != nil {
 		return outcome{}, err
 	}
-	err = c.ExposeSecret(d.NodeID, resource.SecretVersion{Name: c.name, Version: min(d.Version, x.Version)})
+	err = c.ExposeSecret(d.NodeID, resource.SecretVersion{Name: c.name, Version: min(d.Version, secret.Version)})
 	return repeated(true, "the status lists the secret until it is changed"), err
 }
 
-// revokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
+// revokeOwnAccess removes the revoked access from a node's own declaration, and reports whether the
+// declaration had any of it.
 func revokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
 	own, err := store.FindOwnDeclaration(t, nodeID)
-	if err != nil || !own.Found {
+	if err != nil {
 		return false, err
+	}
+	if !own.Found {
+		return false, nil
 	}
 	d, err := t.Store.OpenOwnInEffect(own)
 	if err != nil {
 		return false, err
 	}
-	if d.Resources, changed = blueprint.WithoutAccess(d.Resources, revoked); !changed {
+	d.Resources, changed = blueprint.WithoutAccess(d.Resources, revoked)
+	if !changed {
 		return false, nil
 	}
 	return true, t.PutOwnDeclaration(own, d)
-}
-
-// retireAuthoritiesBefore retires the versions of the CA that precede one. It reports false,
-// and does nothing, if that one does not exist.
-func retireAuthoritiesBefore(t *store.Tx, version int64) (bool, error) {
-	all, err := t.Store.ReadAuthorities(t)
-	if err != nil || int64(len(all)) < version {
-		return false, err
-	}
-	_, err = t.Exec(keys.RetireAuthoritiesQuery, version, t.Now)
-	return true, err
 }

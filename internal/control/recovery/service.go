@@ -16,7 +16,7 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service detects rollbacks of the database and faults of the clock on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	replicas *replicas.Service
@@ -36,13 +36,13 @@ func New(c *core.Core, replicas *replicas.Service, keys *keys.Service, planning 
 	s := &Service{Core: c, replicas: replicas, keys: keys, planning: planning, delivery: delivery}
 	s.Tasks.Add(task.Task{
 		Name: "checkpoint", Interval: task.Tick, Run: s.saveLocalHistory,
-		DuringRecovery: true, // revocations made during it must not be lost either
+		DuringRecovery: true, // revocations made in recovery mode must not be lost either
 		Failure:        "cannot save a checkpoint in the state directory; will retry",
 	})
 	if !c.Clock.Simulated() {
 		s.Tasks.Add(task.Task{
 			Name: "clock", Interval: clockCheckInterval, Run: s.CheckClock, AtStart: true,
-			DuringRecovery: true, // that time is no downtime
+			DuringRecovery: true, // otherwise the time in recovery mode would count as downtime, and put the clock in doubt
 			Failure:        "cannot check the clock against the database; will retry",
 		})
 	}

@@ -1,7 +1,7 @@
 // Package refusal aggregates refused requests into a bounded number of audit entries.
 //
-// Identical refusals form a series. Its first is due at once, and the others are counted at
-// intervals that double while the series lasts. Each caller and each class of callers may
+// Identical refusals form a series. The first refusal of a series is due for the audit log at once. The
+// later ones are counted, and reported at intervals that double. Each caller and each class of callers may
 // start only so many series. Refusals beyond that are counted in one summary per class, so a
 // flood in one class does not affect another.
 //
@@ -86,7 +86,7 @@ var limits = map[Class]struct{ perOwner, total limit }{
 }
 
 const (
-	firstInterval  = time.Minute // between the entries of a series; also that of a summary
+	firstInterval  = time.Minute // between the first two entries of a series, and between all those of a summary
 	maxInterval    = time.Hour
 	maxSummaryKeys = 20
 )
@@ -105,6 +105,9 @@ func (u usage) add(l limit, now time.Time) usage {
 	return usage{l.rate.Add(u.arrival, now), u.series + 1}
 }
 
+func (u usage) remove() usage { return usage{u.arrival, u.series - 1} }
+
+// A series counts identical refusals until its next entry is due.
 type series struct {
 	pending  Entry
 	due      time.Time
@@ -136,7 +139,7 @@ func (a *Aggregator) Add(now time.Time, r Refusal) {
 	defer a.mu.Unlock()
 	key := r
 	if a.series[key] == nil && !a.admit(now, r) {
-		key = Refusal{Class: r.Class}
+		key = Refusal{Class: r.Class} // over the budget, so count r in its class's summary
 	}
 	s := a.series[key]
 	if s == nil {
@@ -161,6 +164,7 @@ func (a *Aggregator) Add(now time.Time, r Refusal) {
 
 func (r Refusal) isSummary() bool { return r.Operation == "" }
 
+// countUnder increments counts[key], or counts["other"] if there is no room for a new key.
 func countUnder(counts map[string]int64, key string) {
 	if counts[key] == 0 && len(counts) >= maxSummaryKeys {
 		key = "other"
@@ -190,12 +194,13 @@ func (a *Aggregator) take(now time.Time, all bool) (entries []Entry) {
 	defer a.mu.Unlock()
 	for key, s := range a.series {
 		switch {
-		case !all && now.Before(s.due):
+		case !all && now.Before(s.due): // not due yet
 		case s.pending.Count == 0:
 			a.end(key)
 		default:
 			entries = append(entries, s.pending)
-			if s.interval = min(2*s.interval, maxInterval); s.interval == 0 || key.isSummary() {
+			s.interval = min(2*s.interval, maxInterval)
+			if s.interval == 0 || key.isSummary() {
 				s.interval = firstInterval
 			}
 			s.pending, s.due = Entry{}, now.Add(s.interval)
@@ -213,6 +218,6 @@ func (a *Aggregator) end(key Refusal) {
 		return
 	}
 	owner := ownerKey{key.Class, key.owner()}
-	a.owners[owner] = usage{a.owners[owner].arrival, a.owners[owner].series - 1}
-	a.classes[key.Class] = usage{a.classes[key.Class].arrival, a.classes[key.Class].series - 1}
+	a.owners[owner] = a.owners[owner].remove()
+	a.classes[key.Class] = a.classes[key.Class].remove()
 }

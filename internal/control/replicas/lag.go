@@ -8,26 +8,29 @@ import (
 	"muster.internal/internal/control/presence"
 )
 
-// lagReportLifetime is how long a replica that was behind, and has not reported since, counts as behind
-// rather than gone. Its reports wait like its other writes.
+// lagReportLifetime is how long a replica's report that it is behind stays valid. An overloaded replica's
+// next report is delayed like its other writes, so its silence does not yet mean that it is gone.
 const lagReportLifetime = time.Minute
 
 var lagQuery = db.Define("replicas/lag", `
 SELECT host, last_seen, clock_offset_ms, lag FROM replicas WHERE replica_id <> $1 AND lag <> '' AND NOT stopped AND last_seen > $2`)
 
-// LoadLag reads how the other replicas are behind. Their agents' reports are late for this one too.
+// LoadLag reads the periods in which the other replicas were behind. This replica must allow for those too,
+// because the reports of the agents that are connected there reach the database late.
 func (s *Service) LoadLag(ctx context.Context) error {
 	since := s.Now().Add(-s.set.clockOffset() - lagReportLifetime)
 	reports, err := db.Load(ctx, s.Read, "reading the replicas' lag", func(tx *db.ReadTx) ([]presence.Report, error) {
 		return db.Collect(tx, lagQuery, []any{s.set.id, since}, scanLag)
 	})
-	if err == nil {
-		s.Presence.Lag.SetReported(s.Now(), reports)
+	if err != nil {
+		return err
 	}
-	return err
+	s.Presence.Lag.SetReported(s.Now(), reports)
+	return nil
 }
 
-// scanLag returns a report with times by its replica's own clock.
+// scanLag reads one replica's report. It converts the report's time from the database server's clock to
+// that replica's own clock, which the periods already use.
 func scanLag(scan db.Scan) (r presence.Report, err error) {
 	var host string
 	var offsetMillis int64

@@ -31,9 +31,9 @@ type replicaSet struct {
 	id, host string
 
 	mu         sync.Mutex
-	node       string        // on which this replica runs, or ""
-	offset     time.Duration // of this replica's clock from the database server's
-	reportedAt time.Time     // by the monotonic clock
+	node       string        // the ID of the node on which this replica runs, or ""
+	offset     time.Duration // how far this replica's clock is ahead of the database server's
+	reportedAt time.Time     // when this replica last updated its row, by the monotonic clock
 	addresses  []string      // of all listed replicas
 	header     string        // addresses, as api.AddressesHeader
 	added      chan struct{} // closed when a new address appears
@@ -57,12 +57,13 @@ func (s *replicaSet) clockOffset() time.Duration {
 	return s.offset
 }
 
-// SetNode records this replica's node. A change is reported at the next tick.
+// SetNode records the node on which this replica runs. A change reaches the database at the next tick.
 func (s *Service) SetNode(id string) {
 	s.set.mu.Lock()
 	defer s.set.mu.Unlock()
 	if s.set.node != id {
-		s.set.node, s.set.reportedAt = id, time.Time{}
+		s.set.node = id
+		s.set.reportedAt = time.Time{} // make a report due
 	}
 }
 
@@ -106,7 +107,8 @@ func (s *Service) ReportStopped(ctx context.Context) error {
 	return s.SaveReplica(ctx, s.describeSelf(api.ReplicaStopped))
 }
 
-// syncReplicas reports this replica when that is due, and reads the others' addresses.
+// syncReplicas updates this replica's row when that is due, reads the other replicas' addresses and lag,
+// and deletes the rows of replicas that have expired.
 func (s *Service) syncReplicas(ctx context.Context) error {
 	set := s.set
 	set.mu.Lock()
@@ -125,7 +127,9 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 		return err
 	}
 	s.Presence.SetReplicas(s.describeOthers(live))
-	// Keep the most recently seen if there are too many, but in a stable order.
+
+	// If there are too many addresses, keep those of the most recently seen replicas. Then sort by address,
+	// so that the header does not change with every report.
 	slices.SortFunc(live, func(a, b api.Replica) int { return b.LastSeen.Compare(a.LastSeen) })
 	addresses := distinctURLs(s.URL, live)
 	slices.Sort(addresses)
@@ -136,6 +140,7 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 	}
 	set.addresses, set.header = addresses, strings.Join(addresses, ",")
 	set.mu.Unlock()
+
 	for _, r := range expired {
 		if err := s.deleteReplica(ctx, r); err != nil {
 			return err
@@ -144,7 +149,8 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 	return nil
 }
 
-// describeOthers converts replicas whose times are by the database server's clock.
+// describeOthers converts stored replicas, whose times are by the database server's clock, for the presence
+// tracker. In the result, LastSeen is by this replica's clock, and StartedAt by the other replica's own.
 func (s *Service) describeOthers(all []api.Replica) (others []presence.Replica) {
 	offset, now := s.set.clockOffset(), s.Now()
 	for _, r := range all {
@@ -168,13 +174,17 @@ func distinctURLs(first string, replicas []api.Replica) []string {
 	return all
 }
 
-// LoadReplicas returns the other replicas, with times by the database server's clock.
+// LoadReplicas returns the other replicas, with times by the database server's clock. A replica is expired
+// if it has not reported for api.ReplicaTTL; live also includes replicas that are stopped or silent.
 func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica, err error) {
 	if !s.Shared() {
 		return nil, nil, nil
 	}
 	now := s.Now().Add(-s.set.clockOffset())
 	all, err := s.listReplicas(ctx, now)
+	if err != nil {
+		return nil, nil, err
+	}
 	for _, r := range all {
 		switch {
 		case r.ID == s.set.id:
@@ -184,17 +194,21 @@ func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica
 			live = append(live, r)
 		}
 	}
-	return live, expired, err
+	return live, expired, nil
 }
 
 // OtherAddresses returns the addresses of the other running replicas, for a machine that
 // cannot learn them before it has a credential.
 func (s *Service) OtherAddresses(ctx context.Context) ([]string, error) {
 	all, _, err := s.LoadReplicas(ctx)
+	if err != nil {
+		return nil, err
+	}
 	running := slices.DeleteFunc(all, func(r api.Replica) bool { return r.Status != api.ReplicaRunning })
-	return distinctURLs(s.URL, running)[1:], err
+	return distinctURLs(s.URL, running)[1:], nil // the first is this replica's own
 }
 
+// Replicas returns all replicas including this one, sorted by host, with times by this replica's clock.
 func (s *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 	all, _, err := s.LoadReplicas(ctx)
 	if err != nil {
@@ -205,7 +219,8 @@ func (s *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 	all = append(all, self)
 	offset := s.set.clockOffset()
 	for i := range all {
-		all[i].StartedAt, all[i].LastSeen = all[i].StartedAt.Add(offset).UTC(), all[i].LastSeen.Add(offset).UTC()
+		all[i].StartedAt = all[i].StartedAt.Add(offset).UTC()
+		all[i].LastSeen = all[i].LastSeen.Add(offset).UTC()
 	}
 	slices.SortFunc(all, func(a, b api.Replica) int {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.URL, b.URL), cmp.Compare(a.ID, b.ID))
@@ -213,9 +228,9 @@ func (s *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 	return all, nil
 }
 
-// ID identifies a replica by its host and state directory, which it has locked.
-// An ID in a file would be duplicated along with the directory. A database login of its own
-// tells it from the module's other replicas, whose nodes may all have one host name.
+// ID returns a replica's ID, which is a hash of its host name, its state directory and its own database
+// login, if it has one. The ID is not stored in a file, because copying the directory would duplicate it.
+// The login distinguishes the replicas of the musterd module, whose nodes may all have the same host name.
 func ID(dir, login string) string {
 	host, _ := os.Hostname()
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -237,11 +252,12 @@ ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, 
 	dropReplicaQuery = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
 )
 
-// SaveReplica records a replica's report, with this one's lag. Its times must be by the database server's clock.
+// SaveReplica stores r in the list of replicas, together with the periods in which this process was behind.
+// The times in r must be by the database server's clock.
 func (s *Service) SaveReplica(ctx context.Context, r api.Replica) error {
 	var behind []byte
 	if periods := s.Presence.Lag.Own(s.Now()); len(periods) > 0 {
-		behind, _ = json.Marshal(periods) // it has only times and strings
+		behind, _ = json.Marshal(periods) // cannot fail: a period has only times and strings
 	}
 	return s.WriteBookkeeping(ctx, "saving a replica's report", saveReplicaQuery,
 		r.ID, r.Host, r.URL, r.Version, r.StartedAt, r.LastSeen, r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID, string(behind))

@@ -1,5 +1,5 @@
 // Package replicas keeps the list of the replicas that share a database, so that clients can learn all
-// addresses from any of them. The list also shows whether a node runs the last one.
+// addresses from any of them. The list also shows whether a node runs the last replica.
 package replicas
 
 import (
@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service maintains one replica's entry in the list, and its view of the others. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 

@@ -48,27 +48,32 @@ const allNodes = 1 << 30
 // findSecretUses fills in the modules and nodes that refer to each secret, with at most
 // maxNodes nodes.
 func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
-	wanted, err := store.FindModules(from, store.DesiredModulesQuery)
+	desired, err := store.FindModules(from, store.DesiredModulesQuery)
 	if err != nil {
 		return err
 	}
 	for _, x := range all {
-		for _, v := range wanted {
+		for _, v := range desired {
 			if slices.Contains(v.Document.Secrets(), x.Name) {
 				x.Modules = append(x.Modules, v.Name)
 			}
 		}
+		// Ask for one more row than is listed, to learn whether there are more.
 		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan db.Scan) error {
-			if x.MoreNodes = len(x.Nodes) == maxNodes; x.MoreNodes {
+			x.MoreNodes = len(x.Nodes) == maxNodes
+			if x.MoreNodes {
 				return nil
 			}
 			var node string
 			var unreached bool
-			err := scan(&node, &unreached)
-			if x.Nodes = append(x.Nodes, node); unreached {
+			if err := scan(&node, &unreached); err != nil {
+				return err
+			}
+			x.Nodes = append(x.Nodes, node)
+			if unreached {
 				x.Unreached = append(x.Unreached, node)
 			}
-			return err
+			return nil
 		}); err != nil {
 			return err
 		}
@@ -92,8 +97,10 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
-		if prev, err := op.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
+		// Keep the previous value for the nodes that pin it, unless there is none or its master key is lost.
+		if prev, err := op.Vault.Open(sealed, secretOwner(name)); err == nil {
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
+				// The value is unchanged, so no version is added.
 				x.Exposed, err = store.FindSecretExposure(t, name)
 				return err
 			}
@@ -117,8 +124,8 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 	return x, err
 }
 
-// deliverSecret redeclares a node if any of its files receives x, the newest version of a
-// secret.
+// deliverSecret publishes a new generation of a node's declaration if the declaration uses x, the newest
+// version of a secret. A node that pins an older version is left alone.
 func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error {
 	d, err := s.FindDeclaration(t, nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
@@ -130,9 +137,11 @@ func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error 
 		if use.Name != x.Name {
 			continue
 		}
-		if v, err := s.openSecret(t, use); err != nil {
+		v, err := s.openSecret(t, use)
+		if err != nil {
 			return err
-		} else if v.Version == x.Version {
+		}
+		if v.Version == x.Version {
 			return RedeclareNode(t, nodeID)
 		}
 	}
@@ -141,9 +150,11 @@ func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error 
 
 // Secrets returns one page of secrets, without their values.
 func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Page[api.Secret], err error) {
-	q, maxNodes := secretList.Page(f.Paging), api.MaxListedNodes
+	q := secretList.Page(f.Paging)
 	q.Search(f.Search, "name")
-	if q.Equal("name", f.Name); f.Name != "" {
+	q.Equal("name", f.Name)
+	maxNodes := api.MaxListedNodes
+	if f.Name != "" {
 		maxNodes = allNodes
 	}
 	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
@@ -167,18 +178,21 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 func (op Operations) RemoveSecret(ctx context.Context, name string) error {
 	return op.Write(ctx, "removing a secret", op.Now(), op.by, func(t *store.Tx) error {
 		x, _, err := store.FindSecret(t, name)
-		if err == nil {
-			err = findSecretUses(t, allNodes, &x)
+		if err != nil {
+			return err
+		}
+		if err := findSecretUses(t, allNodes, &x); err != nil {
+			return err
 		}
 		switch {
-		case err != nil:
-			return err
 		case x.Version == 0:
 			return api.Problemf(api.CodeNotFound, "there is no secret %.48q; see muster secret ls", name)
 		case len(x.Modules) > 0:
 			return secretInUse("secret %s is used by module %s; first add a version without it, or remove the module", name, strings.Join(x.Modules, ", "))
 		case len(x.Nodes) > 0:
-			return secretInUse("secret %s is used by %s, such as %s; first declare them without it, or wait until the placements that use it are removed", name, api.Count(len(x.Nodes), "node"), store.NodeTitle(t, x.Nodes[0]))
+			return secretInUse("secret %s is used by %s, such as %s; "+
+				"first declare them without it, or wait until the placements that use it are removed",
+				name, api.Count(len(x.Nodes), "node"), store.NodeTitle(t, x.Nodes[0]))
 		}
 		if err := checkSecretNotPlaced(t, name); err != nil {
 			return err
@@ -197,11 +211,14 @@ func (op Operations) RemoveSecret(ctx context.Context, name string) error {
 }
 
 // checkSecretNotPlaced returns an error if a placement of the target blueprint pins a
-// secret. Its node may not have received the declaration yet.
+// secret. findSecretUses can miss such a placement, because its declaration may not be published yet.
 func checkSecretNotPlaced(t *store.Tx, name string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
-	if err != nil || b == nil {
+	if err != nil {
 		return err
+	}
+	if b == nil {
+		return nil // nothing has been planned yet
 	}
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
@@ -247,9 +264,9 @@ func (s *Service) SecretValue(ctx context.Context, name string) (value string, e
 	return value, err
 }
 
-// openSecret decrypts a version of a secret. The newest takes the place of a version that
-// is gone, as after restoring an old blueprint or losing the master key. The result's
-// version is 0 if the secret does not exist.
+// openSecret decrypts a version of a secret, or the newest version if use.Version is 0. It also falls back to
+// the newest if the requested version is gone or unreadable, which happens after restoring an old blueprint
+// or losing the master key. The result's version is 0 if the secret does not exist.
 func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none resource.SecretContent, err error) {
 	if use.Version > 0 {
 		sealed, err := FindSecretVersion(from, use)
@@ -261,8 +278,11 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 		}
 	}
 	x, sealed, err := store.FindSecret(from, use.Name)
-	if err != nil || x.Version == 0 {
+	if err != nil {
 		return none, err
+	}
+	if x.Version == 0 {
+		return none, nil
 	}
 	value, err := s.Vault.Open(sealed, secretOwner(use.Name))
 	if err != nil {
@@ -275,18 +295,24 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 // that its templates use have changed.
 func RedeclareNode(t *store.Tx, nodeID string) error {
 	m, err := t.LoadMachineByNode(nodeID)
-	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
-		return nil // the node no longer receives declarations
+	if api.IsCode(err, api.CodeConflict) {
+		return nil // the node no longer has its machine, and so receives no declarations
 	}
 	if err != nil {
 		return err
+	}
+	if m.CheckNodeActive() != nil {
+		return nil // the node no longer receives declarations
 	}
 	d, err := t.Store.FindDeclaration(t, nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
 		return nil // the change arrives with the next declaration
 	}
-	if err != nil || d.Generation == 0 {
+	if err != nil {
 		return err
+	}
+	if d.Generation == 0 {
+		return nil // the node has no declaration yet
 	}
 	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, store.ErrUndecryptable) {
 		return err
@@ -301,7 +327,7 @@ const ActionSetSecret = "set_secret"
 // secretOwner returns the name that a secret's encrypted values are bound to.
 func secretOwner(name string) string { return "secret " + name }
 
-// PutSecret stores value as the version after x, and updates x.
+// PutSecret stores value as the next version of the secret x, audits that, and updates x to the new version.
 func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 	sealed, err := t.Seal([]byte(value), secretOwner(x.Name))
 	if err != nil {
@@ -311,7 +337,9 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 	if err != nil {
 		return err
 	}
-	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
+	x.Version++
+	x.SetAt = t.Now
+	x.SetBy = t.Caller.String()
 	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, t.Now, x.SetBy, first, digests); err != nil {
 		return err
 	}
@@ -319,23 +347,26 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 	return err
 }
 
-// digestSize is enough to tell the values of one secret apart.
+// digestSize is the number of bytes kept of each value's hash. It is enough to tell one secret's values apart.
 const digestSize = 8
 
-// addDigest returns the encrypted digests of the versions of x and of its next value, and the first version
-// with that value. They show that a value which an untrusted machine knows is set again after its deletion.
+// addDigest appends the digest of value to the digests of all versions of the secret x, and returns the list
+// encrypted. first is the first version that had this value, or the new version if none had. This reveals
+// when an operator sets an old value again that an untrusted machine knows, even if that version was deleted.
 func addDigest(t *store.Tx, x *api.Secret, value string) (sealed []byte, first int64, err error) {
 	if _, err := t.Get(secretDigestsQuery, []any{x.Name}, &sealed); err != nil {
 		return nil, 0, err
 	}
-	owner, sum := "secret digests "+x.Name, sha256.Sum256([]byte(value))
+	owner := "secret digests " + x.Name
+	sum := sha256.Sum256([]byte(value))
 	digests, err := t.Store.Vault.Open(sealed, owner)
 	if err != nil { // the secret is new, or its master key was lost
 		digests = make([]byte, x.Version*digestSize)
 	}
 	digests = append(digests, sum[:digestSize]...)
 	for d := range slices.Chunk(digests, digestSize) {
-		if first++; bytes.Equal(d, sum[:digestSize]) {
+		first++
+		if bytes.Equal(d, sum[:digestSize]) {
 			break
 		}
 	}

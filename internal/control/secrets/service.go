@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/control/core"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service stores and decrypts secrets on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 }

@@ -17,13 +17,14 @@ var (
 	markInsecureQuery     = db.Define("images/mark-insecure", `UPDATE images SET insecure = $2 WHERE digest = $1`)
 )
 
-// A comparison is of a variant of an image with a node's report. Neither ever changes.
+// A comparison identifies a variant of an image and the package list and kernel that it is compared with.
+// Images and lists are named by their digests and never change, so the result can be cached.
 type comparison struct{ image, arch, list, kernel string }
 
-// CompareImages returns the outdated packages of each image, by digest. The control plane reads no mirror, so
-// the newer versions are those that the witnesses have or are offered. These should run muster's images:
-// other systems may have sources that a build would not use.
-func (s *Service) CompareImages(ctx context.Context, images []api.Image, witnesses []*api.SoftwareSummary) (map[string]api.ImageUpdates, error) {
+// CompareImages returns the outdated packages of each image, by the image's digest. The control plane reads
+// no package mirror, so it learns of newer versions from what the given nodes have installed or are offered.
+// Pass only nodes that run muster's images: others may use repositories that an image build would not.
+func (s *Service) CompareImages(ctx context.Context, images []api.Image, nodes []*api.SoftwareSummary) (map[string]api.ImageUpdates, error) {
 	insecure, err := db.Load(ctx, s.Read, "reading the images' security updates", func(r *db.ReadTx) (map[string][]string, error) {
 		return findInsecure(r)
 	})
@@ -32,7 +33,8 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	results, compared := map[string]api.ImageUpdates{}, map[comparison][]api.PackageUpdate{}
+	results := map[string]api.ImageUpdates{}
+	compared := map[comparison][]api.PackageUpdate{} // replaces the cache, which drops its unused entries
 	for _, image := range images {
 		if image.Build == nil {
 			results[image.Digest] = api.ImageUpdates{Unchecked: "muster did not build it, so its packages are unknown"}
@@ -40,21 +42,26 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 		}
 		result := api.ImageUpdates{Unchecked: "no node that runs an image of Debian " + image.Build.OSVersion + " has checked for updates"}
 		newest := updateSet{}
-		for _, v := range image.Variants {
-			for _, w := range witnesses {
-				key := comparison{image.Digest, v.Arch, w.ListDigest, w.NewestKernel}
-				if _, done := compared[key]; done || !w.UpdatesChecked || w.OSVersion != image.Build.OSVersion || w.Arch != v.Arch {
+		for _, variant := range image.Variants {
+			for _, node := range nodes {
+				isSameSystem := node.OSVersion == image.Build.OSVersion && node.Arch == variant.Arch
+				if !isSameSystem || !node.UpdatesChecked {
 					continue
 				}
-				updates, known := s.compared[key]
-				if !known {
+				key := comparison{image.Digest, variant.Arch, node.ListDigest, node.NewestKernel}
+				if _, done := compared[key]; done {
+					continue // another node has the same packages
+				}
+				updates, isCached := s.compared[key]
+				if !isCached {
 					list, err := s.loadList(ctx, key.list)
 					if err != nil {
 						return nil, err
 					}
-					updates = findNewer(v.Packages, list, w.NewestKernel)
+					updates = findNewer(variant.Packages, list, node.NewestKernel)
 				}
-				compared[key], result.Unchecked = updates, ""
+				compared[key] = updates
+				result.Unchecked = ""
 				for _, u := range updates {
 					u.Security = u.Security || slices.Contains(insecure[image.Digest], u.Name)
 					newest.add(u)
@@ -76,7 +83,7 @@ func (s *Service) loadList(ctx context.Context, digest string) (api.PackageList,
 	return stored.decode("")
 }
 
-// withoutRepeats returns the first few items of each name. A node has a package once for each architecture,
+// withoutRepeats returns the items, with at most four of each name. A node has a package once for each architecture,
 // but could list it thousands of times, and comparing versions is slow.
 func withoutRepeats[T any](items []T, name func(T) string) []T {
 	const maxRepeats = 4
@@ -89,12 +96,18 @@ func withoutRepeats[T any](items []T, name func(T) string) []T {
 
 func updateName(u api.PackageUpdate) string { return u.Name }
 
-// findNewer returns an update for each of an image's packages of which a node knows a newer version.
+// findNewer returns an update for each of an image's packages of which a node has or is offered a newer
+// version. versions maps the image's package names to their versions. kernel is the node's newest kernel.
 func findNewer(versions map[string]string, node api.PackageList, kernel string) []api.PackageUpdate {
 	newer := updateSet{}
 	consider := func(name, version string, security bool) {
-		if has := versions[name]; has != "" && has != version && !strings.Contains(version, "~bpo") && resource.CompareVersions("apt", version, has) > 0 {
-			newer.add(api.PackageUpdate{Name: name, Installed: has, Version: version, Security: security})
+		inImage := versions[name]
+		if inImage == "" || inImage == version {
+			return
+		}
+		isBackport := strings.Contains(version, "~bpo")
+		if !isBackport && resource.CompareVersions("apt", version, inImage) > 0 {
+			newer.add(api.PackageUpdate{Name: name, Installed: inImage, Version: version, Security: security})
 		}
 	}
 	consider(api.KernelPackage, kernel, false)
@@ -107,10 +120,15 @@ func findNewer(versions map[string]string, node api.PackageList, kernel string) 
 	return newer.sorted()
 }
 
-// lacksFix reports whether a node's update has a security fix that an image with these versions lacks too.
+// lacksFix reports whether u, an update that a node is offered, is a security fix that an image needs too.
+// That is the case if the image's version of the package is no newer than the node's. versions maps the
+// image's package names to their versions.
 func lacksFix(versions map[string]string, u api.PackageUpdate) bool {
-	has := versions[u.Name]
-	return u.Security && has != "" && u.Installed != "" && resource.CompareVersions("apt", has, u.Installed) <= 0
+	inImage := versions[u.Name]
+	if !u.Security || inImage == "" || u.Installed == "" {
+		return false
+	}
+	return resource.CompareVersions("apt", inImage, u.Installed) <= 0
 }
 
 // findInsecure returns the names of the packages that markInsecure has recorded, by the image's digest.
@@ -125,8 +143,8 @@ func findInsecure(from db.Querier) (map[string][]string, error) {
 	return all, err
 }
 
-// markInsecure records which packages of each image lack a security fix that a node is offered. Once the nodes
-// have installed it, their reports no longer tell.
+// markInsecure records which packages of each image lack a security fix that a node is offered. This must be
+// stored, because once the nodes have installed the fix, their reports no longer show that it was for security.
 func markInsecure(t *store.Tx, s api.Software) error {
 	if s.OS != "debian" || s.SecurityUpdates == 0 {
 		return nil
@@ -162,9 +180,12 @@ func markInsecure(t *store.Tx, s api.Software) error {
 // An updateSet holds the newest update of each package, by name.
 type updateSet map[string]api.PackageUpdate
 
+// add merges u into the set. A package keeps its highest version, and is a security update if any of its
+// updates is.
 func (s updateSet) add(u api.PackageUpdate) {
 	if other, found := s[u.Name]; found {
-		if u.Security = u.Security || other.Security; resource.CompareVersions("apt", other.Version, u.Version) > 0 {
+		u.Security = u.Security || other.Security
+		if resource.CompareVersions("apt", other.Version, u.Version) > 0 {
 			u.Version = other.Version
 		}
 	}

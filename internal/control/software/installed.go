@@ -9,10 +9,12 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// CheckInstalled returns a CodeInvalid problem if none of the nodes has one of the packages or source packages.
-// A node that has not reported its packages may have any.
+// CheckInstalled returns a CodeInvalid problem if one of the packages is installed on none of the nodes. A name
+// may also be that of a source package. The check passes if a node has not reported its packages, because
+// that node could have any of them.
 func CheckInstalled(from db.Querier, nodeIDs, packages []string) error {
-	installed, seen := map[string]bool{}, map[string]bool{}
+	installed := map[string]bool{}
+	seen := map[string]bool{} // the digests of the lists that have been read; many nodes share one list
 	isInstalled := func(name string) bool { return installed[name] }
 	missing := slices.Clone(packages)
 	for _, id := range nodeIDs {

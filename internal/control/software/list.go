@@ -22,17 +22,20 @@ INSERT INTO node_packages (node_id, list_digest, changed_at) VALUES ($1, $2, $3)
 ON CONFLICT (node_id) DO UPDATE SET list_digest = excluded.list_digest, changed_at = excluded.changed_at`)
 )
 
-// ErrNoList means that no node has sent the list with a digest. It is a problem, because a transaction hides other errors.
+// ErrNoList means that no package list with the given digest is stored. It is an api.Problem, because a write
+// transaction passes only that type of error on to its caller unchanged.
 var ErrNoList = api.Problemf(api.CodeNotFound, "the package list is not stored")
 
-// AddList stores the list of s under its digest, which must have been computed here. Follow it with UseList.
+// AddList stores the packages and updates of s under s.ListDigest. The control plane must have computed that
+// digest itself, because nodes share lists. Call UseList afterwards.
 func AddList(t *store.Tx, s api.Software) error {
 	updates, err := json.Marshal(s.Updates)
 	if err != nil {
 		return err
 	}
 	var packages strings.Builder
-	for _, p := range s.Packages { // admission has replaced tabs and line breaks
+	// The separators are safe, because admitting the report has replaced any tabs and line breaks in it.
+	for _, p := range s.Packages {
 		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.SourceVersion + "\t" + p.Source + "\n")
 	}
 	if _, err := t.Exec(addListQuery, s.ListDigest, t.Now, string(updates), packages.String()); err != nil {
@@ -41,11 +44,16 @@ func AddList(t *store.Tx, s api.Software) error {
 	return markInsecure(t, s)
 }
 
-// UseList records that a node has a stored list, and deletes its previous one unless another node has that.
+// UseList records that a node has the package list with this digest, or returns ErrNoList. It deletes the
+// node's previous list, unless another node still has that list.
 func UseList(t *store.Tx, nodeID, digest string) error {
 	var previous string
-	if found, err := t.Get(usedListQuery, []any{nodeID}, &previous); err != nil || found && previous == digest {
+	hasPrevious, err := t.Get(usedListQuery, []any{nodeID}, &previous)
+	if err != nil {
 		return err
+	}
+	if hasPrevious && previous == digest {
+		return nil
 	}
 	if found, err := t.Get(hasListQuery, []any{digest}, new(int64)); err != nil {
 		return err
@@ -55,23 +63,25 @@ func UseList(t *store.Tx, nodeID, digest string) error {
 	if _, err := t.Exec(useListQuery, nodeID, digest, t.Now); err != nil {
 		return err
 	}
-	_, err := t.Exec(dropListQuery, previous)
+	_, err = t.Exec(dropListQuery, previous)
 	return err
 }
 
 // A storedList is a package list as the database has it. It can have megabytes, so it is decoded after the read.
 type storedList struct{ updates, packages string }
 
-// findList returns the list with an api.SoftwareSummary.ListDigest. It is empty if no node has it any longer.
+// findList returns the package list with the given digest. The result is empty if the list has been deleted.
 func findList(from db.Querier, digest string) (l storedList, err error) {
 	_, err = from.Get(getListQuery, []any{digest}, &l.updates, &l.packages)
 	return l, err
 }
 
-// decode returns the whole list if name is empty. Otherwise it returns only that package, those built from
-// that source, and their updates. It then decodes as little as it can, because a query may search thousands of lists.
+// decode returns the whole list if name is empty. Otherwise it returns only the packages that have this name
+// or were built from a source with this name, and their updates. In that case it decodes as little as it can,
+// because a query may search thousands of lists.
 func (stored storedList) decode(name string) (l api.PackageList, err error) {
-	// Each search for a name scans all updates, so a few cost as much as decoding them.
+	// The JSON of the updates is decoded only if its text contains the name of a matching package. After this
+	// many text searches, decoding it is cheaper than searching on.
 	const maxSearches = 16
 	asName, asSource := name+"\t", "\t"+name+"\n"
 	mayHaveUpdates := name == ""
@@ -79,10 +89,14 @@ func (stored storedList) decode(name string) (l api.PackageList, err error) {
 		if name != "" && !strings.HasPrefix(line, asName) && !strings.HasSuffix(line, asSource) {
 			continue
 		}
-		if f := strings.Split(strings.Clone(strings.TrimSuffix(line, "\n")), "\t"); len(f) == 5 {
-			l.Packages = append(l.Packages, api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], SourceVersion: f[3], Source: f[4]})
-			mayHaveUpdates = mayHaveUpdates || len(l.Packages) > maxSearches || strings.Contains(stored.updates, `"`+f[0]+`"`)
+		line = strings.Clone(strings.TrimSuffix(line, "\n")) // a copy does not keep the whole list in memory
+		f := strings.Split(line, "\t")
+		if len(f) != 5 {
+			continue
 		}
+		p := api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], SourceVersion: f[3], Source: f[4]}
+		l.Packages = append(l.Packages, p)
+		mayHaveUpdates = mayHaveUpdates || len(l.Packages) > maxSearches || strings.Contains(stored.updates, `"`+p.Name+`"`)
 	}
 	if mayHaveUpdates && stored.updates != "" {
 		err = json.Unmarshal([]byte(stored.updates), &l.Updates)
@@ -93,6 +107,7 @@ func (stored storedList) decode(name string) (l api.PackageList, err error) {
 	return l, err
 }
 
+// updatesOf returns those of all the updates that are for one of the packages.
 func updatesOf(packages []api.InstalledPackage, all []api.PackageUpdate) (updates []api.PackageUpdate) {
 	names := map[string]bool{}
 	for _, p := range packages {

@@ -27,8 +27,11 @@ WHERE n.node_id > $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' 
 func scanSoftware(scan db.Scan) (s api.NodeSoftware, err error) {
 	var reportedAt int64
 	var summary []byte
-	if err := scan(&s.NodeID, &s.Hostname, &reportedAt, &summary); err != nil || reportedAt == 0 {
+	if err := scan(&s.NodeID, &s.Hostname, &reportedAt, &summary); err != nil {
 		return s, err
+	}
+	if reportedAt == 0 {
+		return s, nil // the node has not reported its software
 	}
 	s.ReportedAt = db.FromMicros(reportedAt)
 	return s, json.Unmarshal(summary, &s.SoftwareSummary)
@@ -83,7 +86,8 @@ func (s *Service) FleetSoftware(ctx context.Context, f api.SoftwareFilter) (api.
 	return page, nil
 }
 
-// findPage holds a reader only while it copies a batch of summaries or one list.
+// findPage returns one page of the nodes that match f. It uses many short reads, each for one batch of nodes
+// or one package list, so that a slow search does not occupy a database connection.
 func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[api.NodeSoftware], error) {
 	page := api.Page[api.NodeSoftware]{Items: []api.NodeSoftware{}}
 	selected, err := db.Load(ctx, s.Snapshot, "selecting nodes", func(r *db.ReadTx) (map[string]bool, error) {
@@ -92,9 +96,16 @@ func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[
 	if err != nil {
 		return page, err
 	}
-	size, bytes := min(cmp.Or(max(f.Limit, 0), api.DefaultPageSize), api.MaxPageSize), 0
-	q, limit := packageQuery{service: s, filter: f, results: map[[2]string]api.PackageList{}}, db.LimitOf(ctx)
-	for after, batch := f.After, size+1; ; batch = api.MaxPageSize {
+	pageSize := api.DefaultPageSize
+	if f.Limit > 0 {
+		pageSize = min(f.Limit, api.MaxPageSize)
+	}
+	q := packageQuery{service: s, filter: f, results: map[[2]string]api.PackageList{}}
+	visible := db.LimitOf(ctx)
+	pageBytes := 0
+	after := f.After
+	// The first batch is enough if every node matches. Its extra node shows whether there is a next page.
+	for batch := pageSize + 1; ; batch = api.MaxPageSize {
 		nodes, err := db.Load(ctx, s.Read, "listing the nodes' software", func(r *db.ReadTx) ([]api.NodeSoftware, error) {
 			return db.Collect(r, fleetSoftwareQuery, []any{after, batch}, scanSoftware)
 		})
@@ -103,7 +114,8 @@ func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[
 		}
 		for _, n := range nodes {
 			after = n.NodeID
-			if !limit.Allows(n.NodeID) || selected != nil && !selected[n.NodeID] {
+			isSelected := selected == nil || selected[n.NodeID]
+			if !visible.Allows(n.NodeID) || !isSelected {
 				continue
 			}
 			if f.Package != "" && n.PackageCount > 0 {
@@ -114,11 +126,12 @@ func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[
 					continue
 				}
 			}
-			if len(page.Items) == size || bytes >= PageBytes {
+			if len(page.Items) == pageSize || pageBytes >= PageBytes {
 				page.Next = page.Items[len(page.Items)-1].NodeID
 				return page, nil
 			}
-			page.Items, bytes = append(page.Items, n), bytes+encodedSize(n.PackageList)
+			page.Items = append(page.Items, n)
+			pageBytes += encodedSize(n.PackageList)
 		}
 		if len(nodes) < batch {
 			return page, nil
@@ -141,13 +154,19 @@ func validate(f api.SoftwareFilter) error {
 	case f.Below == "":
 	case f.Package == "":
 		return api.Invalid("below", "needs a package")
-	case f.Below[0] < '0' || f.Below[0] > '9' || strings.ContainsAny(f.Below, " *") || !api.Printable(f.Below):
+	case !looksLikeVersion(f.Below):
 		return api.Invalid("below", "%.70q is not a version; write one such as 3.0.15-1", f.Below)
 	}
 	return nil
 }
 
-// A packageQuery searches each list once.
+// looksLikeVersion reports whether text, which must not be empty, could be the version of a package.
+func looksLikeVersion(text string) bool {
+	startsWithDigit := '0' <= text[0] && text[0] <= '9'
+	return startsWithDigit && !strings.ContainsAny(text, " *") && api.Printable(text)
+}
+
+// A packageQuery searches nodes for one package. It caches its results, because many nodes share a package list.
 type packageQuery struct {
 	service *Service
 	filter  api.SoftwareFilter
@@ -184,14 +203,16 @@ func (q packageQuery) search(ctx context.Context, n api.NodeSoftware) (api.NodeS
 		}
 		l = api.PackageList{Packages: below, Updates: updatesOf(below, l.Updates)}
 	}
-	n.PackageList, q.results[[2]string{n.ListDigest, n.Manager}] = l, l
+	q.results[[2]string{n.ListDigest, n.Manager}] = l
+	n.PackageList = l
 	return n, nil
 }
 
 // rebuildSuffix ends the version of a Debian package that was rebuilt from the same source.
 var rebuildSuffix = regexp.MustCompile(`\+b\d+$`)
 
-// isBelow reports whether p is older than f.Below. If f names the source of p, that is the source's version.
+// isBelow reports whether p is older than the version f.Below. If f.Package names the source package of p, it
+// compares the source's version, which can differ from that of p. manager is "apt" or "dnf", for example.
 func isBelow(manager string, p api.InstalledPackage, f api.SoftwareFilter) bool {
 	namesSource := f.Package == cmp.Or(p.Source, p.Name)
 	if !namesSource || p.SourceVersion == "" {
@@ -200,7 +221,9 @@ func isBelow(manager string, p api.InstalledPackage, f api.SoftwareFilter) bool 
 	_, withoutEpoch, hasEpoch := strings.Cut(f.Below, ":")
 	addsEpoch := hasEpoch && !strings.Contains(p.SourceVersion, ":")
 	switch {
-	case f.Package == p.Name && (addsEpoch || rebuildSuffix.MatchString(f.Below)): // the name means both, but this is no version of the source
+	case f.Package == p.Name && (addsEpoch || rebuildSuffix.MatchString(f.Below)):
+		// The package and its source have the same name, but f.Below has an epoch or a rebuild suffix that
+		// only the version of the binary package can have.
 		return resource.IsBelow(manager, p.Version, f.Below)
 	case manager == "dnf" && addsEpoch: // rpm does not record the source's epoch
 		return resource.IsBelow(manager, p.SourceVersion, withoutEpoch)

@@ -1,5 +1,7 @@
 // Package software stores the packages and pending updates that nodes report, and answers questions about them.
-// A node's api.SoftwareSummary is among its mirrors. It names a list, which is stored once for all nodes that have it.
+//
+// Each node's api.SoftwareSummary is stored in the table node_mirrors. The summary has the digest of the node's
+// package list, and each distinct list is stored only once.
 package software
 
 import (
@@ -9,12 +11,12 @@ import (
 	"muster.internal/internal/control/core"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service answers queries about the nodes' software on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 
 	mu       sync.Mutex
-	compared map[comparison][]api.PackageUpdate // those of the last CompareImages
+	compared map[comparison][]api.PackageUpdate // caches the results of the last call of CompareImages
 }
 
 // New returns the service.

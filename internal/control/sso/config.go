@@ -26,14 +26,16 @@ type Config struct {
 	ClientSecretFile string // empty for a public client
 	CAFile           string // verifies the provider instead of the system roots
 	GroupsClaim      string // default DefaultGroupsClaim
-	// An element is the name of a group. Except for admins, " where " and an api.NodeLimit may follow.
+	// The groups whose members get each role. A maintainer or viewer group may be written as
+	// "GROUP where SELECTOR", which limits its members to the nodes that match; see api.NodeLimit.
 	AdminGroups, MaintainerGroups, ViewerGroups []string
 }
 
 // IsZero reports whether nothing is configured.
 func (c Config) IsZero() bool {
-	return c.Issuer+c.ClientID+c.ClientSecretFile+c.CAFile == "" && len(c.mappings()) == 0 &&
-		(c.GroupsClaim == "" || c.GroupsClaim == DefaultGroupsClaim)
+	hasProvider := c.Issuer+c.ClientID+c.ClientSecretFile+c.CAFile != ""
+	hasCustomClaim := c.GroupsClaim != "" && c.GroupsClaim != DefaultGroupsClaim
+	return !hasProvider && !hasCustomClaim && len(c.mappings()) == 0
 }
 
 func (c Config) validate() error {
@@ -48,12 +50,16 @@ func (c Config) validate() error {
 		return errors.New("nobody could log in; set --oidc-admin-group, --oidc-maintainer-group or --oidc-viewer-group")
 	}
 	for _, m := range c.mappings() {
-		switch _, err := api.ParseNodeLimit(m.selector); {
-		case m.group == "":
+		if m.group == "" {
 			return fmt.Errorf("--oidc-%s-group must not be empty", m.role)
-		case m.limited && m.role == api.Admin:
+		}
+		if !m.limited {
+			continue
+		}
+		if m.role == api.Admin {
 			return fmt.Errorf("--oidc-admin-group %s: an admin cannot have a selector; use --oidc-maintainer-group", m.group)
-		case m.limited && err != nil:
+		}
+		if _, err := api.ParseNodeLimit(m.selector); err != nil {
 			return fmt.Errorf("--oidc-%s-group %s: %w", m.role, m.group, err)
 		}
 	}
@@ -62,14 +68,17 @@ func (c Config) validate() error {
 
 func isHTTPS(rawURL string) bool {
 	u, err := url.Parse(rawURL)
-	return err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil
+	if err != nil {
+		return false
+	}
+	return u.Scheme == "https" && u.Host != "" && u.User == nil
 }
 
 // A mapping gives the members of a group a role.
 type mapping struct {
 	group, selector string
 	role            api.Role
-	limited         bool
+	limited         bool // a selector was given, even if it is empty
 }
 
 // mappings returns the mappings of all groups, highest role first.
@@ -78,22 +87,26 @@ func (c Config) mappings() (all []mapping) {
 	for _, role := range api.Roles {
 		for _, text := range groups[role] {
 			m := mapping{role: role}
-			m.group, m.selector, m.limited = strings.Cut(text, " where ") // names can have colons and equals signs
+			// The separator is a word, because group names can contain colons and equals signs.
+			m.group, m.selector, m.limited = strings.Cut(text, " where ")
 			all = append(all, m)
 		}
 	}
 	return all
 }
 
-// accessOf returns the highest role that any of the groups has, or "", and the nodes of the groups that have
-// this role. Groups with a lower role add no nodes, because the higher role would apply to those too.
+// accessOf returns the highest role that any of a person's groups has, or "" if none has a role. selector
+// matches the nodes of all groups with that role, and is "" for all nodes. Groups with a lower role add no
+// nodes, because the person would otherwise have the higher role on those nodes too.
 func (c Config) accessOf(groups []string) (role api.Role, selector string) {
 	var selectors []string
 	for _, m := range c.mappings() {
-		if !slices.Contains(groups, m.group) || role != "" && m.role != role {
+		isLowerRole := role != "" && m.role != role // the mappings are sorted, highest role first
+		if isLowerRole || !slices.Contains(groups, m.group) {
 			continue
 		}
-		if role = m.role; !m.limited {
+		role = m.role
+		if !m.limited {
 			return role, ""
 		}
 		selectors = append(selectors, m.selector)
@@ -141,10 +154,11 @@ func (c Config) newHTTPClient() (*http.Client, error) {
 				return nil, errors.New("the identity provider's endpoints must use HTTPS")
 			}
 			resp, err := transport.RoundTrip(r)
-			if err == nil {
-				resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseBytes)
+			if err != nil {
+				return nil, err
 			}
-			return resp, err
+			resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseBytes)
+			return resp, nil
 		}),
 	}, nil
 }

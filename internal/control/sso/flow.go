@@ -36,7 +36,10 @@ func (c *Client) Start(ctx context.Context, flow api.SSOFlow, redirectURL string
 			login, pending.DeviceCode, err = c.authorizeDevice(ctx, p)
 			return err
 		}
-		pending.RedirectURL, pending.State, pending.Nonce, pending.Verifier = redirectURL, rand.Text(), rand.Text(), oauth2.GenerateVerifier()
+		pending.RedirectURL = redirectURL
+		pending.State = rand.Text()
+		pending.Nonce = rand.Text()
+		pending.Verifier = oauth2.GenerateVerifier()
 		login.URL = p.oauth.AuthCodeURL(pending.State, redirectOption(pending), oidc.Nonce(pending.Nonce), oauth2.S256ChallengeOption(pending.Verifier))
 		return nil
 	})
@@ -56,9 +59,12 @@ func redirectOption(l pendingLogin) oauth2.AuthCodeOption {
 // section 3.2).
 const defaultPollSeconds = 5
 
+// authorizeDevice starts the device flow at the provider. It returns the instructions for the person, and the
+// code with which to poll for the result.
 func (c *Client) authorizeDevice(ctx context.Context, p *provider) (_ api.SSOLogin, deviceCode string, _ error) {
 	if p.oauth.Endpoint.DeviceAuthURL == "" {
-		return api.SSOLogin{}, "", api.Problemf(api.CodeNotFound, "cannot start a device login: the identity provider does not offer the device flow; enable it there, or log in with a password")
+		return api.SSOLogin{}, "", api.Problemf(api.CodeNotFound, "cannot start a device login: the identity provider does not offer the device flow; "+
+			"enable it there, or log in with a password")
 	}
 	// DeviceAuth does not authenticate the client, which RFC 8628, section 3.1 requires.
 	var options []oauth2.AuthCodeOption
@@ -118,8 +124,8 @@ func (c *Client) Finish(ctx context.Context, r api.FinishSSORequest) (Identity, 
 
 var errDenied = loginFailed("the request was denied at the identity provider")
 
-// checkRedirect checks the parameters of the provider's redirect. The state comes first,
-// because without it anyone could have written the others.
+// checkRedirect checks the parameters of the provider's redirect. It checks the state first,
+// because unless that matches, anyone could have written the other parameters.
 func checkRedirect(pending pendingLogin, r api.FinishSSORequest) error {
 	switch {
 	case subtle.ConstantTimeCompare([]byte(r.State), []byte(pending.State)) != 1:

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// A pendingLogin is the content of a handle.
+// A pendingLogin is the state of a login in progress. The client keeps it in encrypted form, as a handle.
 type pendingLogin struct {
 	Flow      api.SSOFlow `json:"flow"`
 	ExpiresAt time.Time   `json:"expires_at"`
@@ -24,16 +24,18 @@ type pendingLogin struct {
 	DeviceCode string `json:"device_code,omitempty"`
 }
 
-// handleContext binds a handle to the provider, so that its codes never go to another.
+// handleContext returns the additional data for encrypting a handle. It binds the handle to this provider and
+// client ID, so that a login's codes are never sent to another provider.
 func (c *Client) handleContext() []byte { return []byte(c.cfg.Issuer + " " + c.cfg.ClientID) }
 
+// sealHandle encrypts the state of a login into a handle.
 func (c *Client) sealHandle(l pendingLogin) (string, error) {
 	plain, err := json.Marshal(l)
 	if err != nil {
 		return "", err
 	}
-	// Anonymous callers decide how many handles are created, so they have their own key, and
-	// nonces that are too long to repeat.
+	// Anonymous callers can create any number of handles. Handles therefore have a key of their own,
+	// and use XChaCha20, whose random nonces are too long to repeat.
 	aead, err := chacha20poly1305.NewX(c.keys()[0])
 	if err != nil {
 		return "", err
@@ -48,19 +50,28 @@ var (
 	errExpired      = loginFailed("the login has expired")
 )
 
+// openHandle decrypts a handle with whichever of the keys fits, and checks that the login has not expired.
 func (c *Client) openHandle(handle string) (l pendingLogin, err error) {
 	sealed, err := base64.RawURLEncoding.DecodeString(handle)
-	const n = chacha20poly1305.NonceSizeX
-	if err != nil || len(sealed) < n {
+	if err != nil {
 		return l, errUnknownLogin
 	}
+	const nonceSize = chacha20poly1305.NonceSizeX
+	if len(sealed) < nonceSize {
+		return l, errUnknownLogin
+	}
+	nonce, ciphertext := sealed[:nonceSize], sealed[nonceSize:]
 	var plain []byte
 	for _, key := range c.keys() {
-		if aead, err := chacha20poly1305.NewX(key); err == nil && plain == nil {
-			plain, _ = aead.Open(nil, sealed[:n], sealed[n:], c.handleContext())
+		aead, err := chacha20poly1305.NewX(key)
+		if err != nil {
+			continue
+		}
+		if plain, err = aead.Open(nil, nonce, ciphertext, c.handleContext()); err == nil {
+			break
 		}
 	}
-	if json.Unmarshal(plain, &l) != nil {
+	if json.Unmarshal(plain, &l) != nil { // also fails if no key fitted
 		return l, errUnknownLogin
 	}
 	if !c.now().Before(l.ExpiresAt) {

@@ -95,6 +95,7 @@ func (c *Client) call(ctx context.Context, f func(context.Context, *provider) er
 	return f(ctx, p)
 }
 
+// discover loads the provider's discovery document, and derives the OAuth 2.0 configuration from it.
 func (c *Client) discover(ctx context.Context) (*provider, error) {
 	p, err := oidc.NewProvider(ctx, c.cfg.Issuer)
 	if err != nil {
@@ -128,7 +129,8 @@ func (c *Client) discover(ctx context.Context) (*provider, error) {
 
 // providerError reports a failure that the person cannot correct.
 func providerError(step string, cause error) error {
-	p := api.Problemf(api.CodeUnavailable, "single sign-on failed: the identity provider is unavailable or misconfigured; try again later or log in with a password (the musterd log has the cause)")
+	p := api.Problemf(api.CodeUnavailable, "single sign-on failed: the identity provider is unavailable or misconfigured; "+
+		"try again later or log in with a password (the musterd log has the cause)")
 	return fmt.Errorf("%w: %s: %.500s", p, step, cause.Error())
 }
 

@@ -38,7 +38,7 @@ DELETE FROM webhook_deliveries WHERE webhook = $1 AND (state <> 'pending' AND at
 	auditEntryQuery = db.Define("audit/get", `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE seq = $1`)
 )
 
-// loadDelivery returns a delivery, or a CodeNotFound problem. It has a payload unless its event
+// loadDelivery returns a delivery, or a CodeNotFound problem. The delivery has a payload unless its event
 // has been archived.
 func loadDelivery(r db.Querier, name string, number int64) (api.WebhookDelivery, error) {
 	d, found, err := db.Get[api.WebhookDelivery](r, getDeliveryQuery, name, number)
@@ -144,15 +144,20 @@ func (s *Service) PurgeWebhookDeliveries(ctx context.Context, now time.Time) err
 	return s.Write(ctx, "purging webhook deliveries", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		all, err := loadRows(t, listAllQuery)
+		if err != nil {
+			return err
+		}
 		for _, w := range all {
 			if err := purge(t, w); err != nil {
 				return err
 			}
 		}
-		return err
+		return nil
 	})
 }
 
+// purge deletes a webhook's old deliveries. A webhook that only receives a module's hook calls is deleted too
+// once it has no deliveries left.
 func purge(t *store.Tx, w row) error {
 	if w.Module == "" {
 		_, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-Retention), w.LastNumber-MaxDelivered)

@@ -66,14 +66,19 @@ type HookCall struct {
 	Body                []byte
 }
 
-// QueueHookCall queues and audits a call within t, unless one with its ID exists.
+// QueueHookCall queues and audits a call within t, unless a call with the same ID exists.
 func QueueHookCall(t *store.Tx, c HookCall) error {
-	if queued, err := t.Get(hookQueuedQuery, []any{c.ID}, new(int)); err != nil || queued {
+	isQueued, err := t.Get(hookQueuedQuery, []any{c.ID}, new(int))
+	if err != nil {
 		return err
 	}
-	sum := sha256.Sum256([]byte(c.URL)) // the URL may hold a token, and the name is logged
+	if isQueued {
+		return nil
+	}
+	// The webhook's name has only a hash of the URL, because names are logged and the URL may hold a token.
+	sum := sha256.Sum256([]byte(c.URL))
 	name := fmt.Sprintf("%s/%x", c.Module, sum[:16])
-	// The URL is stored with every call, in case the master key of the earlier ones was lost.
+	// Store the encrypted URL again for every call, in case it was encrypted with a master key that is lost.
 	receiver := api.Webhook{Name: name, Receiver: module.WebhookOrigin(c.URL), CreatedBy: t.Caller.String()}
 	if err := putRow(t, row{Webhook: receiver, Module: c.Module}, Endpoint{URL: c.URL}); err != nil {
 		return err
@@ -93,8 +98,8 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 	return t.UpdateOne(advanceQuery, name, w.FeedSeq, w.LastNumber+1)
 }
 
-// hookKey decodes hookSigningSecret, which is in the format of Standard Webhooks. Any other text is
-// itself the key.
+// hookKey returns the signing key in the value of hookSigningSecret. A value in the format of Standard
+// Webhooks, "whsec_" followed by base64, is decoded. Any other value is used as the key directly.
 func hookKey(secret string) []byte {
 	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
 	if key, err := base64.StdEncoding.DecodeString(encoded); prefixed && err == nil {
@@ -103,16 +108,19 @@ func hookKey(secret string) []byte {
 	return []byte(secret)
 }
 
-// auditHookResult audits a hook call's success, its first failure, and its last.
+// auditHookResult audits an attempt of a hook call if it succeeded, was the first to fail, or was the last
+// before giving up. d is the delivery after the attempt, and failure is the attempt's error message.
 func auditHookResult(t *store.Tx, nodeID string, d api.WebhookDelivery, failure string) error {
 	action, detail := ActionHookDone, db.Detail{"call": d.MessageID, "tries": d.Attempts}
 	if d.State != api.DeliveryDelivered {
 		if d.State == api.DeliveryPending && d.Attempts > 1 {
 			return nil
 		}
-		action, detail["error"], detail["given_up"] = ActionHookFailed, failure, d.State == api.DeliveryFailed
+		action = ActionHookFailed
+		detail["error"] = failure
+		detail["given_up"] = d.State == api.DeliveryFailed
 	}
-	t.LastSeenOnly = false
+	t.LastSeenOnly = false // with an audit entry, the transaction is more than bookkeeping
 	_, err := t.Audit(action, store.NodeSubject(nodeID), detail)
 	return err
 }

@@ -29,7 +29,8 @@ const (
 )
 
 var (
-	// First attempts go first, in the order of their events. A test skips the queue.
+	// nextDueQuery prefers test events, then the deliveries with the fewest attempts, then the oldest. A retry
+	// time after $3 came from a wrong clock, and counts as due.
 	nextDueQuery = db.Define("webhook-deliveries/next-due", `
 SELECT number FROM webhook_deliveries WHERE webhook = $1 AND state = 'pending' AND (attempts = 0 OR retry_at <= $2 OR retry_at > $3)
 ORDER BY kind <> '`+api.WebhookTestKind+`', attempts, number LIMIT 1`)
@@ -42,8 +43,8 @@ UPDATE webhook_deliveries SET state = $3, attempts = $4, retry_at = $5, attempte
 WHERE webhook = $1 AND number = $2`)
 )
 
-// isAhead reports whether a stored time is in the future. A time that is further ahead than
-// longest allows came from a wrong clock, and is ignored.
+// isAhead reports whether at, a stored time in microseconds, is in the future. A correct value is at most
+// longest ahead. A time that is implausibly far ahead came from a wrong clock, and counts as past.
 func isAhead(at int64, now time.Time, longest time.Duration) bool {
 	return at > db.Micros(now) && at <= db.Micros(clock.Horizon(now, longest))
 }
@@ -70,8 +71,11 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool
 			q = listAllQuery
 		}
 		all, err := loadRows(r, q)
-		if err != nil || len(all) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(all) == 0 {
+			return nil
 		}
 		var head int64
 		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
@@ -82,7 +86,8 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool
 			if err != nil {
 				return err
 			}
-			if number != 0 || w.FeedSeq < head && w.takesEvents() {
+			hasEventsToQueue := w.FeedSeq < head && w.takesEvents()
+			if number != 0 || hasEventsToQueue {
 				names = append(names, w.Name)
 			}
 		}
@@ -95,40 +100,54 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool
 // of the audit log or its queue is full. Replicas may call it concurrently.
 func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name string) error {
 	for {
-		var seen row
-		if err := s.Read(ctx, "reading a webhook's position", func(r *db.ReadTx) (err error) {
-			seen, err = loadRow(r, name)
+		seen, err := db.Load(ctx, s.Read, "reading a webhook's position", func(r *db.ReadTx) (row, error) {
+			return loadRow(r, name)
+		})
+		if err != nil {
 			return err
-		}); err != nil || !seen.takesEvents() {
-			return err
+		}
+		if !seen.takesEvents() {
+			return nil
 		}
 		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
 		entries, err := s.AuditAfter(ctx, seen.FeedSeq, "", queueBatch)
-		if err != nil || len(entries) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(entries) == 0 {
+			return nil
 		}
 		err = s.Write(ctx, "queuing events for a webhook", now, api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			w, err := loadRow(t, name)
-			if err != nil || w.FeedSeq != seen.FeedSeq { // another replica queued them
+			if err != nil {
 				return err
 			}
-			if first := entries[0].Seq; first > w.FeedSeq+1 { // waiting for a dead receiver would stop archiving
+			if w.FeedSeq != seen.FeedSeq {
+				return nil // another replica has queued these entries
+			}
+			if first := entries[0].Seq; first > w.FeedSeq+1 {
+				// Entries were archived before they could be queued. Archiving does not wait for webhooks,
+				// because a dead receiver would stop it forever.
 				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.FeedSeq + 1, "last": first - 1}); err != nil {
 					return err
 				}
 			}
 			var events []api.FeedEvent
 			for _, entry := range entries {
-				// A receiver that calls the API, or is the API, could turn each refusal into another.
+				// Refused requests are not sent. A receiver that calls the API could be refused in turn,
+				// which would cause an endless loop of events.
 				if e := entry.Event(); w.Matches(e.Kind) && !api.IsRefusalSubject(e.Subject) {
 					events = append(events, e)
 				}
 			}
 			return queueEvents(t, w, entries[len(entries)-1].Seq, events...)
 		})
-		if err != nil || len(entries) < queueBatch {
+		if err != nil {
 			return err
+		}
+		if len(entries) < queueBatch {
+			return nil // the end of the audit log is reached
 		}
 	}
 }
@@ -148,14 +167,18 @@ type Attempt struct {
 // another replica holds the lease. If the caller dies, the lease expires.
 func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) (a *Attempt, err error) {
 	err = s.Write(ctx, "leasing a webhook", now, api.SystemCaller, func(t *store.Tx) error {
-		a, t.LastSeenOnly = nil, true
+		a = nil // the transaction may be retried
+		t.LastSeenOnly = true
 		w, err := loadRow(t, name)
 		if err != nil {
 			return err
 		}
 		number, err := nextDue(t, w, t.Now)
-		if err != nil || number == 0 {
+		if err != nil {
 			return err
+		}
+		if number == 0 {
+			return nil
 		}
 		a = &Attempt{Webhook: name, sealed: w.Sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
 		if a.Delivery, err = loadDelivery(t, name, number); err != nil {
@@ -201,8 +224,11 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 	return s.Write(ctx, "recording a webhook delivery", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		w, err := loadRow(t, a.Webhook)
-		if err != nil || w.LeaseUntil != a.leaseUntil {
+		if err != nil {
 			return err
+		}
+		if w.LeaseUntil != a.leaseUntil {
+			return nil // another replica holds the lease now
 		}
 		// Read the delivery again: an operator may have redelivered it meanwhile.
 		d, err := loadDelivery(t, a.Webhook, a.Delivery.Number)
@@ -212,16 +238,22 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 		d.Attempts++
 		if r.Err == nil {
 			d.State, d.RetryAt = api.DeliveryDelivered, nil
-			w.RetryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
+			w.RetryAt = 0
+			w.Failures = 0
+			w.Error = ""
+			w.DeliveredAt = &t.Now
 		} else {
-			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
+			w.Failures++
+			w.Error = api.OneLine(r.Err.Error())
 			w.RetryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, maxWebhookDelay, w.Failures-1)))
 			d.RetryAt = new(t.Now.Add(backoff.Delay(firstDeliveryDelay, MaxDeliveryDelay, d.Attempts-1)))
-			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil && a.HookBody == nil {
+			isArchived := d.Payload == nil && a.HookBody == nil // so there is nothing left to send
+			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || isArchived {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}
 		}
-		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, d.RetryAt, t.Now, r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
+		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, d.RetryAt,
+			t.Now, r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
 			return err
 		}
 		if a.HookBody != nil {

@@ -14,9 +14,12 @@ import (
 	"muster.internal/api"
 )
 
-// findDue returns the names of the webhooks that have work.
+// findDue returns the names of the webhooks that have events to queue or to send. In recovery mode it leaves
+// out the receivers of hook calls.
 func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
-	names, err := s.WebhooksDue(ctx, s.Now(), s.History.CheckNotRecovering(ctx) == nil)
+	now := s.Now()
+	withHooks := s.History.CheckNotRecovering(ctx) == nil
+	names, err := s.WebhooksDue(ctx, now, withHooks)
 	due := map[string]struct{}{}
 	for _, name := range names {
 		due[name] = struct{}{}
@@ -24,10 +27,12 @@ func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
 	return due, err
 }
 
-// work is a webhook's worker, so a slow receiver delays only its own events.
+// work delivers one webhook's events and logs a failure. Each webhook runs it in a goroutine of its own, so
+// a slow receiver delays only its own events.
 func (s *Service) work(ctx context.Context, name string, _ struct{}) {
 	err := s.DeliverEvents(ctx, name)
-	if err != nil && ctx.Err() == nil && !api.IsCode(err, api.CodeNotFound) { // not found: it was removed
+	wasRemoved := api.IsCode(err, api.CodeNotFound)
+	if err != nil && ctx.Err() == nil && !wasRemoved {
 		s.Log.Warn("cannot update a webhook's deliveries; will retry", "webhook", name, "error", err)
 	}
 }
@@ -45,14 +50,23 @@ func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 	}
 	for {
 		a, err := s.LeaseWebhook(ctx, s.Now(), name)
-		if err != nil || a == nil {
+		if err != nil {
 			return err
 		}
-		if a.HookBody != nil { // recovery mode may have begun since this worker did
-			if recovering, err := s.History.Recovering(ctx); err != nil || recovering {
+		if a == nil {
+			return nil
+		}
+		if a.HookBody != nil {
+			// Hook calls wait during recovery mode, which may have begun since this worker started.
+			recovering, err := s.History.Recovering(ctx)
+			if err != nil {
 				return err
 			}
+			if recovering {
+				return nil
+			}
 		}
+
 		start := time.Now()
 		var status int
 		var failure error
@@ -61,12 +75,14 @@ func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 		}
 		held := s.WhileLeased(ctx, renew, func(ctx context.Context) { status, failure = s.sendEvent(ctx, a) })
 		if !held || ctx.Err() != nil {
-			return nil // sent again when the lease expires
+			return nil // the result is not recorded, so the event is sent again when the lease expires
 		}
+
 		result := webhookSuccess
 		if failure != nil {
 			result = webhookFailure
-			s.Log.Warn("cannot deliver an event to a webhook", "webhook", name, "delivery", a.Delivery.Number, "attempt", a.Delivery.Attempts+1, "error", failure)
+			s.Log.Warn("cannot deliver an event to a webhook",
+				"webhook", name, "delivery", a.Delivery.Number, "attempt", a.Delivery.Attempts+1, "error", failure)
 		}
 		s.webhookAttempts.WithLabelValues(result).Inc()
 		if err := s.RecordWebhookResult(ctx, s.Now(), a, Result{Status: status, Duration: time.Since(start), Err: failure}); err != nil {

@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages webhooks and sends their events on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	secrets *secrets.Service
@@ -31,7 +31,8 @@ type Service struct {
 	webhookAttempts *prometheus.CounterVec
 }
 
-// New returns the service, and adds its tasks to c. allow is as for egress.NewSender.
+// New returns the service, and adds its tasks to c. allow lists the otherwise forbidden networks, such as
+// loopback, that webhooks may connect to.
 func New(c *core.Core, allow []netip.Prefix, secrets *secrets.Service) *Service {
 	s := &Service{Core: c, secrets: secrets}
 	s.sender = egress.NewSender(allow, "--webhook-allow")
@@ -45,7 +46,7 @@ func New(c *core.Core, allow []netip.Prefix, secrets *secrets.Service) *Service 
 
 	s.Tasks.Add(task.Task{
 		Name: "webhooks", Interval: task.Tick, Run: task.PerKey(s.Tasks, s.findDue, s.work),
-		DuringRecovery: true, // receivers must learn of it; findDue holds back hook calls
+		DuringRecovery: true, // receivers must learn of recovery mode; findDue holds back hook calls
 		Failure:        "cannot load webhooks; will retry",
 	})
 	s.Tasks.Add(task.Task{

@@ -37,10 +37,10 @@ ON CONFLICT (name) DO UPDATE SET sealed = excluded.sealed`)
 // A row is a stored webhook.
 type row struct {
 	api.Webhook
-	Sealed              []byte
-	FeedSeq, LastNumber int64
-	LeaseUntil, RetryAt int64
-	Module              string // whose hook calls it receives; empty for an operator's webhook
+	Sealed              []byte // the encrypted Endpoint
+	FeedSeq, LastNumber int64  // the last audit entry that was examined, and the number of the last delivery
+	LeaseUntil, RetryAt int64  // in microseconds since the Unix epoch, or 0
+	Module              string // the module whose hook calls the webhook receives; empty for an operator's webhook
 }
 
 // An Endpoint holds the secret parts of a webhook.
@@ -114,8 +114,8 @@ func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error)
 	return w.Webhook, err
 }
 
-// AddWebhook checks the target so that a mistake is reported at once. The sender checks it
-// again for every connection.
+// AddWebhook validates and stores a webhook. It checks the URL's host now, so that a mistake is reported at
+// once. The sender checks the host again for every connection.
 func (op Operations) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
 	if err := r.Validate(); err != nil {
 		return api.CreatedWebhook{}, err
@@ -124,10 +124,10 @@ func (op Operations) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (a
 		return api.CreatedWebhook{}, err
 	}
 	u, err := egress.ParseURL(r.URL)
-	if err == nil {
-		err = op.sender.CheckHost(ctx, u.Hostname())
-	}
 	if err != nil {
+		return api.CreatedWebhook{}, api.Invalid("url", "%v", err)
+	}
+	if err := op.sender.CheckHost(ctx, u.Hostname()); err != nil {
 		return api.CreatedWebhook{}, api.Invalid("url", "%v", err)
 	}
 	return op.SaveWebhook(ctx, op.Now(), op.by, r)
@@ -181,8 +181,11 @@ func (op Operations) RemoveWebhook(ctx context.Context, name string) error {
 // Remove deletes a webhook and its deliveries within t, and reports whether it existed.
 func Remove(t *store.Tx, name string) (bool, error) {
 	found, err := loadRows(t, getQuery, name)
-	if err != nil || len(found) == 0 {
+	if err != nil {
 		return false, err
+	}
+	if len(found) == 0 {
+		return false, nil
 	}
 	for _, q := range []*db.Query{dropDeliveriesQuery, dropQuery} {
 		if _, err := t.Exec(q, name); err != nil {

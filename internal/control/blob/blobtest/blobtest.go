@@ -23,7 +23,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// The credentials of both servers. Only SeaweedFS checks them.
+// The credentials for the servers of InMemory and SeaweedFS. Only SeaweedFS checks them.
 const (
 	AccessKey = "muster-test"
 	SecretKey = "secret-of-the-test-bucket"
@@ -31,6 +31,7 @@ const (
 
 const bucket = "muster"
 
+// useServer points the AWS_ variables at the server at url, and returns a location in its bucket.
 func useServer(t testing.TB, url string) (location string) {
 	t.Setenv("AWS_ENDPOINT_URL_S3", "")
 	t.Setenv("AWS_ENDPOINT_URL", url)
@@ -39,7 +40,7 @@ func useServer(t testing.TB, url string) (location string) {
 	return "s3://" + bucket + "/site"
 }
 
-// InMemory starts a server in this process.
+// InMemory starts a fake S3 server in this process.
 func InMemory(t testing.TB) (location string, stop func()) {
 	backend := s3mem.New()
 	if err := backend.CreateBucket(bucket); err != nil {
@@ -65,12 +66,15 @@ func Weed(t testing.TB) string {
 	return path
 }
 
-// SeaweedFS starts a real server.
+// SeaweedFS starts a real S3 server in a child process.
 func SeaweedFS(t testing.TB) (location string, stop func()) {
 	weed := Weed(t)
 	dir, s3Port := t.TempDir(), strconv.Itoa(testbed.Port())
 	location = useServer(t, "http://127.0.0.1:"+s3Port)
-	args := []string{"server", "-s3", "-dir=" + dir, "-ip=127.0.0.1", "-s3.port=" + s3Port, "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=64", "-volume.max=30"}
+	args := []string{
+		"server", "-s3", "-dir=" + dir, "-ip=127.0.0.1", "-s3.port=" + s3Port, "-s3.port.iceberg=0",
+		"-master.volumeSizeLimitMB=64", "-volume.max=30",
+	}
 	for _, name := range []string{"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"} {
 		args = append(args, "-"+name+"="+strconv.Itoa(testbed.Port()))
 	}
@@ -80,11 +84,17 @@ func SeaweedFS(t testing.TB) (location string, stop func()) {
 	}
 	defer log.Close()
 	cmd := exec.Command(weed, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = dir, log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Dir = dir
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have been stopped already
+	stop = func() {
+		// Errors are ignored, because the test may have stopped the server already.
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}
 	t.Cleanup(stop)
 	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
@@ -98,7 +108,7 @@ func SeaweedFS(t testing.TB) (location string, stop func()) {
 	return location, stop
 }
 
-// createBucket succeeds once the bucket accepts writes.
+// createBucket creates the test bucket if necessary, and fails unless it accepts a write.
 func createBucket(ctx context.Context, server string) error {
 	c, err := minio.New(server, &minio.Options{Creds: credentials.NewStaticV4(AccessKey, SecretKey, "")})
 	if err != nil {
