@@ -49,7 +49,6 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			bs := page.Items
 			return cmdutil.List[api.BlueprintEntry]{
 				Columns: []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"},
 				Row: func(b api.BlueprintEntry) []any {
@@ -57,7 +56,7 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 				},
 				Name:  func(b api.BlueprintEntry) string { return b.ID },
 				Empty: "no blueprints found; the first is created when you add a module",
-			}.Print(a, bs)
+			}.Print(a, page.Items)
 		}),
 	}
 	cmdutil.NumberVar(c.Flags(), &before, "before", 0, 1, cmdutil.MaxSeq, "list only blueprints older than this number")
@@ -65,6 +64,7 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
+// blueprintNumber returns the table cell with a blueprint's number, which also marks the target.
 func blueprintNumber(b api.BlueprintEntry) display.Label {
 	if b.Target {
 		return display.Label{Text: fmt.Sprint(b.Number, " target"), Severity: display.Good}
@@ -100,24 +100,35 @@ whether planning is enabled.`,
 // findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
 // returned unchanged for the server to resolve.
 func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	// About one short ID in 110 consists only of digits, so a number of that length is taken as an ID.
 	_, err := strconv.ParseInt(ref, 10, 64)
-	isNumber := err == nil && len(ref) < api.ShortIDLength // one short ID in 110 has only digits
+	isNumber := err == nil && len(ref) < api.ShortIDLength
 	if isNumber || ref == "" || ref == "target" {
 		return ref, nil
 	}
-	return find.ByIDPrefix("blueprint", "muster admin blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
-		func(b api.BlueprintEntry) string { return b.ID })
+	list := func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) }
+	idOf := func(b api.BlueprintEntry) string { return b.ID }
+	return find.ByIDPrefix("blueprint", "muster admin blueprint ls", ref, list, idOf)
 }
 
+// printBlueprint prints a blueprint's origin and changes, and a table in which each node is followed
+// by its placements. title returns the name to show for a node ID.
 func printBlueprint(a *cmdutil.App, w io.Writer, d api.BlueprintDetail, title func(string) string) {
-	a.PrintFields(w, "blueprint", d.ID, "number", blueprintNumber(d.BlueprintEntry), "parent", d.Parent, "created", d.CreatedAt, "by", d.CreatedBy, "reason", d.Reason)
+	a.PrintFields(w,
+		"blueprint", d.ID,
+		"number", blueprintNumber(d.BlueprintEntry),
+		"parent", d.Parent,
+		"created", d.CreatedAt,
+		"by", d.CreatedBy,
+		"reason", d.Reason)
 	a.PrintPlanLines(w, d.Report, "done")
+	blank := cmdutil.Plain("")
 	var rows [][]any
 	for i := range d.Blueprint.Nodes {
 		n := &d.Blueprint.Nodes[i]
-		rows = append(rows, []any{title(n.ID), n.State, n.Generation, cmdutil.Plain(""), cmdutil.Plain(""), cmdutil.Plain(""), cmdutil.Plain("")})
+		rows = append(rows, []any{title(n.ID), n.State, n.Generation, blank, blank, blank, blank})
 		for _, p := range n.Placements {
-			rows = append(rows, []any{cmdutil.Plain(""), display.State(p.State), cmdutil.Plain(""), p.Name, p.Module, p.Version, p.Disk})
+			rows = append(rows, []any{blank, display.State(p.State), blank, p.Name, p.Module, p.Version, p.Disk})
 		}
 	}
 	fmt.Fprintln(w)
@@ -142,17 +153,19 @@ its parent. With no arguments, compares the target with its parent.`,
 			case 2:
 				from, to = args[0], args[1]
 			}
-			for _, ref := range []*string{&from, &to} {
-				var err error
-				if *ref, err = findBlueprint(c.Context(), f, *ref); err != nil {
-					return err
-				}
+			from, err := findBlueprint(c.Context(), f, from)
+			if err != nil {
+				return err
+			}
+			if to, err = findBlueprint(c.Context(), f, to); err != nil {
+				return err
 			}
 			return cmdutil.Show(a, (*cmdutil.App).PrintBlueprintDiff)(f.BlueprintDiff(c.Context(), from, to))
 		}),
 	}
 }
 
+// showTarget prints whether planning is enabled, and the target blueprint if there is one.
 func showTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) (err error) {
 	var result struct {
 		api.BlueprintDetail

@@ -82,8 +82,8 @@ reconnect.`,
 
 func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
 	var rows [][]any
-	for _, g := range s.Versions {
-		rows = append(rows, []any{g.Version, g.State, g.CreatedAt, "sha256:" + g.Fingerprint})
+	for _, ca := range s.Versions {
+		rows = append(rows, []any{ca.Version, ca.State, ca.CreatedAt, "sha256:" + ca.Fingerprint})
 	}
 	a.PrintTable(w, []string{"VERSION", "STATE", "CREATED", "FINGERPRINT"}, rows)
 	if !s.Rotating {

@@ -41,7 +41,8 @@ func firmwareSet(a *cmdutil.App) *cobra.Command {
 				return a.Remove(c, "remove the minimum firmware for "+part, remove,
 					map[string]string{"vendor": args[0], "part": m.Part}, "minimum firmware for %s removed", part)
 			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "set the minimum firmware for " + part + " to " + m.Version, Harmless: true}); err != nil {
+			change := cmdutil.Change{Action: "set the minimum firmware for " + part + " to " + m.Version, Harmless: true}
+			if err := a.ConfirmChange(c, change); err != nil {
 				return err
 			}
 			m, err := f.SetFirmwareMinimum(c.Context(), m)
@@ -55,6 +56,7 @@ func firmwareSet(a *cmdutil.App) *cobra.Command {
 	return a.Complete(c, completeFirmwareParts, "PART")
 }
 
+// parseVendor parses the VENDOR argument, in which "-" stands for a part without a vendor.
 func parseVendor(word string) string {
 	if word == "-" {
 		return ""
@@ -82,8 +84,8 @@ func completeFirmwareVendors(ctx context.Context, f cmdutil.Fleet, _ cmdutil.Com
 	return cmdutil.Candidates(all, func(m api.FirmwareMinimum) (string, string) { return cmp.Or(m.Vendor, "-"), "" }), err
 }
 
-func completeFirmwareParts(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+func completeFirmwareParts(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
 	all, err := f.FirmwareMinimums(ctx)
-	all = slices.DeleteFunc(all, func(m api.FirmwareMinimum) bool { return m.Vendor != parseVendor(now.Args[0]) })
+	all = slices.DeleteFunc(all, func(m api.FirmwareMinimum) bool { return m.Vendor != parseVendor(req.Args[0]) })
 	return cmdutil.Candidates(all, func(m api.FirmwareMinimum) (string, string) { return m.Part, "" }), err
 }

@@ -82,7 +82,11 @@ file master.key.`,
 		Example:     `  muster admin master-key rotate`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "rotate the master key", Warning: "Your copies of master.key become useless; take a backup afterwards."}); err != nil {
+			change := cmdutil.Change{
+				Action:  "rotate the master key",
+				Warning: "Your copies of master.key become useless; take a backup afterwards.",
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
 				return err
 			}
 			return cmdutil.Show(a, printMasterKey)(f.RotateMasterKey(c.Context()))
@@ -102,9 +106,10 @@ func printMasterKey(a *cmdutil.App, w io.Writer, s api.MasterKeyStatus) {
 			},
 		}.PrintTable(a, w, s.Holders)
 	}
-	if exposed := s.Exposed(); s.Unfinished {
+	if s.Unfinished {
 		fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster admin master-key rotate")
-	} else if len(exposed) > 0 {
-		fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster admin master-key rotate\n", strings.Join(exposed, ", "))
+	} else if exposed := s.Exposed(); len(exposed) > 0 {
+		fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster admin master-key rotate\n",
+			strings.Join(exposed, ", "))
 	}
 }

@@ -40,6 +40,8 @@ on each held node.`,
 	}
 }
 
+// printRecovery prints the state of recovery mode, the changes that the database lost, the nodes whose
+// declarations are held back, and the operator's next step.
 func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 	if !r.Active && r.HeldTotal+r.Unchecked == 0 {
 		fmt.Fprintln(w, "not in recovery mode, and no node is held")
@@ -54,9 +56,16 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 		if r.LostSeq > 0 {
 			lost = entry(r.LostSeq, r.LostAt)
 		}
-		fields = []any{"recovery mode", a.Colorize(cmdutil.Red, "on"), "cause", r.Cause, "database ends at", entry(r.RestoredSeq, r.RestoredAt), "lost up to", lost}
+		fields = []any{
+			"recovery mode", a.Colorize(cmdutil.Red, "on"),
+			"cause", r.Cause,
+			"database ends at", entry(r.RestoredSeq, r.RestoredAt),
+			"lost up to", lost,
+		}
 	}
-	a.PrintFields(w, append(fields, "held nodes", fmt.Sprint(r.HeldTotal), "not yet connected", api.Count(r.Unchecked, "node"))...)
+	fields = append(fields, "held nodes", fmt.Sprint(r.HeldTotal), "not yet connected", api.Count(r.Unchecked, "node"))
+	a.PrintFields(w, fields...)
+
 	if r.Active && len(r.LostChanges) > 0 {
 		var rows [][]any
 		for _, e := range r.LostChanges {
@@ -72,6 +81,7 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 	if more := r.HeldTotal - len(r.Held); more > 0 {
 		fmt.Fprintf(w, "and %d more\n", more)
 	}
+
 	switch {
 	case r.Active:
 		fmt.Fprintln(w)
@@ -89,7 +99,8 @@ func printHeldNodes(a *cmdutil.App, w io.Writer, held []api.HeldNode) {
 	for _, n := range held {
 		title := cmdutil.ListedNodeTitle(n.NodeID, n.Hostname)
 		for _, effect := range n.Effects() {
-			rows, title = append(rows, []any{cmdutil.Plain(title), effect}), ""
+			rows = append(rows, []any{cmdutil.Plain(title), effect})
+			title = "" // only a node's first row names the node
 		}
 	}
 	a.PrintTable(w, []string{"NODE", "EFFECT"}, rows)
@@ -105,8 +116,12 @@ so this removes nothing from them.`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
-			if err == nil && r.Active {
-				if err := a.Send(c, cmdutil.Change{Action: "end recovery mode", Warning: r.Warning()}, f.ResumeFromRecovery); err != nil {
+			if err != nil {
+				return err
+			}
+			if r.Active {
+				change := cmdutil.Change{Action: "end recovery mode", Warning: r.Warning()}
+				if err := a.Send(c, change, f.ResumeFromRecovery); err != nil {
 					return err
 				}
 				r, err = f.Recovery(c.Context())
@@ -129,7 +144,7 @@ run twice starts only once no other node may be running it.`,
   muster admin recovery accept --all`,
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		PreRunE: func(_ *cobra.Command, refs []string) error {
-			if all == (len(refs) > 0) {
+			if hasNames := len(refs) > 0; all == hasNames { // both, or neither
 				return cmdutil.Usagef("name the nodes, or use --all")
 			}
 			return nil
@@ -159,8 +174,11 @@ run twice starts only once no other node may be running it.`,
 // selectHeldNodes returns the held nodes that refs name, or all of them if refs is empty.
 func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.HeldNode, error) {
 	r, err := f.Recovery(ctx)
-	if err != nil || len(refs) == 0 {
-		return r.Held, err
+	if err != nil {
+		return nil, err
+	}
+	if len(refs) == 0 {
+		return r.Held, nil
 	}
 	var selected []api.HeldNode
 	var notHeld []string
@@ -172,7 +190,8 @@ func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.Hel
 		switch i := slices.IndexFunc(r.Held, func(h api.HeldNode) bool { return h.NodeID == n.ID }); {
 		case i >= 0:
 			selected = append(selected, r.Held[i])
-		case r.HeldTotal > len(r.Held): // not listed; the control plane checks it
+		case r.HeldTotal > len(r.Held):
+			// The list of held nodes is truncated, so only the control plane can tell whether n is held.
 			selected = append(selected, api.HeldNode{NodeID: n.ID, Hostname: n.Hostname})
 		default:
 			notHeld = append(notHeld, n.Title())

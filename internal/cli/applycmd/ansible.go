@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// exportAnsible prints the nodes as an Ansible dynamic inventory, or only the variables of host.
+// exportAnsible prints the nodes as an Ansible dynamic inventory. If host is not empty, it prints only
+// the variables of that host.
 func exportAnsible(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, host string) error {
 	nodes, err := f.NodeEndpoints(ctx, "")
 	if err != nil {
@@ -43,7 +44,7 @@ func (s unsafeText) MarshalJSON() ([]byte, error) {
 }
 
 // ansibleVars are the variables of one host. Every string value must be an unsafeText.
-// Label names cannot be marked, but the control plane allows no braces in them.
+// Map keys cannot be marked as unsafe, but the control plane allows no braces in label names.
 type ansibleVars struct {
 	Address   unsafeText            `json:"ansible_host,omitempty"`
 	NodeID    unsafeText            `json:"muster_node_id"`
@@ -66,21 +67,32 @@ type ansibleInventory struct {
 	groups map[string]*ansibleGroup
 }
 
-// ansibleAllNodes is the group of every node. It tells them from the hosts of other
-// inventories.
+// ansibleAllNodes is the group that contains every node. It lets a play distinguish muster's nodes
+// from the hosts of other inventories.
 const ansibleAllNodes = "muster"
 
-// newAnsibleInventory returns an error if two labels or modules would share a group,
-// because a play would then reach hosts that it was not meant for.
+// newAnsibleInventory puts each node into a group for its state, its policy, and each of its labels
+// and modules. It returns an error if two labels or modules map to the same group name, because a
+// play would then reach hosts that it was not meant for.
 func newAnsibleInventory(nodes []api.NodeEndpoint) (*ansibleInventory, error) {
 	inventory := &ansibleInventory{hosts: map[string]ansibleVars{}, groups: map[string]*ansibleGroup{}}
 	names := ansibleHostNames(nodes)
 	for i, n := range nodes {
-		if n.Held != "" { // the machine is not trusted, and plays may carry secrets
+		if n.Held != "" {
+			// The machine's registration is not approved, and a play could send secrets to the machine.
 			continue
 		}
-		vars := ansibleVars{Address: unsafeText(n.Address), NodeID: unsafeText(n.ID), Hostname: unsafeText(n.Hostname), Serial: unsafeText(n.Serial),
-			State: unsafeText(n.State), Policy: unsafeText(n.Policy), Connected: n.Connected, Labels: map[string]unsafeText{}, Modules: []unsafeText{}}
+		vars := ansibleVars{
+			Address:   unsafeText(n.Address),
+			NodeID:    unsafeText(n.ID),
+			Hostname:  unsafeText(n.Hostname),
+			Serial:    unsafeText(n.Serial),
+			State:     unsafeText(n.State),
+			Policy:    unsafeText(n.Policy),
+			Connected: n.Connected,
+			Labels:    map[string]unsafeText{},
+			Modules:   []unsafeText{},
+		}
 		sources := []string{ansibleAllNodes, "state " + string(n.State), "policy " + string(n.Policy)}
 		for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
 			vars.Labels[key] = unsafeText(n.Labels[key])
@@ -102,6 +114,8 @@ func newAnsibleInventory(nodes []api.NodeEndpoint) (*ansibleInventory, error) {
 
 var notInAnsibleGroupName = regexp.MustCompile(`[^A-Za-z0-9_]`)
 
+// addToGroup adds host to the group that is named after source, such as label_rack_a1 for
+// "label rack=a1". It fails if a different source already has that group name.
 func (v *ansibleInventory) addToGroup(source, host string) error {
 	name := notInAnsibleGroupName.ReplaceAllString(source, "_")
 	g := v.groups[name]
@@ -116,8 +130,8 @@ func (v *ansibleInventory) addToGroup(source, host string) error {
 	return nil
 }
 
-// document returns the response to --list. With _meta, Ansible does not call --host for
-// each host.
+// document returns the response to --list. It includes all hosts' variables under _meta, so that
+// Ansible does not run the inventory script again with --host for each host.
 func (v *ansibleInventory) document() map[string]any {
 	document := map[string]any{"_meta": map[string]any{"hostvars": v.hosts}}
 	for name, g := range v.groups {
@@ -127,8 +141,8 @@ func (v *ansibleInventory) document() map[string]any {
 	return document
 }
 
-// reservedHostNames have another meaning in a host pattern. A node named localhost
-// would receive the tasks that a play delegates to the controller.
+// reservedHostNames have a special meaning in Ansible's host patterns. For example, a node named
+// localhost would receive the tasks that a play delegates to the Ansible controller.
 var reservedHostNames = []string{"all", "ungrouped", "localhost", ansibleAllNodes}
 
 // numericHostName matches names that a resolver reads as an IPv4 address, such as
@@ -136,8 +150,9 @@ var reservedHostNames = []string{"all", "ungrouped", "localhost", ansibleAllNode
 var numericHostName = regexp.MustCompile(`^([0-9]+|0x[0-9a-f]*)$`)
 
 // ansibleHostNames returns the inventory name of each node: its hostname if that is safe
-// and unique, and otherwise its ID. A name cannot be marked as unsafe, and a machine can
-// choose its own hostname. A valid one has no underscore, so it is not a group's name.
+// and unique, and otherwise its ID. The hostname needs checking because the machine can choose it,
+// and Ansible offers no way to mark an inventory name as unsafe. A valid hostname has no underscore,
+// so it cannot collide with the group of a state, policy, label or module.
 func ansibleHostNames(nodes []api.NodeEndpoint) []string {
 	uses := map[string]int{}
 	for _, name := range reservedHostNames {
@@ -150,7 +165,9 @@ func ansibleHostNames(nodes []api.NodeEndpoint) []string {
 	names := make([]string, len(nodes))
 	for i, n := range nodes {
 		names[i] = n.ID
-		if lower := strings.ToLower(n.Hostname); api.ValidHostname(n.Hostname) && uses[lower] == 1 && !numericHostName.MatchString(lower) {
+		lower := strings.ToLower(n.Hostname)
+		isSafe := api.ValidHostname(n.Hostname) && !numericHostName.MatchString(lower)
+		if isSafe && uses[lower] == 1 {
 			names[i] = n.Hostname
 		}
 	}

@@ -79,7 +79,8 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 	if len(paths) == 0 {
 		return nil, cmdutil.Usagef("nothing to apply: give a file or directory with -f")
 	}
-	set, sources := new(manifest.Set), map[string]bool{}
+	set := new(manifest.Set)
+	sources := map[string]bool{} // the absolute paths of the files that a module.yaml refers to
 	for _, path := range paths {
 		files, err := manifestFiles(a, path)
 		if err != nil {
@@ -88,6 +89,7 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 		documents := 0
 		for _, file := range modulesFirst(files) {
 			if file != path && sources[a.Abs(file)] {
+				// A module's source file is not a document, unless the user named it with -f.
 				continue
 			}
 			name, text, err := a.ReadInput(file, api.MaxApplyBytes)
@@ -109,8 +111,8 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 	return set, nil
 }
 
-// modulesFirst moves the definitions of module directories to the front, because the files
-// that they refer to are not documents.
+// modulesFirst moves the module.yaml files to the front. They must be read first, so that the source
+// files they refer to are known and are not mistaken for documents.
 func modulesFirst(files []string) []string {
 	var first, rest []string
 	for _, file := range files {
@@ -132,12 +134,17 @@ func manifestFiles(a *cmdutil.App, path string) (files []string, err error) {
 	err = fs.WalkDir(os.DirFS(a.Abs(path)), ".", func(name string, d fs.DirEntry, err error) error {
 		file := filepath.Join(path, name)
 		switch {
-		case err != nil || name == ".":
+		case err != nil:
 			return err
+		case name == ".":
+			return nil
 		case strings.HasPrefix(d.Name(), ".") && d.IsDir():
 			return fs.SkipDir
 		case strings.HasPrefix(d.Name(), ".") || d.IsDir():
-		case d.Type()&fs.ModeSymlink != 0 && a.IsDir(file): // if it were skipped, --prune would remove what it holds
+			return nil
+		case d.Type()&fs.ModeSymlink != 0 && a.IsDir(file):
+			// WalkDir does not follow the link. If it were skipped silently, --prune would remove the
+			// objects that the linked directory declares.
 			return cmdutil.Usagef("%s is a link to a directory; pass its target with -f instead", file)
 		case slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
 			files = append(files, file)
@@ -161,6 +168,7 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 	if !a.Structured() {
 		printObjectChanges(a, a.Stdout, result.Changes)
 	}
+
 	change := cmdutil.Change{Gated: result.Impacts}
 	if len(result.Changes) > 0 {
 		change.Request = func(ctx context.Context) error {
@@ -169,10 +177,11 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 	}
 	if a.Flags.DryRun {
 		impact := a.PreviewChange(ctx, change).Impact
-		return a.PrintResult(struct {
+		preview := struct {
 			api.ApplyResult
 			Impact api.ImpactPreview `json:"impact"`
-		}{result, impact}, func(w io.Writer) {
+		}{result, impact}
+		return a.PrintResult(preview, func(w io.Writer) {
 			if !cmdutil.IsRoutine(impact) {
 				a.PrintImpact(w, impact)
 			}
@@ -180,10 +189,13 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizeChanges(result.Changes, "to add", "to change", "to remove"))
 		})
 	}
+
 	if request.Confirm, err = confirmApply(a, c, change, result); err != nil {
 		return err
 	}
-	if result.DryRun, request.DryRun = false, false; len(result.Changes) > 0 {
+	result.DryRun = false // if nothing needs to change, the preview is printed as the real result
+	if len(result.Changes) > 0 {
+		request.DryRun = false
 		if result, err = f.Apply(ctx, request); err != nil {
 			return locateErrors(set, err)
 		}
@@ -195,8 +207,8 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 	})
 }
 
-// confirmApply shows the impact, and asks about it and about removals. It returns the modules
-// whose impact the user accepted.
+// confirmApply shows the impact of the change. It prompts if the dry run removed an object, or reported
+// an impact that the control plane wants confirmed. It returns the modules whose impact the user accepted.
 func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRun api.ApplyResult) ([]string, error) {
 	removes := slices.ContainsFunc(dryRun.Changes, func(o api.ObjectChange) bool { return o.Change == api.ObjectRemoved })
 	if !removes && len(change.Gated) == 0 {
@@ -205,7 +217,8 @@ func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRu
 	return a.ConfirmKnownImpacts(c, change)
 }
 
-// applyIsRolledOut waits for every applied module, and for the removal of pruned ones.
+// applyIsRolledOut returns the condition for --wait: every applied module is rolled out, and every
+// pruned module is removed.
 func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult) cmdutil.Condition {
 	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
 	for _, change := range result.Changes {
@@ -238,9 +251,12 @@ func summarizeChanges(changes []api.ObjectChange, added, changed, removed string
 	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
 }
 
-// maxAddedLines limits the text that is shown for a field of a new object, such as a script of a shipped module.
+// maxAddedLines is the longest multi-line field of a new object that is printed in full. For a longer
+// field, such as a module's script, only the number of lines is printed.
 const maxAddedLines = 20
 
+// printObjectChanges prints the changes like a diff: one line for each added (+), removed (-) or
+// changed (~) object, followed by its changed fields.
 func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange) {
 	line := func(color cmdutil.Style, format string, args ...any) {
 		fmt.Fprintln(w, a.Colorize(color, fmt.Sprintf(format, args...)))
@@ -280,8 +296,8 @@ func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange)
 	}
 }
 
-// changedLines returns the lines of from and to without those that both start or end
-// with.
+// changedLines is a minimal diff. It drops the leading and trailing lines that from and to have in
+// common, and returns the remaining lines of each, without newlines and with tabs expanded.
 func changedLines(from, to string) (removed, added []string) {
 	removed, added = slices.Collect(strings.Lines(from)), slices.Collect(strings.Lines(to))
 	for len(removed) > 0 && len(added) > 0 && removed[0] == added[0] {

@@ -105,8 +105,21 @@ func writeDocuments(w io.Writer, documents []any, asJSON bool) error {
 	return nil
 }
 
-// writeExport writes files below dir. It refuses a directory with documents, because
-// overwriting them would lose comments and leave stale files beside the new ones.
+// writeYAMLFile writes documents to path, and creates its directory if necessary. Only the owner can
+// read the file, because webhook URLs may contain tokens.
+func writeYAMLFile(path string, documents []any) error {
+	var text bytes.Buffer
+	if err := writeDocuments(&text, documents, false); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(path, text.Bytes(), 0o600)
+}
+
+// writeExport writes files below dir. It refuses a directory that already has YAML or JSON files,
+// because an export over them would lose their comments and leave stale files behind.
 func writeExport(a *cmdutil.App, dir string, files map[string][]any) error {
 	if a.IsDir(dir) {
 		existing, err := manifestFiles(a, dir)
@@ -119,16 +132,8 @@ func writeExport(a *cmdutil.App, dir string, files map[string][]any) error {
 	}
 	var written []string
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		var text bytes.Buffer
 		path := filepath.Join(dir, name)
-		err := writeDocuments(&text, files[name], false)
-		if err == nil {
-			err = os.MkdirAll(a.Abs(filepath.Dir(path)), 0o755)
-		}
-		if err == nil {
-			err = os.WriteFile(a.Abs(path), text.Bytes(), 0o600) // webhook URLs may contain tokens
-		}
-		if err != nil {
+		if err := writeYAMLFile(a.Abs(path), files[name]); err != nil {
 			return fmt.Errorf("cannot export to %s: %w", dir, err)
 		}
 		written = append(written, path)

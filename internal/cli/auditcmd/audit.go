@@ -29,20 +29,31 @@ signs checkpoints of that chain, so modified or removed entries can be detected.
 	return a.Complete(cmdutil.WithRare(c, auditCheckpoint(a)), completeSubjects, "--subject")
 }
 
-// completeSubjects completes the subjects of audit entries.
-func completeSubjects(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+// completeSubjects completes the subjects of audit entries, such as node/ID or module/NAME.
+func completeSubjects(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	const uuidLength = 36
+	subjectTypes := []struct {
+		prefix   string
+		complete cmdutil.Completer
+		onlyIDs  bool // omit the aliases, such as hostnames, that complete returns beside the UUIDs
+	}{
+		{"node/", cmdutil.CompleteNodes, true},
+		{"registration/", cmdutil.CompleteMachines, true},
+		{"boot-record/", cmdutil.CompleteNICs, false},
+		{"disk/", cmdutil.CompleteDisks, true},
+		{"placement/", cmdutil.CompletePlacements, true},
+		{"module/", cmdutil.CompleteModules, false},
+	}
 	var all []string
-	for _, x := range []struct {
-		kind string
-		list cmdutil.Completer
-	}{{"node/", cmdutil.CompleteNodes}, {"registration/", cmdutil.CompleteMachines}, {"boot-record/", cmdutil.CompleteNICs}, {"disk/", cmdutil.CompleteDisks}, {"placement/", cmdutil.CompletePlacements}, {"module/", cmdutil.CompleteModules}} {
-		words, err := x.list(ctx, f, now)
+	for _, t := range subjectTypes {
+		words, err := t.complete(ctx, f, req)
 		if err != nil {
 			return nil, err
 		}
 		for _, w := range words {
-			if name, _, _ := strings.Cut(w, "\t"); x.kind == "module/" || x.kind == "boot-record/" || len(name) == 36 {
-				all = append(all, x.kind+w)
+			name, _, _ := strings.Cut(w, "\t") // a description follows the tab
+			if !t.onlyIDs || len(name) == uuidLength {
+				all = append(all, t.prefix+w)
 			}
 		}
 	}
@@ -79,10 +90,11 @@ filtered by --subject has no checkpoint.`,
 			}
 			filter.Paging = api.AfterSeq(after)
 			summary, err := exportAudit(c.Context(), f, filter, w)
-			if err == nil {
-				fmt.Fprintln(a.Stderr, display.Clean(summary))
+			if err != nil {
+				return err
 			}
-			return err
+			fmt.Fprintln(a.Stderr, display.Clean(summary))
+			return nil
 		}),
 	}
 	f := c.Flags()
@@ -92,8 +104,9 @@ filtered by --subject has no checkpoint.`,
 	return c
 }
 
-// exportAudit writes an export to w and describes it. If the control plane refuses to sign a
-// checkpoint, the entries are still written: an investigation needs them most.
+// exportAudit writes the audit entries to w, followed by a signed checkpoint unless they are filtered
+// by subject, and returns a one-line summary. If no valid checkpoint is available, it returns an error,
+// but writes the entries first, because an investigation of that failure needs them.
 func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter, w io.Writer) (summary string, _ error) {
 	if filter.Subject != "" {
 		n, err := exportEntries(ctx, f, filter, math.MaxInt64, w)
@@ -105,7 +118,7 @@ func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 		end, signErr = audit.OpenCheckpoint(signed.Checkpoint, signed.PublicKey)
 	}
 	if signErr != nil {
-		end.Seq = math.MaxInt64
+		end.Seq = math.MaxInt64 // without a checkpoint to stop at, export every entry
 	}
 	n, err := exportEntries(ctx, f, filter, end.Seq, w)
 	switch {
@@ -114,15 +127,19 @@ func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 	case signErr != nil:
 		return "", fmt.Errorf("exported %s without a checkpoint: %w", api.Count(n, "entry", "entries"), signErr)
 	}
-	return fmt.Sprintf("%s, head %s, signed by %s", api.Count(n, "entry", "entries"), end.Hash, signed.PublicKey), audit.WriteLine(w, signed)
+	summary = fmt.Sprintf("%s, head %s, signed by %s", api.Count(n, "entry", "entries"), end.Hash, signed.PublicKey)
+	return summary, audit.WriteLine(w, signed)
 }
 
-// exportEntries writes the matching entries up to last, and returns their number.
+// exportEntries writes the matching entries up to sequence number last, and returns how many it wrote.
 func exportEntries(ctx context.Context, f api.AuditService, filter api.AuditFilter, last int64, w io.Writer) (n int, _ error) {
 	filter.Archived = true
 	for e, err := range api.Each(ctx, f.Audit, filter) {
-		if err != nil || e.Seq > last {
+		if err != nil {
 			return n, err
+		}
+		if e.Seq > last {
+			break
 		}
 		if err := audit.WriteLine(w, e); err != nil {
 			return n, err

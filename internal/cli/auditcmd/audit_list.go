@@ -47,7 +47,8 @@ If the connection drops, --follow resumes without skipping or repeating an entry
   muster audit ls --follow`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			ctx := c.Context()
-			if filter.NewestFirst = !c.Flags().Changed("after"); !filter.NewestFirst {
+			filter.NewestFirst = !c.Flags().Changed("after")
+			if !filter.NewestFirst {
 				filter.After = api.AfterSeq(after).After
 			}
 			filter.WithNames = !a.Structured()
@@ -79,18 +80,23 @@ If the connection drops, --follow resumes without skipping or repeating an entry
 	return c
 }
 
-// maxSearchPages limits a search for something rare. The control plane limits the work for each page.
+// maxSearchPages limits the requests of one search. The control plane scans only part of the log for
+// each page, so a search with few matches would otherwise page through the whole log.
 const maxSearchPages = 20
 
-// searchAudit returns up to filter.Limit entries, oldest first, and the cursor of what it has not searched.
+// searchAudit returns up to filter.Limit matching entries, oldest first. next is the cursor at which
+// the search stopped, or empty if the search reached the end of the log.
 func searchAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter) (entries []api.AuditEntry, next string, _ error) {
 	for range maxSearchPages {
 		page, err := f.Audit(ctx, filter)
 		if err != nil {
 			return nil, "", err
 		}
-		entries, next = append(entries, page.Items...), page.Next
-		if filter.After, filter.Limit = next, filter.Limit-len(page.Items); next == "" || filter.Limit <= 0 {
+		entries = append(entries, page.Items...)
+		next = page.Next
+		filter.After = next
+		filter.Limit -= len(page.Items)
+		if next == "" || filter.Limit <= 0 {
 			break
 		}
 	}
@@ -100,7 +106,9 @@ func searchAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 	return entries, next, nil
 }
 
-// warnIncomplete says where a search has stopped, unless it has found all that was asked for.
+// warnIncomplete tells the user how to continue a search that stopped at the cursor next. It prints
+// nothing if the search reached the end of the log, or if it found filter.Limit entries and the user
+// did not ask for a whole period with --since.
 func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, filter api.AuditFilter, found int, next string) error {
 	switch {
 	case next == "" || found == filter.Limit && filter.Since == "":
@@ -109,6 +117,7 @@ func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, fil
 		fmt.Fprintf(a.Stderr, "later entries were not searched; continue with --after %s\n", next)
 		return nil
 	}
+	// A backward search continues with --until, so look up the time of the entry at the cursor.
 	older, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: next, Limit: 1}, NewestFirst: true})
 	for _, e := range older.Items {
 		fmt.Fprintf(a.Stderr, "older entries were not searched; continue with --until %s\n", e.At.UTC().Format(time.RFC3339))
@@ -116,17 +125,19 @@ func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, fil
 	return err
 }
 
-// The largest widths of the columns of names.
+// The maximum widths of the table's ACTOR and SUBJECT columns.
 const (
 	actorWidth   = 24
 	subjectWidth = 32
 )
 
-// auditCells returns an entry's time, actor, action, subject and detail.
+// auditCells returns an entry's time, actor, action, subject and detail. Unless wide is set, the actor
+// and the subject are shortened, and the action has its readable name instead of its recorded name.
 func auditCells(e api.AuditEntry, wide bool) []string {
 	actor, action, subject := audit.ActorName(e), e.Action, audit.SubjectName(e)
 	if subjectType, id, found := strings.Cut(subject, "/"); !wide && found {
-		if !slices.Contains([]string{"registration", "machine-of", "power", "condition"}, subjectType) { // a machine's own UUID has no short form
+		// These types of subject are identified by a machine's hardware UUID, which has no short form.
+		if !slices.Contains([]string{"registration", "machine-of", "power", "condition"}, subjectType) {
 			id = api.ShortID(id)
 		}
 		subject = display.Truncate(subjectType+"/"+id, subjectWidth)
@@ -137,6 +148,8 @@ func auditCells(e api.AuditEntry, wide bool) []string {
 	return []string{e.At.UTC().Format(time.DateTime), actor, action, subject, audit.Summary(e)}
 }
 
+// printAuditTable prints entries as a table. complete says whether the whole log was searched, which
+// decides the message for an empty result.
 func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {
 	wide := a.Output == "wide" || a.Output == "csv"
 	list := cmdutil.List[api.AuditEntry]{Columns: []string{"TIME (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, Empty: "no match so far"}
@@ -144,6 +157,8 @@ func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) er
 	if complete {
 		list.Empty = "no audit entry matches all of the filters; archived entries are not searched"
 	}
+
+	// The DETAIL column gets the width that the four columns before it, and their gaps, leave over.
 	detailWidth := cmdutil.TableWidth
 	for i, heading := range list.Columns[:4] {
 		width := len(heading)
@@ -152,6 +167,7 @@ func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) er
 		}
 		detailWidth -= width + 2
 	}
+
 	if wide {
 		list.Columns = slices.Insert(list.Columns, 0, "SEQ")
 	}
@@ -168,17 +184,20 @@ func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) er
 // followWait is the duration of one long poll for new entries.
 const followWait = 25 * time.Second
 
-// followAudit prints the entries that filter selects, and then streams later ones. It retries while the
-// control plane restarts, without skipping or repeating an entry.
+// followAudit prints the entries that filter selects, and then streams new entries until ctx is canceled.
+// It retries while the control plane restarts, without skipping or repeating an entry.
 func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.AuditFilter) error {
-	position := filter.After
-	if filter.NewestFirst { // if nothing matches yet, follow from the present
+	position := filter.After // the cursor after which streaming starts
+	if filter.NewestFirst {
+		// Split the log at its newest entry, whether or not that entry matches. The search goes backward
+		// from there, including that entry, and the stream starts after it.
 		newest, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
 		if err != nil {
 			return err
 		}
 		for _, e := range newest.Items {
-			position, filter.After = api.AfterSeq(e.Seq).After, api.AfterSeq(e.Seq+1).After
+			position = api.AfterSeq(e.Seq).After
+			filter.After = api.AfterSeq(e.Seq + 1).After
 		}
 	}
 	entries, _, err := searchAudit(ctx, f, filter)
@@ -188,7 +207,11 @@ func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.Au
 	if len(entries) > 0 && (!filter.NewestFirst || position == "") {
 		position = api.AfterSeq(entries[len(entries)-1].Seq).After
 	}
-	filter.Paging, filter.NewestFirst, filter.Wait = api.Paging{After: position, Limit: api.MaxPageSize}, false, followWait
+
+	// Print each batch of entries, and long-poll for the next batch.
+	filter.Paging = api.Paging{After: position, Limit: api.MaxPageSize}
+	filter.NewestFirst = false
+	filter.Wait = followWait
 	for failed := 0; ; {
 		for _, e := range entries {
 			if err := printAuditEntry(a, e); err != nil {
@@ -196,7 +219,8 @@ func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.Au
 			}
 		}
 		page, err := f.Audit(ctx, filter)
-		if entries = page.Items; len(entries) > 0 {
+		entries = page.Items
+		if len(entries) > 0 {
 			filter.After = api.AfterSeq(entries[len(entries)-1].Seq).After
 		}
 		filter.After = cmp.Or(page.Next, filter.After)
@@ -209,7 +233,8 @@ func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.Au
 		case !cmdutil.IsTransient(err):
 			return err
 		}
-		if failed++; failed == 1 {
+		failed++
+		if failed == 1 {
 			fmt.Fprintf(a.Stderr, "connection lost; resuming after entry %s (%v)\n", cmp.Or(filter.After, "0"), err)
 		}
 		if ctxtime.Sleep(ctx, cmdutil.RetryDelay(failed)) != nil {

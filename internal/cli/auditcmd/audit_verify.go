@@ -79,7 +79,8 @@ and cannot be verified.`,
 				return cmdutil.Usagef("--head and --after require --file")
 			case known.Head != "" && !isHash(known.Head):
 				return cmdutil.Usagef("--head must be 64 hexadecimal digits, as printed by muster audit verify")
-			case c.Flags().Changed("public-key") && keyFile == "": // an unset variable must not skip the check
+			case c.Flags().Changed("public-key") && keyFile == "":
+				// --public-key "$KEY" with an unset shell variable must not silently skip the check.
 				return cmdutil.Usagef("--public-key must name a file")
 			}
 			if err := readSavedProof(a, &known, keyFile, checkpointFiles); err != nil {
@@ -100,9 +101,11 @@ and cannot be verified.`,
 	return c
 }
 
-// readSavedProof adds a saved public key and saved checkpoints to known.
+// readSavedProof adds the public key in keyFile, if one is named, and the checkpoints in
+// checkpointFiles to known. It also decides whether an export must end with a signed checkpoint.
 func readSavedProof(a *cmdutil.App, known *audit.Known, keyFile string, checkpointFiles []string) error {
-	// read accepts the text and the JSON output of muster audit checkpoint.
+	// read accepts both the JSON and the text output of "muster audit checkpoint". A text file holds
+	// either a key or a checkpoint, so read fills both fields and the caller uses the one it expects.
 	read := func(file string) (saved api.AuditCheckpoint, _ error) {
 		text, err := textfile.From(os.ReadFile(a.Abs(file)))
 		if strictjson.UnmarshalKnown(text, &saved) != nil {
@@ -113,29 +116,32 @@ func readSavedProof(a *cmdutil.App, known *audit.Known, keyFile string, checkpoi
 	}
 	if keyFile != "" {
 		saved, err := read(keyFile)
-		if err == nil {
-			_, err = checkpoint.NewVerifier(saved.PublicKey)
-		}
 		if err != nil {
+			return fmt.Errorf("cannot use the public key in %s: %w", keyFile, err)
+		}
+		if _, err := checkpoint.NewVerifier(saved.PublicKey); err != nil {
 			return fmt.Errorf("cannot use the public key in %s: %w", keyFile, err)
 		}
 		known.PublicKey = saved.PublicKey
 	}
 	for _, file := range checkpointFiles {
-		var c checkpoint.Checkpoint
 		saved, err := read(file)
-		if err == nil {
-			c, err = audit.OpenCheckpoint(saved.Checkpoint, known.PublicKey)
+		if err != nil {
+			return fmt.Errorf("cannot use the checkpoint in %s: %w", file, err)
 		}
+		c, err := audit.OpenCheckpoint(saved.Checkpoint, known.PublicKey)
 		if err != nil {
 			return fmt.Errorf("cannot use the checkpoint in %s: %w", file, err)
 		}
 		known.Saved = append(known.Saved, c)
 	}
+	// An export may lack the final checkpoint only if --head is all that the user supplied.
 	known.Signed = known.Head == "" || known.PublicKey != "" || known.Saved != nil
 	return nil
 }
 
+// verifyOnline asks the control plane to verify its own audit log. If that succeeds and the user has
+// supplied a key or checkpoints, it also downloads the log and verifies it against them.
 func verifyOnline(ctx context.Context, a *cmdutil.App, known audit.Known) error {
 	f, err := a.Connect(ctx)
 	if err != nil {
@@ -145,7 +151,8 @@ func verifyOnline(ctx context.Context, a *cmdutil.App, known audit.Known) error 
 	if err != nil {
 		return err
 	}
-	if !v.OK || known.PublicKey == "" && known.Saved == nil {
+	hasSavedProof := known.PublicKey != "" || known.Saved != nil
+	if !v.OK || !hasSavedProof {
 		count := api.Count(v.VerifiedTo, "entry", "entries")
 		if v.ArchivedTo > 0 {
 			count += fmt.Sprintf(" (%d archived)", v.ArchivedTo)
@@ -171,11 +178,13 @@ func verifyFile(a *cmdutil.App, file string, known audit.Known) error {
 	if err != nil {
 		return err
 	}
-	err = verifyExport(a, in, known)
-	if err == nil && known.PublicKey == "" && known.Signed {
+	if err := verifyExport(a, in, known); err != nil {
+		return err
+	}
+	if known.PublicKey == "" && known.Signed {
 		fmt.Fprintln(a.Stderr, "warning: the signature was checked with the key in the export, which a forger can replace; pass --public-key")
 	}
-	return err
+	return nil
 }
 
 func verifyExport(a *cmdutil.App, in io.Reader, known audit.Known) error {
@@ -183,35 +192,36 @@ func verifyExport(a *cmdutil.App, in io.Reader, known audit.Known) error {
 	if err != nil {
 		return fmt.Errorf("reading the export: %w", err)
 	}
-	good := fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head)
+	successText := fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head)
 	if v.VerifiedFrom == 0 {
-		good = fmt.Sprintf("audit chain verified: no entries after %d", v.VerifiedTo)
+		successText = fmt.Sprintf("audit chain verified: no entries after %d", v.VerifiedTo)
 	}
 	if v.SignedBy != "" {
-		good += fmt.Sprintf("\nsigned at %s by %s", v.SignedAt.Format(time.RFC3339), display.Clean(v.SignedBy))
+		successText += fmt.Sprintf("\nsigned at %s by %s", v.SignedAt.Format(time.RFC3339), display.Clean(v.SignedBy))
 	}
 	if known.Saved != nil {
-		good += "\nconsistent with " + api.Count(len(known.Saved), "saved checkpoint")
+		successText += "\nconsistent with " + api.Count(len(known.Saved), "saved checkpoint")
 	}
-	return printAuditVerdict(a, v, v.AuditVerdict, good)
+	return printAuditVerdict(a, v, v.AuditVerdict, successText)
 }
 
+// isHash reports whether s is a SHA-256 hash in lower-case hexadecimal.
 func isHash(s string) bool {
 	b, err := hex.DecodeString(s)
 	return err == nil && len(b) == sha256.Size && s == strings.ToLower(s)
 }
 
 // printAuditVerdict prints the result of a verification and returns an error if the
-// chain is broken.
-func printAuditVerdict(a *cmdutil.App, whole any, v api.AuditVerdict, good string) error {
-	if err := a.PrintResult(whole, func(w io.Writer) {
+// chain is broken. JSON and YAML output show result. Text output shows successText if the chain is intact.
+func printAuditVerdict(a *cmdutil.App, result any, v api.AuditVerdict, successText string) error {
+	err := a.PrintResult(result, func(w io.Writer) {
 		if v.OK {
-			fmt.Fprintln(w, good)
+			fmt.Fprintln(w, successText)
 		}
-	}); err != nil {
-		return err
-	}
+	})
 	switch {
+	case err != nil:
+		return err
 	case v.OK:
 		return nil
 	case v.BrokenAt == 0:

@@ -57,7 +57,14 @@ func contextLs(a *cmdutil.App) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				summaries = append(summaries, contextSummary{name, name == selected, s.URL, s.Operator, s.ExpiresAt, s.Token != ""})
+				summaries = append(summaries, contextSummary{
+					Name:      name,
+					Current:   name == selected,
+					URL:       s.URL,
+					Operator:  s.Operator,
+					ExpiresAt: s.ExpiresAt,
+					loggedIn:  s.Token != "",
+				})
 			}
 			return cmdutil.List[contextSummary]{
 				Columns: []string{"CURRENT", "NAME", "URL", "OPERATOR", "EXPIRES"},
@@ -125,18 +132,24 @@ context, commands fail until you choose another with "muster auth context use".`
 // requireContext returns an error unless a context with this name is saved.
 func requireContext(a *cmdutil.App, name string) error {
 	all, err := a.ContextNames()
-	if err == nil && !slices.Contains(all, name) {
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(all, name) {
 		return cmdutil.ContextNotFound(name)
 	}
-	return err
+	return nil
 }
 
 // activateFirstContext makes name the current context if it is the only one. Otherwise
 // it leaves the current context alone and prints how to switch.
 func activateFirstContext(a *cmdutil.App, name string) error {
 	current, err := a.CurrentContext()
-	if err != nil || current == name {
+	if err != nil {
 		return err
+	}
+	if current == name {
+		return nil
 	}
 	all, err := a.ContextNames()
 	if err != nil {

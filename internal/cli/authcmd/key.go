@@ -54,12 +54,14 @@ key's details go to standard error.`,
 			if err != nil {
 				return err
 			}
-			end := "never expires"
+			expiry := "never expires"
 			if k.ExpiresAt != nil {
-				end = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
+				expiry = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
 			}
-			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
-				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster auth key revoke "+k.ID)
+			return a.PrintSecret(k, k.Secret,
+				fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, expiry),
+				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID),
+				"the secret is lost; revoke the key: muster auth key revoke "+k.ID)
 		}),
 	}
 	f := c.Flags()
@@ -136,11 +138,14 @@ its key.`,
 			if k.OldUntil != nil {
 				old = "the old secret is valid until " + k.OldUntil.UTC().Format(time.RFC3339)
 			}
-			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
-				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster auth key rotate "+k.ID)
+			return a.PrintSecret(k, k.Secret,
+				fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
+				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID),
+				"the new secret is lost; rotate the key again: muster auth key rotate "+k.ID)
 		}),
 	}
-	cmdutil.DurationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
+	cmdutil.DurationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap,
+		"how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
 	return a.Complete(c, completeKeys(api.ScopeAgent), "ID")
 }
 
@@ -156,11 +161,11 @@ func formatKeyExpiry(a *cmdutil.App, k api.APIKey) display.Label {
 	return l
 }
 
-// completeKeys completes the IDs of the keys that do not have the scope except.
-func completeKeys(except api.Scope) cmdutil.Completer {
+// completeKeys completes the IDs of API keys. It omits the keys with excludedScope, which may be empty.
+func completeKeys(excludedScope api.Scope) cmdutil.Completer {
 	return func(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
 		all, err := api.All(ctx, f.Keys, api.KeyFilter{})
-		all = slices.DeleteFunc(all, func(k api.APIKey) bool { return k.Scope == except })
+		all = slices.DeleteFunc(all, func(k api.APIKey) bool { return k.Scope == excludedScope })
 		return cmdutil.Candidates(all, func(k api.APIKey) (string, string) { return k.ID, string(k.Scope) + " " + k.Comment }), err
 	}
 }

@@ -19,7 +19,7 @@ import (
 
 func loginCmd(a *cmdutil.App) *cobra.Command {
 	var name, fingerprint string
-	var print, sso bool
+	var printToken, sso bool
 	c := &cobra.Command{
 		Use:   "login",
 		Short: "Log in to a control plane",
@@ -53,7 +53,7 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
-			if !print && conn.RedirectsContext() {
+			if !printToken && conn.RedirectsContext() {
 				return cmdutil.WithHint(
 					cmdutil.Usagef("context %s belongs to %s, not %s", conn.Context, conn.SavedURL, conn.URL),
 					"save this login under another name with --context NAME, or first run muster auth context rm "+conn.Context,
@@ -67,6 +67,7 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
+
 			// Verify the server's identity before asking for a password.
 			v, err := f.Version(c.Context())
 			if err != nil {
@@ -82,15 +83,27 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
-			if print {
+			if printToken {
 				return a.PrintResult(t, func(w io.Writer) { fmt.Fprintln(w, t.Token) })
 			}
-			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
+
+			if fingerprint != "" {
+				// The CA certificate came over a connection pinned to the fingerprint, so it is trusted.
 				conn.CA = []byte(v.CA)
-				os.Remove(conn.CAFile) // it may be from a rotation that a restore has undone
+				// Delete any CA saved from an earlier CA rotation, which a restore of the control
+				// plane from a backup may have undone.
+				os.Remove(conn.CAFile)
 			}
-			s := cmdutil.SavedLogin{URL: conn.URL, CA: string(conn.CA), Token: t.Token, Device: t.Device, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
-			if err := a.SaveContext(conn.Context, s); err != nil {
+			saved := cmdutil.SavedLogin{
+				URL:       conn.URL,
+				CA:        string(conn.CA),
+				Token:     t.Token,
+				Device:    t.Device,
+				Operator:  t.Operator,
+				Role:      t.Role,
+				ExpiresAt: t.ExpiresAt.Add(-skew), // by this computer's clock
+			}
+			if err := a.SaveContext(conn.Context, saved); err != nil {
 				return err
 			}
 			if err := activateFirstContext(a, conn.Context); err != nil {
@@ -106,7 +119,7 @@ it automatically.`,
 	c.Flags().StringVar(&name, "name", "admin", "operator name")
 	c.Flags().StringVar(&fingerprint, "fingerprint", "", "SHA-256 fingerprint of the control plane's CA, as 64 hex digits")
 	c.Flags().BoolVar(&sso, "sso", false, "log in through the identity provider (single sign-on)")
-	c.Flags().BoolVar(&print, "print", false, "print the token instead of saving it")
+	c.Flags().BoolVar(&printToken, "print", false, "print the token instead of saving it")
 	return c
 }
 
@@ -116,6 +129,8 @@ func loginWithPassword(ctx context.Context, a *cmdutil.App, f api.OperatorServic
 		return api.Token{}, fmt.Errorf("cannot read password: %w", err)
 	}
 	login := api.Login{Name: name, Password: password}
+	// With the device value from an earlier login to this server, other people's failed logins from the
+	// same address do not delay this login.
 	if saved, err := a.LoadContext(conn.Context); err == nil && saved.URL == conn.URL {
 		login.Device = saved.Device
 	}
@@ -145,7 +160,8 @@ your sessions, run "muster auth operator set --password".`,
 			}
 			for _, name := range names {
 				if err := revokeSavedToken(c.Context(), a, name); err != nil {
-					fmt.Fprintf(a.Stderr, "warning: cannot revoke the token of context %s, so it stays valid until it expires: %s\n", name, display.Clean(err.Error()))
+					fmt.Fprintf(a.Stderr, "warning: cannot revoke the token of context %s, so it stays valid until it expires: %s\n",
+						name, display.Clean(err.Error()))
 				}
 				if err := a.DeleteSavedToken(name); err != nil {
 					return err
@@ -157,20 +173,25 @@ your sessions, run "muster auth operator set --password".`,
 	}
 }
 
-// revokeSavedToken revokes a context's token, if it has a valid one.
+// revokeSavedToken revokes the token that is saved in the named context. It is not an error if the
+// context has no token, or if the control plane already rejects the token.
 func revokeSavedToken(ctx context.Context, a *cmdutil.App, name string) error {
 	s, err := a.LoadContext(name)
-	if err != nil || s.Token == "" {
+	if err != nil {
 		return err
+	}
+	if s.Token == "" {
+		return nil
 	}
 	conn := cmdutil.Connection{Context: name, URL: s.URL, Token: s.Token, AddressDir: a.AddressDir()}
 	if s.CA != "" {
 		conn.CA = []byte(s.CA)
 	}
 	f, err := a.Dial(conn)
-	if err == nil {
-		err = f.Logout(ctx)
+	if err != nil {
+		return err
 	}
+	err = f.Logout(ctx)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		return nil
 	}
@@ -178,16 +199,20 @@ func revokeSavedToken(ctx context.Context, a *cmdutil.App, name string) error {
 }
 
 // contextsToLogOut returns the contexts that logout applies to, and the address given
-// by --url or MUSTER_URL, if any.
+// by --url or MUSTER_URL, if any. Without an address, that is the selected context. With an address,
+// it is the selected context if that is logged in there. Otherwise it is every context that is logged
+// in there, unless the user named a context explicitly.
 func contextsToLogOut(a *cmdutil.App) (names []string, url string, err error) {
 	selected, explicit, err := a.SelectedContext()
 	if err != nil {
 		return nil, "", err
 	}
-	if url = a.URLFlag; a.ContextFlag == "" {
+	url = a.URLFlag
+	if a.ContextFlag == "" { // --context overrides the environment
 		url = cmp.Or(url, a.Getenv("MUSTER_URL"))
 	}
-	if url = strings.TrimRight(url, "/"); url == "" {
+	url = strings.TrimRight(url, "/")
+	if url == "" {
 		return []string{selected}, "", nil
 	}
 	all, err := a.ContextNames()
@@ -200,6 +225,7 @@ func contextsToLogOut(a *cmdutil.App) (names []string, url string, err error) {
 		case err != nil:
 			return nil, url, err
 		case saved.URL != url || saved.Token == "":
+			continue
 		case name == selected:
 			return []string{name}, url, nil
 		case !explicit:
@@ -209,17 +235,19 @@ func contextsToLogOut(a *cmdutil.App) (names []string, url string, err error) {
 	return names, url, nil
 }
 
-// slowDownStep is the increase of the polling interval that RFC 8628 prescribes.
+// slowDownStep is how much the polling interval grows after a slow_down response, as RFC 8628 prescribes.
 const slowDownStep = 5 * time.Second
 
-// loginWithSSO runs the device flow. It talks only to the control plane, which holds
-// the client secret and ends the wait when the login expires.
+// loginWithSSO runs the OAuth device flow. It talks only to the control plane, which holds the
+// client secret. The polling needs no deadline, because the control plane returns an error once the
+// login has expired.
 func loginWithSSO(ctx context.Context, a *cmdutil.App, f api.SSOService) (api.Token, error) {
 	login, err := f.StartSSOLogin(ctx, api.StartSSORequest{Flow: api.SSODeviceFlow})
 	if err != nil {
 		return api.Token{}, err
 	}
-	fmt.Fprintf(a.Stderr, "Open this page in a browser, and enter or confirm the code %s:\n\n  %s\n\nWaiting for approval...\n", display.Clean(login.UserCode), display.Clean(login.URL))
+	fmt.Fprintf(a.Stderr, "Open this page in a browser, and enter or confirm the code %s:\n\n  %s\n\nWaiting for approval...\n",
+		display.Clean(login.UserCode), display.Clean(login.URL))
 	defer a.BeginStage("waiting for the approval of the code " + login.UserCode)()
 	interval := time.Duration(max(login.Interval, 1)) * time.Second
 	for failures := 0; ; {
@@ -244,5 +272,6 @@ func loginWithSSO(ctx context.Context, a *cmdutil.App, f api.SSOService) (api.To
 	}
 }
 
-// maxSSOPollRetries lets a login outlast a restart of the control plane or the provider.
+// maxSSOPollRetries is how many polls in a row may fail because a server is unreachable. The retries
+// let a login survive a restart of the control plane or the identity provider.
 const maxSSOPollRetries = 3

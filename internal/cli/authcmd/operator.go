@@ -58,6 +58,7 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 
 const selectorUsage = "limit a viewer or maintainer to the nodes with these labels, such as team=storage"
 
+// warnUnmatchedLimit warns if the selector that limits an operator matches no node, which suggests a typo.
 func warnUnmatchedLimit(ctx context.Context, a *cmdutil.App, f api.Fleet, selector string) {
 	list := func(filter api.NodeFilter) (api.Page[api.Node], error) { return f.Nodes(ctx, filter) }
 	if warning := explain.UnmatchedLimit(selector, list); warning != "" {

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// An identity is the result of "muster auth status". It has an operator or a key.
+// An identity is the result of "muster auth status". Either Operator or KeyID is set.
 type identity struct {
 	URL      string    `json:"url"`
 	Operator string    `json:"operator,omitempty"`
@@ -52,6 +52,7 @@ has expired or was revoked.`,
 	}
 }
 
+// identify asks the control plane which operator or API key the connection's token belongs to.
 func identify(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Connection) (identity, error) {
 	me := identity{URL: conn.URL}
 	if !strings.HasPrefix(conn.Token, api.KeyPrefix) {
@@ -66,7 +67,9 @@ func identify(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Connection) (id
 			me.Scope = k.Scope
 		}
 	}
-	if api.IsCode(err, api.CodeForbidden) { // only a valid key gets that far
+	if api.IsCode(err, api.CodeForbidden) {
+		// The key may not list keys, so its scope stays unknown. It is valid, though: an invalid key
+		// would have been refused as unauthenticated.
 		return me, nil
 	}
 	return me, err

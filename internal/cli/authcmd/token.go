@@ -64,7 +64,8 @@ its BMC's report, or --confirm-off.`,
 				about += "\n" + t.EnrollmentOutcome.Reason
 			}
 			return a.PrintSecret(t, t.Token, about,
-				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID), "the token is lost; revoke it: muster auth token revoke "+t.ID)
+				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID),
+				"the token is lost; revoke it: muster auth token revoke "+t.ID)
 		}),
 	}
 	f := c.Flags()
@@ -87,11 +88,11 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 			},
 			Columns: []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"},
 			Row: func(t api.EnrollmentToken) []any {
-				end := "-"
+				expires := "-"
 				if t.State == api.TokenUnused {
-					end = a.RelativeTime(&t.ExpiresAt)
+					expires = a.RelativeTime(&t.ExpiresAt)
 				}
-				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, cmp.Or(names[t.UsedBy], t.UsedBy),
+				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, expires, cmp.Or(names[t.UsedBy], t.UsedBy),
 					cmp.Or(names[t.AsNode], api.ShortID(t.AsNode)), cmdutil.Plain(t.Comment)}
 			},
 			Empty: "no enrollment tokens found; to issue one: muster auth token issue",
@@ -103,8 +104,7 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return find.ByIDPrefix("enrollment token", "muster auth token ls", ref, func() ([]api.EnrollmentToken, error) {
 		return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{Search: strings.TrimSpace(ref)})
-	},
-		func(t api.EnrollmentToken) string { return t.ID })
+	}, func(t api.EnrollmentToken) string { return t.ID })
 }
 
 func tokenRevoke(a *cmdutil.App) *cobra.Command {

@@ -11,10 +11,10 @@ import (
 type Buffer struct{ testbed.Buffer }
 
 // WaitFor waits until the output matches pattern.
-func (l *Buffer) WaitFor(t testing.TB, pattern string) {
+func (b *Buffer) WaitFor(t testing.TB, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
-	if !testbed.Poll(func() bool { return re.MatchString(l.String()) }) {
-		t.Fatalf("timed out waiting for %q:\n%s", pattern, l.String())
+	if !testbed.Poll(func() bool { return re.MatchString(b.String()) }) {
+		t.Fatalf("timed out waiting for %q:\n%s", pattern, b.String())
 	}
 }

@@ -19,8 +19,12 @@ func ReadBundle(t *testing.T, path string) map[string]string {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the bundle is not private: %v, %v", info, err)
+	info, err := f.Stat()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode().Perm() != 0o600 {
+		t.Errorf("the bundle is not private: its mode is %v", info.Mode())
 	}
 	compressed, err := gzip.NewReader(f)
 	if err != nil {
@@ -45,8 +49,11 @@ func ReadBundle(t *testing.T, path string) map[string]string {
 // EncodingsOf returns the forms that a secret takes as text, in hex, and in base64 at any offset.
 func EncodingsOf(secret string) []string {
 	all := []string{secret, hex.EncodeToString([]byte(secret)), strings.ToUpper(hex.EncodeToString([]byte(secret)))}
+	// Base64 encodes groups of three bytes, and inside a longer text the secret can start at any of the
+	// three positions in a group. Encode only the groups that lie entirely within the secret.
 	for skip := range 3 {
-		whole := []byte(secret[skip : skip+(len(secret)-skip)/3*3])
+		rest := secret[skip:]
+		whole := []byte(rest[:len(rest)-len(rest)%3])
 		all = append(all, base64.StdEncoding.EncodeToString(whole), base64.URLEncoding.EncodeToString(whole))
 	}
 	return all

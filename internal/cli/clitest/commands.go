@@ -3,6 +3,7 @@ package clitest
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -14,15 +15,18 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// Root returns a new command tree, to inspect.
+// Root returns a new command tree for tests that inspect commands without running them.
 func Root() *cobra.Command { return cli.NewRoot(new(cmdutil.App)) }
 
 // Command returns the command at a path such as "machine expunge", in a new tree.
 func Command(t *testing.T, path string) *cobra.Command {
 	t.Helper()
 	c, rest, err := Root().Find(strings.Fields(path))
-	if err != nil || len(rest) > 0 {
+	if err != nil {
 		t.Fatalf("no command %q: %v", path, err)
+	}
+	if len(rest) > 0 {
+		t.Fatalf("no command %q: %s has no subcommand %q", path, c.CommandPath(), rest[0])
 	}
 	return c
 }
@@ -34,32 +38,33 @@ func ForEachCommand(do func(path []string, c *cobra.Command)) {
 		do(path, c)
 		for _, s := range c.Commands() {
 			if s.IsAvailableCommand() && s.Name() != "completion" {
-				walk(append(path[:len(path):len(path)], s.Name()), s)
+				walk(append(slices.Clone(path), s.Name()), s)
 			}
 		}
 	}
 	walk(nil, Root())
 }
 
-// checked holds the tree for CheckCommandLine, which sets no flag and is called thousands of times.
-var checked struct {
+// sharedTree caches one command tree for CheckCommandLine, which is called thousands of times. Sharing
+// the tree is safe because CheckCommandLine never sets a flag's value.
+var sharedTree struct {
 	sync.Mutex
 	root *cobra.Command
 }
 
 // CheckCommandLine returns an error if args name a command or flag that does not exist.
-// It does not count arguments or validate values, which the pages often abbreviate.
+// It does not count arguments or validate values, because the documentation often abbreviates them.
 func CheckCommandLine(args []string) error {
-	checked.Lock()
-	defer checked.Unlock()
-	if checked.root == nil {
-		checked.root = Root()
-		checked.root.InitDefaultCompletionCmd()
+	sharedTree.Lock()
+	defer sharedTree.Unlock()
+	if sharedTree.root == nil {
+		sharedTree.root = Root()
+		sharedTree.root.InitDefaultCompletionCmd()
 	}
 	if len(args) > 0 && args[0] == "help" {
 		args = args[1:]
 	}
-	c, rest, err := checked.root.Find(args)
+	c, rest, err := sharedTree.root.Find(args)
 	if err != nil {
 		return err
 	}

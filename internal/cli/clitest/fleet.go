@@ -35,12 +35,14 @@ import (
 // UnknownKey has the form of an operator's token, but no control plane knows it.
 const UnknownKey = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 
-// Wait makes a command wait for its change, with Patience.
+// Wait is appended to a command line to make the command wait for its change. The timeout equals
+// testbed.Patience.
 const Wait = " --wait --timeout 5m"
 
 // Main runs the tests of a package that starts fleets. Call it from TestMain.
 func Main(m *testing.M) {
-	if filepath.Base(os.Args[0]) == "muster" { // another program runs it through a link; see Fleet.Shell
+	if filepath.Base(os.Args[0]) == "muster" {
+		// A script has started this test binary through the link that Fleet.Shell creates, so act as the CLI.
 		cli.Main()
 	}
 	testbed.Tune()
@@ -58,12 +60,13 @@ type Fleet struct {
 	Dev  *dev.Dev
 	Vars map[string]string // environment variables
 	Dial func(cmdutil.Connection) (cmdutil.Fleet, error)
-	Now  func() time.Time // the commands' clock; nil is the real one
+	Now  func() time.Time // the commands' clock; nil means time.Now
 
 	adminKey string
 }
 
-// Start starts a fleet whose machines, SIM00001 and up, will await setup.
+// Start starts a fleet of simulated machines with the serial numbers SIM00001 and up. The machines boot
+// in the background, and then wait for their setup to be approved.
 func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 	t.Helper()
 	f := &Fleet{T: t, Dir: t.TempDir(), Dial: ReuseClients(t)}
@@ -71,7 +74,14 @@ func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	cfg := dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.Dir, "dev"), Speed: 20, Budget: &api.Budget{}}
+	cfg := dev.Config{
+		Machines: machines,
+		Linked:   true,
+		API:      "127.0.0.1:0",
+		Dir:      filepath.Join(f.Dir, "dev"),
+		Speed:    20,
+		Budget:   &api.Budget{},
+	}
 	for _, option := range options {
 		option(&cfg)
 	}
@@ -87,22 +97,30 @@ func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
-		f.Dev = nil // package testing keeps this function, and with it f, until all tests have ended
+		// Free the fleet's memory now. Package testing keeps this closure, and so f, until all tests have ended.
+		f.Dev = nil
 	})
 	f.Vars = ReadEnvFile(t, f.Dev.Env())
 	f.adminKey = f.Vars["MUSTER_KEY"]
 	return f
 }
 
-// NewEnv returns the environment of a command that reads stdin. The caller sets its output.
+// NewEnv returns the environment for a command whose standard input is the text stdin. The caller must
+// set Stdout and Stderr.
 func (f *Fleet) NewEnv(stdin string) cmdutil.Env {
 	in, now := strings.NewReader(stdin), f.Now
 	if now == nil {
 		now = time.Now
 	}
-	return cmdutil.Env{Stdin: in, Getenv: func(k string) string { return f.Vars[k] }, Now: now, Dial: f.Dial,
-		Abs: func(p string) string { return p }, ConfigDir: filepath.Join(f.Dir, "config"),
-		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) }}
+	return cmdutil.Env{
+		Stdin:      in,
+		Getenv:     func(k string) string { return f.Vars[k] },
+		Now:        now,
+		Dial:       f.Dial,
+		Abs:        func(p string) string { return p },
+		ConfigDir:  filepath.Join(f.Dir, "config"),
+		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) },
+	}
 }
 
 // Run runs a command line, which is split at spaces outside double quotes.
@@ -163,7 +181,8 @@ func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	})
 }
 
-// AddNode installs a machine, with further flags of machine approve, and waits for it with WaitForNode.
+// AddNode approves a machine's setup, and waits until the machine is a connected node in service. The
+// flags are passed to "muster machine approve".
 func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
 	approve := "machine approve " + serial + " " + strings.Join(flags, " ")
@@ -174,13 +193,14 @@ func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 }
 
 // WaitForNode waits until a node is in service and its agent has polled for a declaration, which it does
-// after sending its profile, software and hardware inventory. "machine ls" already shows a node as
-// connected after its first heartbeat, when it still refuses commands.
+// after sending its profile, software and hardware inventory. Waiting for "machine ls" is not enough: it
+// shows a node as connected after the first heartbeat, when commands for that node are still refused.
 func (f *Fleet) WaitForNode(hostname string) {
 	f.T.Helper()
 	isReady := func(m api.MachineView) bool {
 		hasPolled := m.AgentVersion != ""
-		return m.Name == hostname && m.NodeState == api.NodeInService && m.Connected && hasPolled
+		isServing := m.NodeState == api.NodeInService && m.Connected
+		return m.Name == hostname && isServing && hasPolled
 	}
 	testbed.WaitFor(f.T, hostname+" to be in service, and its agent to poll", func() bool {
 		machines, err := f.Dev.Fleet().MachineViews(f.T.Context(), api.MachineViewFilter{Name: hostname})
@@ -191,8 +211,9 @@ func (f *Fleet) WaitForNode(hostname string) {
 	})
 }
 
-// WaitForSurveyAfterPowerCycle waits for the disk survey of the boot that a machine's last power cycle
-// started. A dry run of its setup cannot tell, because it also accepts a survey from before the power cut.
+// WaitForSurveyAfterPowerCycle waits until a machine has reported its disks since its last power cycle.
+// Waiting for a dry run of the setup to succeed is not enough, because the dry run also accepts a disk
+// survey from before the power cut.
 func (f *Fleet) WaitForSurveyAfterPowerCycle(serial string) {
 	f.T.Helper()
 	ctx, fleet := f.T.Context(), f.Dev.Fleet()
@@ -229,7 +250,8 @@ func (f *Fleet) WriteFile(name, content string) string {
 	return path
 }
 
-// ModuleFile writes a module with one file and returns its path.
+// ModuleFile writes the definition of a module that declares the file /etc/NAME, and returns the
+// definition's path. place is the YAML inside the braces of the module's "place" field.
 func (f *Fleet) ModuleFile(name, place string) string {
 	return f.WriteFile(name+".yaml", "module: "+name+"\nplace: {"+place+"}\nresources:\n- file: {path: /etc/"+name+", content: hello}\n")
 }
@@ -282,10 +304,10 @@ func (f *Fleet) AdminPassword() string {
 func (f *Fleet) Shell(script string) string {
 	f.T.Helper()
 	self, err := os.Executable()
-	if err == nil {
-		err = os.Symlink(self, filepath.Join(f.Dir, "muster"))
+	if err != nil {
+		f.T.Fatal(err)
 	}
-	if err != nil && !os.IsExist(err) {
+	if err := os.Symlink(self, filepath.Join(f.Dir, "muster")); err != nil && !os.IsExist(err) {
 		f.T.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(f.T.Context(), testbed.Patience)
@@ -308,8 +330,11 @@ func (f *Fleet) Shell(script string) string {
 func (f *Fleet) LatestRollout() api.Rollout {
 	f.T.Helper()
 	var all []api.Rollout
-	if err := json.Unmarshal([]byte(f.Succeed("rollout ls --all -o json")), &all); err != nil || len(all) == 0 {
-		f.T.Fatalf("rollouts: %v, %v", all, err)
+	if err := json.Unmarshal([]byte(f.Succeed("rollout ls --all -o json")), &all); err != nil {
+		f.T.Fatalf("rollouts: %v", err)
+	}
+	if len(all) == 0 {
+		f.T.Fatal("no rollout has started")
 	}
 	return all[0]
 }
@@ -324,7 +349,8 @@ func StartNodes(t *testing.T, nodes int, options ...func(*dev.Config)) *Fleet {
 	return f
 }
 
-// ReadEnvFile parses the export statements of a shell environment file.
+// ReadEnvFile parses the export statements of the environment file that "muster dev" writes. It fails
+// the test unless the file is private and exports exactly three variables.
 func ReadEnvFile(t testing.TB, file string) map[string]string {
 	t.Helper()
 	b, err := os.ReadFile(file)
@@ -335,14 +361,18 @@ func ReadEnvFile(t testing.TB, file string) map[string]string {
 	for _, m := range regexp.MustCompile(`(?m)^export (\w+)='([^']*)'$`).FindAllStringSubmatch(string(b), -1) {
 		vars[m[1]] = m[2]
 	}
-	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 || len(vars) != 3 {
-		t.Fatalf("%s: %v, %v, %d variables", file, err, st.Mode(), len(vars))
+	info, err := os.Stat(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode().Perm() != 0o600 || len(vars) != 3 {
+		t.Fatalf("%s: %v, %d variables", file, info.Mode(), len(vars))
 	}
 	return vars
 }
 
 // WaitForMetrics scrapes the control plane until the result has all the lines. On a busy machine a
-// scrape may reach its time limit, and then lacks what it reads from the database.
+// single scrape may reach its time limit, and then omits the metrics that come from the database.
 func (f *Fleet) WaitForMetrics(lines ...string) {
 	f.T.Helper()
 	c := f.Client()
@@ -366,15 +396,22 @@ func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, host
 	if err = errors.Join(err, m.PowerOn()); err != nil {
 		return "", err
 	}
-	r, err := c.Enroll(ctx, api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
-		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: hostname, Sysinfo: m.Sysinfo(api.Build)})
+	r, err := c.Enroll(ctx, api.EnrollRequest{
+		TokenID:    t.ID,
+		Secret:     base64.RawURLEncoding.EncodeToString(t.Secret),
+		Nonce:      hex.EncodeToString([]byte(m.UUID[:16])),
+		ServerUUID: m.UUID,
+		Hostname:   hostname,
+		Sysinfo:    m.Sysinfo(api.Build),
+	})
 	return r.NodeID, err
 }
 
 // Client returns a client of the control plane that is logged in as its admin.
 func (f *Fleet) Client() *client.Client { return f.ClientWith(f.adminKey) }
 
-// ClientWith returns a client of the control plane that has the given key, or none.
+// ClientWith returns a client of the control plane that authenticates with key. If key is empty, the
+// client is anonymous.
 func (f *Fleet) ClientWith(key string) *client.Client {
 	f.T.Helper()
 	c, err := client.New(f.Dev.URL(), key, client.Trust{CA: []byte(ReadText(f.T, filepath.Join(f.Dir, "dev", "ca.pem")))})

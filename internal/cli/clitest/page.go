@@ -35,27 +35,31 @@ func ReadPage(t testing.TB, name string) testbed.Page {
 
 // repositoryRoot returns the relative path of the directory that holds go.mod.
 func repositoryRoot(t testing.TB) string {
-	for dir := "."; len(dir) < 30; dir = filepath.Join(dir, "..") {
+	const maxLevels = 10
+	dir := "."
+	for range maxLevels + 1 {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			return dir
 		}
+		dir = filepath.Join(dir, "..")
 	}
 	t.Fatal("the test does not run below go.mod")
 	return ""
 }
 
-// A Step is one command of a page's console blocks.
+// A Step is one command from the console blocks of a documentation page, with its expected result.
 type Step struct {
-	Command string // without "muster"
-	Output  string // as the page shows it; if it is empty, any output is accepted
-	Code    int
-	Input   string   // what the reader answers
-	Varying []string // for testbed.CompareOutput
+	Command string   // without "muster"
+	Output  string   // as the page shows it; if it is empty, any output is accepted
+	Code    int      // the expected exit code
+	Input   string   // what the user types at the command's prompts
+	Varying []string // regular expressions for output that may differ; see testbed.CompareOutput
 }
 
 // ConsoleSteps returns the commands of a page's console blocks.
 func ConsoleSteps(page testbed.Page) (steps []Step) {
-	for _, text := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
+	transcript := "\n" + strings.Join(page.Blocks("console"), "")
+	for _, text := range strings.Split(transcript, "\n$ muster ")[1:] {
 		command, output, _ := strings.Cut(text, "\n")
 		step := Step{Command: command, Output: output, Code: cmdutil.ExitOK}
 		if strings.Contains(output, "muster: error:") {
@@ -80,7 +84,8 @@ func (f *Fleet) Type(s Step) string {
 	return stdout
 }
 
-// Await repeats a step until it has the page's exit code and output, since a reader is slower than the fleet.
+// Await repeats a step until it has the exit code and output that the page shows. Use it where a person
+// who follows the page would be slow enough for the fleet to have caught up.
 func (f *Fleet) Await(s Step) {
 	f.T.Helper()
 	testbed.WaitForSuccess(f.T, "muster "+s.Command, func() error {
@@ -101,7 +106,8 @@ func (s Step) Compare(printed string) error {
 	return testbed.CompareOutput(s.Output, printed, s.Varying...)
 }
 
-// runStep also returns what a terminal would show: both output streams, and the answers to questions.
+// runStep runs a step's command in the test's directory. screen is what a terminal would show: both
+// output streams, and the echoed answers to prompts.
 func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
 	command, file, redirected := strings.Cut(s.Command, " > ")
 	if strings.Contains(command, "--wait") && !strings.Contains(command, "--timeout") {
@@ -110,7 +116,7 @@ func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
 	out, all := new(Buffer), new(Buffer)
 	e := f.NewEnv(s.Input)
 	e.Stdout, e.Stderr = io.MultiWriter(out, all), all
-	if strings.HasSuffix(s.Input, "\n") { // a terminal echoes lines
+	if strings.HasSuffix(s.Input, "\n") { // a terminal echoes the lines that the user types
 		e.Stdin = io.TeeReader(e.Stdin, all)
 	}
 	e.Abs = func(path string) string {

@@ -62,7 +62,8 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
-			if file == "-" && c.Flags().Changed("selector") && !a.Flags.Yes && !a.Flags.DryRun {
+			willPrompt := c.Flags().Changed("selector") && !a.Flags.Yes && !a.Flags.DryRun
+			if file == "-" && willPrompt {
 				return cmdutil.Usagef("cannot prompt for confirmation while reading the declaration from standard input: use a file or --yes")
 			}
 			d, document, err = readDeclaration(a, file)
@@ -70,22 +71,29 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 		},
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			current, err := f.Declaration(c.Context(), n.ID)
-			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) { // sealed with a lost master key
+			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) {
+				// The stored declaration is unreadable, for example because it was encrypted with a
+				// master key that is lost. It can still be replaced.
 				a.Warn(a.Stderr, "cannot compare with the current declaration: %s", err.Error())
 			} else if err != nil && !api.IsCode(err, api.CodeNotFound) {
 				return err
 			}
 			was := cmdutil.OrZero(current.Own)
 			changes := explain.DeclarationChanges(was.Declaration.Redacted(resource.AsHash), d.Redacted(resource.AsHash))
+
+			// With --selector, this function runs twice for each node: first to collect the changes for
+			// one confirmation, and then to make them. The warning is printed only the first time.
 			selected := a.Flags.Selection
 			if was.Reverted && (selected == nil || selected.Collecting) {
 				a.Warn(a.Stderr, "comparing with a declaration that the agent reverted because it failed or was not confirmed; "+
 					"its remaining changes will be retried")
 			}
-			if selected != nil && selected.Paced && (n.Link == nil || !n.Link.Linked) {
+			isConnected := n.Link != nil && n.Link.Linked
+			if selected != nil && selected.Paced && !isConnected {
 				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Name()),
 					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once")
 			}
+
 			change := cmdutil.Change{Action: "set the declaration of node " + n.Name(), Impact: declarationImpact(n, changes)}
 			change.Request = func(ctx context.Context) error {
 				return document.Locate(cmdutil.ErrorOf(f.Declare(ctx, n.ID, d)))
@@ -103,15 +111,17 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				result := map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}
 				return a.PrintResult(result, func(w io.Writer) {
 					change.Details(w)
-					fmt.Fprintln(a.Stderr, "dry run: nothing was changed") // the output is only the difference
+					fmt.Fprintln(a.Stderr, "dry run: nothing was changed") // standard output holds only the diff
 				})
 			}
-			if selected != nil || len(change.Impact.Nodes[0].Removed) > 0 { // otherwise the difference says it all
+			// For a single node that loses no resource, the diff printed below is all the user needs to see.
+			if selected != nil || len(change.Impact.Nodes[0].Removed) > 0 {
 				if err := a.ConfirmChange(c, change); err != nil {
 					return err
 				}
 			}
-			now, err := f.Declare(c.Context(), n.ID, d)
+
+			updated, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
 				return document.Locate(err)
 			}
@@ -119,9 +129,9 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if !maps.Equal(was.Declaration.Values, d.Values) {
 				isApplied = valuesAreApplied
 			}
-			return a.PrintResultAndWait(c.Context(), now, isApplied(f, n, now.Generation), func(w io.Writer) {
+			return a.PrintResultAndWait(c.Context(), updated, isApplied(f, n, updated.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
-				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
+				if len(changes) == 0 && cmdutil.OrZero(updated.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Name()))
 					return
 				}
@@ -138,7 +148,7 @@ func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.I
 	i := api.NodeImpact{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID)}
 	for _, c := range changes {
 		switch {
-		case c.Ref == "":
+		case c.Ref == "": // a top-level setting, such as the values, has changed
 			i.Changed = append(i.Changed, resource.DeclarationRef)
 			p.Unchecked = []string{"which placements restart because of changed values"}
 		case c.Change == "added":
@@ -166,8 +176,8 @@ func readDeclaration(a *cmdutil.App, file string) (d resource.Declaration, from 
 	return d, from, from.Locate(err)
 }
 
-// unwrapOwnDeclaration returns the own declaration if d is the structured output of
-// "muster machine config show", and otherwise its text.
+// unwrapOwnDeclaration returns the text of the declaration in d. If d is the JSON or YAML output of
+// "muster machine config show", that is its field own.declaration. Otherwise it is all of d.
 func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	var shown struct {
 		NodeID string `json:"node_id"`
@@ -176,29 +186,43 @@ func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 		} `json:"own"`
 	}
 	asJSON, err := resource.ToJSON(d.Text)
-	switch {
-	case err != nil || json.Unmarshal(asJSON, &shown) != nil || shown.NodeID == "":
+	if err != nil {
+		return d.Text, nil // the declaration's parser reports the syntax error
+	}
+	if err := json.Unmarshal(asJSON, &shown); err != nil {
 		return d.Text, nil
-	case shown.Own.Declaration == nil:
+	}
+	if shown.NodeID == "" {
+		return d.Text, nil
+	}
+	if shown.Own.Declaration == nil {
 		shown.Own.Declaration = []byte(`{"resources": []}`)
 	}
 	return d.Unwrap("own.declaration", shown.Own.Declaration)
 }
 
-// ownDeclarationIsApplied is like generationIsApplied, but also fails if a later
-// generation has replaced a reverted one.
+// ownDeclarationIsApplied is like generationIsApplied, but also fails if the control plane has marked
+// the node's own declaration as reverted. The agent's report may no longer show the revert, because
+// a later generation can have replaced the reverted generation.
 func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	applied := generationIsApplied(f, n, generation)
 	return func(ctx context.Context) (string, error) {
-		if pending, err := applied(ctx); pending != "" || err != nil {
-			return pending, err
+		pending, err := applied(ctx)
+		if err != nil {
+			return "", err
+		}
+		if pending != "" {
+			return pending, nil
 		}
 		d, err := f.Declaration(ctx, n.ID)
-		if err == nil && d.Own != nil && d.Own.Reverted {
-			err = fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Name())
-			err = cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
+		if err != nil {
+			return "", err
 		}
-		return "", err
+		if d.Own != nil && d.Own.Reverted {
+			err := fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Name())
+			return "", cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
+		}
+		return "", nil
 	}
 }
 
@@ -275,14 +299,16 @@ With --all, show everything that the agent receives, including the modules' reso
 	return c
 }
 
-// printOwnDeclaration prints a node's own declaration as YAML, with the rest in comments.
+// printOwnDeclaration prints a node's own declaration as YAML. Who declared it and other notes are YAML
+// comments, so that the output remains valid input for "muster machine config set".
 func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) error {
 	own := resource.Declaration{Resources: []resource.Resource{}}
 	if d.Own == nil {
 		fmt.Fprintf(a.Stdout, "# node %s has no declaration of its own\n", display.Clean(n.Name()))
 	} else {
 		own = d.Own.Declaration
-		fmt.Fprintf(a.Stdout, "# node %s, declared %s by %s\n", display.Clean(n.Name()), a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
+		fmt.Fprintf(a.Stdout, "# node %s, declared %s by %s\n",
+			display.Clean(n.Name()), a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
 		if d.Own.Reverted {
 			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(n.Ref(), ""))
 		}
@@ -293,8 +319,9 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 	return yamlfmt.Write(a.Stdout, own)
 }
 
-// generationIsApplied waits until the agent of a node has reported on a generation of
-// its declaration, or on a later one.
+// generationIsApplied returns a condition that is met once the node's agent has reported on the given
+// generation of its declaration, or a later generation. The condition fails if the agent reverted the
+// change or could not apply it.
 func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	name := n.Name()
 	return func(ctx context.Context) (string, error) {
@@ -303,13 +330,16 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 		switch {
 		case err != nil && !api.IsCode(err, api.CodeNotFound):
 			return "", err
-		case err != nil || r.Report.Generation < generation:
+		case api.IsCode(err, api.CodeNotFound), r.Report.Generation < generation: // no report yet, or an old report
 			return "node " + name + " to apply the change", nil
 		}
-		if own := r.Report.RevertOf(resource.OwnPart); own != nil && own.Retrying {
-			return "node " + name + " to try the change again", nil
-		} else if own != nil && own.Generation >= generation {
-			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), display.Clean(own.Reason)))
+		if revert := r.Report.RevertOf(resource.OwnPart); revert != nil {
+			if revert.Retrying {
+				return "node " + name + " to try the change again", nil
+			}
+			if revert.Generation >= generation {
+				return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), display.Clean(revert.Reason)))
+			}
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
 			for _, remedy := range explain.Remedies(n.Ref(), r.Report) {

@@ -84,10 +84,13 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				}
 				warnStale(c.Context(), a, f, n, r.Report.Generation)
 			})
-			if err == nil && r.Report.Outcome == resource.OutcomeFailed {
+			if err != nil {
+				return err
+			}
+			if r.Report.Outcome == resource.OutcomeFailed {
 				return applyFailure(n.Name(), r.Report.Outcome)
 			}
-			return err
+			return nil
 		}),
 	}
 	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report; also retries every reverted change")
@@ -110,18 +113,24 @@ func showBriefing(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.No
 		fmt.Fprint(w, sanitizeBriefing(b).Text())
 		warnStale(ctx, a, f, n, b.Generation)
 	})
-	if err == nil && b.Outcome == resource.OutcomeFailed {
+	if err != nil {
+		return err
+	}
+	if b.Outcome == resource.OutcomeFailed {
 		return applyFailure(n.Name(), b.Outcome)
 	}
-	return err
+	return nil
 }
 
-// sanitizeBriefing returns the per-resource apply results b without terminal control
-// characters. They come from nodes and are untrusted.
+// sanitizeBriefing returns a copy of the per-resource apply results b without terminal control
+// characters. The results come from a node, and are untrusted.
 func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	b.Lines = slices.Clone(b.Lines)
 	for i, l := range b.Lines {
-		l.Ref, l.Outcome, l.Action, l.Reason = resource.Ref(display.Clean(string(l.Ref))), resource.Outcome(display.Clean(string(l.Outcome))), display.Clean(l.Action), display.Clean(l.Reason)
+		l.Ref = resource.Ref(display.Clean(string(l.Ref)))
+		l.Outcome = resource.Outcome(display.Clean(string(l.Outcome)))
+		l.Action = display.Clean(l.Action)
+		l.Reason = display.Clean(l.Reason)
 		l.Differences = slices.Clone(l.Differences)
 		for j, d := range l.Differences {
 			l.Differences[j] = resource.Difference{Field: display.Clean(d.Field), Is: display.Clean(d.Is), Want: display.Clean(d.Want)}
@@ -155,7 +164,8 @@ If it must not run twice, its replacement then starts, so the command asks first
 		Annotations: trait.Set(trait.Async | trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref := resource.ParseRef(args[1])
-			word, err := cmdutil.ChoiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep, resource.ResolveForget})
+			choices := []resource.Resolution{resource.ResolveTake, resource.ResolveKeep, resource.ResolveForget}
+			resolution, err := cmdutil.ChoiceArg("resolution", args[2], choices)
 			if err != nil {
 				return err
 			}
@@ -163,11 +173,12 @@ If it must not run twice, its replacement then starts, so the command asks first
 			if err != nil {
 				return err
 			}
-			r := api.ConflictResolution{Ref: ref, Resolve: word}
-			if word == resource.ResolveForget {
+			r := api.ConflictResolution{Ref: ref, Resolve: resolution}
+			if resolution == resource.ResolveForget {
 				return giveUp(c, a, f, n, r)
 			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", word, ref, n.Name()), Harmless: true}); err != nil {
+			change := cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", resolution, ref, n.Name()), Harmless: true}
+			if err := a.ConfirmChange(c, change); err != nil {
 				return err
 			}
 			d, err := f.ResolveConflict(c.Context(), n.ID, r)
@@ -183,14 +194,19 @@ If it must not run twice, its replacement then starts, so the command asks first
 	return a.Complete(c, completeOwnedResources, "RESOURCE")
 }
 
-// giveUp gives up a resource of node n. It asks first if that lets a replacement start.
+// giveUp tells the agent of node n to stop managing a resource and to leave it as it is. For a workload
+// that must not run twice, this lets a replacement start elsewhere, so the user is asked to confirm.
 func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api.ConflictResolution) error {
 	ledger, err := f.NodeOwned(c.Context(), n.ID)
 	if err != nil {
 		return err
 	}
 	r.Stopped = slices.ContainsFunc(ledger.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Exclusive })
-	change := cmdutil.Change{Action: fmt.Sprintf("give up %s on %s", r.Ref, n.Name()), Warning: explain.GiveUpWarning, Harmless: !r.Stopped}
+	change := cmdutil.Change{
+		Action:   fmt.Sprintf("give up %s on %s", r.Ref, n.Name()),
+		Warning:  explain.GiveUpWarning,
+		Harmless: !r.Stopped,
+	}
 	if err := a.ConfirmChange(c, change); err != nil {
 		return err
 	}
@@ -199,17 +215,22 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 		return err
 	}
 	isGivenUp := func(ctx context.Context) (string, error) {
-		now, err := f.Node(ctx, n.ID)
-		if slices.ContainsFunc(now.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandGiveUp }) {
-			return fmt.Sprintf("node %s to give up %s", n.Name(), r.Ref), err
+		current, err := f.Node(ctx, n.ID)
+		if err != nil {
+			return "", err
 		}
-		return "", err
+		if slices.ContainsFunc(current.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandGiveUp }) {
+			return fmt.Sprintf("node %s to give up %s", n.Name(), r.Ref), nil
+		}
+		return "", nil
 	}
 	return a.PrintResultAndWait(c.Context(), d, isGivenUp, func(w io.Writer) {
 		fmt.Fprintf(w, "%s will give up %s: %s\n", display.Clean(n.Name()), display.Clean(string(r.Ref)), explain.GiveUpWarning)
 	})
 }
 
+// printReport prints the changes that the agent reverted, a table of the resources that are not simply
+// ok, and the resources' log excerpts.
 func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 	var rows [][]any
 	for _, revert := range r.Reverts {
@@ -221,7 +242,7 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 		}
 		reason := display.Clean(l.Reason)
 		switch {
-		case reason != "":
+		case reason != "": // the agent's own reason takes precedence
 		case l.RecurringDrift:
 			reason = "recurring drift: changed repeatedly outside muster"
 		case l.Drift:
@@ -291,13 +312,16 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 			Empty: "the agent on " + display.Clean(n.Name()) + " has not reported any placement health",
 		}.PrintTable(a, w, h.Placements)
 	})
-	if err == nil && len(h.Placements) > 0 && h.Placements[0].Unknown != "" {
+	if err != nil {
+		return err
+	}
+	if len(h.Placements) > 0 && h.Placements[0].Unknown != "" {
 		return fmt.Errorf("the health of the placements on node %s is unknown; see muster machine explain %s", n.Name(), n.Ref())
 	}
-	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
+	if slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
 		return fmt.Errorf("node %s has unhealthy placements", n.Name())
 	}
-	return err
+	return nil
 }
 
 // WarnHeld warns if a node's registration state prevents it from receiving changes.
@@ -314,10 +338,11 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 		a.Warn(a.Stderr, "the node is decommissioned: this is its agent's last report")
 		return
 	}
-	reported, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
+	// The error is ignored, because the report only adds the reason for a revert to a warning.
+	reported, _ := f.NodeReport(ctx, n.ID)
 	last := reported.Report
 	switch d, err := f.Declaration(ctx, n.ID); {
-	case api.IsCode(err, api.CodeNotFound):
+	case api.IsCode(err, api.CodeNotFound): // the node has no declaration to compare with
 	case err != nil:
 		a.Warn(a.Stderr, "cannot check whether this report is about the newest declaration: %s", err.Error())
 	case d.Own != nil && d.Own.Reverted:
@@ -331,11 +356,11 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 
 // completeOwnedResources completes the resources that the agent manages on the node
 // given as the first argument.
-func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	if len(now.Args) == 0 { // With --selector there is no single node.
+func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	if len(req.Args) == 0 { // With --selector there is no single node.
 		return nil, nil
 	}
-	n, err := find.Node(ctx, f, now.Args[0])
+	n, err := find.Node(ctx, f, req.Args[0])
 	if err != nil {
 		return nil, err
 	}
@@ -343,18 +368,21 @@ func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, now cmdutil.Co
 	return cmdutil.Candidates(o.Owned, func(x resource.Owned) (string, string) { return string(x.Ref), x.OriginText() }), err
 }
 
-const reportTimeout = time.Minute // If the apply takes longer, its report must be fetched later.
+// reportTimeout is how long "muster machine config report --now" waits for the agent's new report.
+const reportTimeout = time.Minute
 
 // reportNow asks a node's agent to apply and report, and waits for the report.
 func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
 	if n.Link != nil && !n.Link.Linked {
-		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.Name(), n.Link.LastLinked.UTC().Format(time.DateTime))
+		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC",
+			n.Name(), n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
-	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
+	command, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n", display.Clean(n.Name()), asked.RequestedAt.UTC().Format(time.DateTime))
+	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n",
+		display.Clean(n.Name()), command.RequestedAt.UTC().Format(time.DateTime))
 	deadline := time.Now().Add(reportTimeout)
 	return a.Await(ctx, func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
@@ -362,7 +390,7 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 		case err != nil:
 			return "", err
 		case !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }):
-			return "", nil
+			return "", nil // the command is no longer pending, so the agent has carried it out
 		case time.Now().After(deadline):
 			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later",
 				n.ID, reportTimeout)

@@ -10,15 +10,16 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// valuesAreApplied is ownDeclarationIsApplied for a change of a node's values. The planner passes those to
-// the node's modules in a later generation, so a report on the given one still shows the old values' result.
+// valuesAreApplied is like ownDeclarationIsApplied, for a change of a node's values. The planner passes
+// new values to the node's modules in a later generation than the given one. The condition therefore
+// waits for the planner first, and then for the agent to apply the planned generation.
 func valuesAreApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
-	var applied cmdutil.Condition
+	var applied cmdutil.Condition // nil until the planner has passed the values on
 	return func(ctx context.Context) (string, error) {
 		if applied != nil {
 			return applied(ctx)
 		}
-		x, err := f.Explain(ctx, api.SubjectNode, n.ID)
+		explanation, err := f.Explain(ctx, api.SubjectNode, n.ID)
 		if err != nil {
 			return "", err
 		}
@@ -26,7 +27,7 @@ func valuesAreApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Conditi
 		if err != nil {
 			return "", err
 		}
-		if len(x.Next) > 0 || hasOldValues(planned) {
+		if len(explanation.Next) > 0 || hasOldValues(planned) {
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, "the modules on "+n.Name()+" to get the values")
 		}
 		applied = ownDeclarationIsApplied(f, n, max(generation, planned.Generation))
@@ -46,7 +47,8 @@ func findPlannedNode(ctx context.Context, f api.Fleet, nodeID string) (api.Bluep
 	return cmdutil.OrZero(blueprint.FindNode(&target.Blueprint, nodeID)), nil
 }
 
-// hasOldValues reports whether a placement on n has yet to restart for a new value, which waits for the disruption budget.
+// hasOldValues reports whether a placement on n still uses an old value. The placement must restart to
+// get the new value, and that restart waits for the disruption budget.
 func hasOldValues(n api.BlueprintNode) bool {
 	for _, p := range n.Placements {
 		if !p.Declared() {

@@ -17,8 +17,26 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
+// runDev runs the simulated fleet of "muster dev" until it is interrupted.
 func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error {
-	cfg := dev.Config{Machines: o.Machines, API: o.API, Dir: a.Abs(o.Dir), Demo: o.Demo, Auto: o.Auto, Speed: o.Speed, SecureBoot: o.SecureBoot}
+	cfg := dev.Config{
+		Machines:   o.Machines,
+		API:        o.API,
+		Dir:        a.Abs(o.Dir),
+		Demo:       o.Demo,
+		Auto:       o.Auto,
+		Speed:      o.Speed,
+		SecureBoot: o.SecureBoot,
+		Hardware:   dev.Hardware,
+		Linked:     true,
+		// Pending security updates would distract from the one problem that the demo's tutorial diagnoses.
+		SecurityUpdates: !o.Demo,
+	}
+	if !cfg.Demo {
+		cfg.Delays = dev.RealisticDelays
+	}
+
+	// Send the log to a file, and the fleet's events to the screen.
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
@@ -31,16 +49,12 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	if verbose {
 		level = slog.LevelDebug
 	}
-	cfg.Hardware = dev.Hardware
-	if !cfg.Demo {
-		cfg.Delays = dev.RealisticDelays
-	}
-	cfg.Linked, cfg.SecurityUpdates = true, !cfg.Demo // the demo has one problem, which its tutorial follows
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
 	screen := newDevScreen(a)
 	cfg.OnEvent = screen.Print
 	eventFile := filepath.Join(cfg.Dir, "events.log")
-	if cfg.Demo { // its hundreds of events would hide the instructions
+	if cfg.Demo {
+		// The demo's hundreds of events would scroll the instructions away, so they go to a file.
 		f, err := os.Create(eventFile)
 		if err != nil {
 			return err
@@ -49,6 +63,7 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 		events := &dev.Screen{W: f}
 		cfg.OnEvent = func(e dev.Event) { events.Print(e); screen.Track(e) }
 	}
+
 	d, err := dev.Open(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -58,6 +73,8 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	case err != nil:
 		return cmdutil.WithHint(err, "see the log: "+logFile.Name())
 	}
+
+	// Tell the user how to reach the fleet.
 	signInURL, err := d.OpenConsole(c.Context())
 	if err != nil {
 		return errors.Join(err, d.Close())
@@ -70,6 +87,7 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	printLine("that link signs you in once; later, sign in as admin with the password in %s", filepath.Join(cfg.Dir, "admin.password"))
 	printLine("in another shell: . %s && muster machine ls", d.Env())
 	screen.Footer = fmt.Sprintf("console: %s\nin another shell: . %s, then muster status; Ctrl-C stops", signInURL, filepath.Join(cfg.Dir, "dev.env"))
+
 	ctx, stop := context.WithCancel(c.Context())
 	var announce sync.WaitGroup
 	if cfg.Demo {
@@ -85,15 +103,17 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	err = d.Run(ctx)
 	stop()
 	announce.Wait()
-	if err == nil && c.Context().Err() != nil {
+	if err != nil {
+		return err
+	}
+	if c.Context().Err() != nil { // the user interrupted the command
 		fleet := fmt.Sprint("--machines ", cfg.Machines)
 		if cfg.Demo {
 			fleet = "--demo"
 		}
 		fmt.Fprintf(a.Stderr, "stopped; state is saved in %s; to resume: muster dev %s --dir %[1]s\n", cfg.Dir, fleet)
-		return nil
 	}
-	return err
+	return nil
 }
 
 // newDevScreen returns the display for "muster dev": interactive on a terminal, plain
@@ -102,7 +122,7 @@ func newDevScreen(a *cmdutil.App) *dev.Screen {
 	s := &dev.Screen{W: a.Stdout, Color: a.Color}
 	if f, ok := a.Stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		s.Terminal = true
-		s.Rows = 12
+		s.Rows = 12 // half of a standard terminal, in case the real size is unknown
 		if width, height, err := term.GetSize(int(f.Fd())); err == nil {
 			s.Columns, s.Rows = width, height/2
 		}

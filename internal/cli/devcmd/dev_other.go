@@ -11,6 +11,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// cmdutil.LinuxOnly keeps these from being called.
+// These stubs are never called, because cmdutil.LinuxOnly refuses their commands on other systems.
 func runDev(*cmdutil.App, *cobra.Command, devOptions, bool) error { return errors.ErrUnsupported }
 func runLab(context.Context, *cmdutil.App, labOptions) error      { return errors.ErrUnsupported }

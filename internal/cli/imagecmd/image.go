@@ -92,7 +92,8 @@ architecture requires the package qemu-user-static.`,
 	f := c.Flags()
 	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
 	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
-	cmdutil.ChoiceVar(c, &o.Kernel, "kernel", "generic", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
+	cmdutil.ChoiceVar(c, &o.Kernel, "kernel", "generic",
+		"kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
 	cmdutil.ChoiceVar(c, &o.Release, "release", image.DefaultRelease, "Debian release", image.Releases...)
 	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
 	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
@@ -118,9 +119,10 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o im
 		return err
 	}
 	if o.name != "" {
-		i.Name, i.Digest = o.name, "" // the digest covers the name
+		// The name is part of what the digest hashes, so the old digest is no longer valid.
+		i.Name, i.Digest = o.name, ""
 	}
-	previous, _ := f.Image(ctx, i.Name) // only for the warning
+	previous, _ := f.Image(ctx, i.Name) // an error only suppresses the warning below
 	if i, err = f.AddImage(ctx, i, o.replace); err != nil {
 		return err
 	}
@@ -153,14 +155,15 @@ func UploadFiles(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) (
 	return i, nil
 }
 
-// uploadBlob uploads a file unless the control plane has it. label names it in messages.
+// uploadBlob uploads a file unless the control plane already has it. label is the file's name in messages.
 func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest string, size int64, open func(digest string) (*os.File, error)) error {
-	there, err := f.HasBlob(ctx, digest)
-	// The answer to that question cannot carry a reason, such as a full disk, but the answer to an upload can.
+	exists, err := f.HasBlob(ctx, digest)
+	// If the control plane is unavailable, try the upload anyway. The response to HasBlob has no body to
+	// give the cause, such as a full disk, but the response to the upload has.
 	if err != nil && !api.IsCode(err, api.CodeUnavailable) {
 		return err
 	}
-	if there {
+	if exists {
 		fmt.Fprintf(a.Stderr, "%s (%s) already uploaded\n", label, display.Size(size))
 		return nil
 	}
@@ -194,7 +197,8 @@ func imageLs(a *cmdutil.App) *cobra.Command {
 				for _, v := range i.Variants {
 					archs = append(archs, v.Arch)
 				}
-				return []any{display.ImageName(i), i.Kind, strings.Join(archs, " "), display.Size(display.ImageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
+				return []any{display.ImageName(i), i.Kind, strings.Join(archs, " "), display.Size(display.ImageSize(i)),
+					display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
 			},
 			Empty: "no images found; run muster image build, then muster image add DIR",
 		}.Run(a),
@@ -218,7 +222,6 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 				}
 			}
 			return a.PrintResult(shownImage{i, outdated}, func(w io.Writer) {
-				defer printOutdated(a, w, i, outdated)
 				a.PrintFields(w, "name", display.ImageName(i), "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
@@ -237,6 +240,7 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 					}
 					a.PrintTable(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
 				}
+				printOutdated(a, w, i, outdated)
 			})
 		}),
 	}
@@ -269,8 +273,8 @@ type progressReader struct {
 
 func (r *progressReader) Read(p []byte) (int, error) {
 	n, err := r.ReadSeeker.Read(p)
-	if at, err := r.Seek(0, io.SeekCurrent); err == nil && n > 0 {
-		r.show(at)
+	if position, seekErr := r.Seek(0, io.SeekCurrent); seekErr == nil && n > 0 {
+		r.show(position)
 	}
 	return n, err
 }

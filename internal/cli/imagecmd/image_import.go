@@ -1,6 +1,7 @@
 package imagecmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"muster.internal/internal/image/cloud"
 )
 
+// importFlags holds the flags of "muster image add".
 type importFlags struct {
 	name, arch, checksum, out string
 	args                      []string
@@ -57,7 +59,8 @@ With --dir, a cloud image or a platform is written to an image directory, and no
 		RunE: func(c *cobra.Command, args []string) error {
 			source := args[0]
 			isBuilt := !cloud.IsURL(source) && image.IsDir(a.Abs(source))
-			if isBuilt && o.arch+o.checksum+o.out+strings.Join(o.args, "") != "" {
+			hasConversionFlags := cmp.Or(o.arch, o.checksum, o.out, strings.Join(o.args, "")) != ""
+			if isBuilt && hasConversionFlags {
 				return cmdutil.Usagef("%s is an image directory, which takes only --name and --replace", source)
 			}
 			if o.out == "" {
@@ -87,6 +90,7 @@ With --dir, a cloud image or a platform is written to an image directory, and no
 	return a.CompleteWith(c, cmdutil.Files(), "SOURCE", "--dir")
 }
 
+// importAndAdd converts a cloud image or a SmartOS platform in a temporary directory, and uploads it.
 func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source string, o importFlags) error {
 	// Find out before a long download whether this caller can upload.
 	if _, err := f.HasBlob(ctx, image.DigestOf(nil)); err != nil {
@@ -116,6 +120,7 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 		}
 	}
 	if len(o.args) > 0 {
+		// A mistyped path to a platform also ends up here, so report a missing file first.
 		if _, err := os.Stat(source); err != nil && !cloud.IsURL(source) {
 			return api.Image{}, err
 		}
@@ -127,6 +132,7 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 	return cloud.Import(ctx, s)
 }
 
+// importPlatform converts the SmartOS platform at source to an image directory.
 func importPlatform(ctx context.Context, a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
 	if o.checksum != "" || o.arch != "" {
 		return api.Image{}, cmdutil.Usagef("--checksum and --arch apply only to a raw or qcow2 cloud image, and %s is a directory or a tar file", source)
@@ -136,8 +142,12 @@ func importPlatform(ctx context.Context, a *cmdutil.App, source, dir string, o i
 	if errors.Is(err, image.ErrNotPlatform) && a.IsDir(source) {
 		return i, fmt.Errorf("%s is not an image directory: it has no manifest.json; %w", source, err)
 	}
-	if err == nil && len(i.Variants[0].Files) < 3 {
+	if err != nil {
+		return i, err
+	}
+	const filesWithHash = 3 // the kernel, the boot archive and the archive's hash
+	if len(i.Variants[0].Files) < filesWithHash {
 		a.Warn(a.Stderr, "the platform has no boot_archive.hash: corruption during download will not be detected")
 	}
-	return i, err
+	return i, nil
 }

@@ -39,7 +39,8 @@ Machines and the boot policy keep the old image until you run the commands that 
 			if err != nil {
 				return err
 			}
-			o.Host, o.Cache, o.Progress = given.Host, given.Cache, a.Stderr
+			o.Host, o.Cache = given.Host, given.Cache
+			o.Progress = a.Stderr
 			if o.Out, err = os.MkdirTemp("", "muster-image-"); err != nil {
 				return err
 			}
@@ -65,7 +66,8 @@ Machines and the boot policy keep the old image until you run the commands that 
 	return cmdutil.LinuxOnly(c)
 }
 
-// absFirmware makes the paths among the values of --firmware absolute.
+// absFirmware makes the paths among the values of --firmware absolute, in place. A value without a
+// slash is the name of a Debian package, and is left alone.
 func absFirmware(a *cmdutil.App, sources []string) []string {
 	for n, source := range sources {
 		if strings.Contains(source, "/") {
@@ -75,6 +77,8 @@ func absFirmware(a *cmdutil.App, sources []string) []string {
 	return sources
 }
 
+// printRebuilt prints the commands that switch the boot policy and the nodes from the old image to the
+// rebuilt image.
 func printRebuilt(w io.Writer, old, built api.Image, policy api.BootPolicy) {
 	if built.Digest == old.Digest {
 		fmt.Fprintf(w, "image %s is unchanged: its mirror has no newer packages\n", old.Name)
@@ -104,7 +108,8 @@ func printOutdated(a *cmdutil.App, w io.Writer, i api.Image, outdated api.ImageU
 	for _, u := range outdated.Updates {
 		rows = append(rows, []any{u.Name, u.Installed, u.Version, display.UpdateNotes(u)})
 	}
-	if a.PrintSection(w, []string{"OUTDATED PACKAGE", "VERSION", "UPDATE", "NOTES"}, rows); len(rows) > 0 {
+	a.PrintSection(w, []string{"OUTDATED PACKAGE", "VERSION", "UPDATE", "NOTES"}, rows)
+	if len(rows) > 0 {
 		fmt.Fprintf(w, "\nto update them: muster image rebuild %s\n", display.ImageArgument(i))
 	}
 }

@@ -80,7 +80,8 @@ type localPackage struct {
 	path string
 }
 
-// findPackageFiles checks every file before any is uploaded, so that a bad one changes nothing.
+// findPackageFiles returns the packages in the files and directories that args name. It validates all of
+// them before the first upload, so that one bad file leaves the control plane unchanged.
 func findPackageFiles(a *cmdutil.App, args []string) (files []localPackage, err error) {
 	for _, arg := range args {
 		paths, err := listPackagePaths(a.Abs(arg))
@@ -88,7 +89,8 @@ func findPackageFiles(a *cmdutil.App, args []string) (files []localPackage, err 
 			return nil, err
 		}
 		if len(paths) == 0 {
-			return nil, cmdutil.Usagef("%s is not a package of muster-host and contains none; give the files that make package builds, under their original names", arg)
+			return nil, cmdutil.Usagef("%s is not a package of muster-host and contains none; "+
+				"give the files that make package builds, under their original names", arg)
 		}
 		for _, path := range paths {
 			file, err := readPackageFile(path)
@@ -101,7 +103,9 @@ func findPackageFiles(a *cmdutil.App, args []string) (files []localPackage, err 
 	return files, nil
 }
 
-// checkPackageConflicts finds beforehand what would make the control plane refuse one of several files.
+// checkPackageConflicts returns an error if a file differs from an existing package, or from another of
+// the files, of the same version, architecture and format. The control plane would refuse such a file
+// too, but only after the earlier files had been added.
 func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) error {
 	digests := map[api.PackageRef]string{}
 	for _, p := range existing {
@@ -121,13 +125,13 @@ func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) er
 	return nil
 }
 
-// packageMagic has the bytes with which a file of each format begins.
+// packageMagic maps each package format to the magic number at the start of its files.
 var packageMagic = map[api.PackageFormat]string{
 	api.DebPackage:     "!<arch>\n",
 	api.ServerPackage:  "!<arch>\n",
 	api.RPMPackage:     "\xed\xab\xee\xdb",
 	api.PacmanPackage:  "\x28\xb5\x2f\xfd", // zstd
-	api.TarballPackage: "\x1f\x8b",
+	api.TarballPackage: "\x1f\x8b",         // gzip
 }
 
 // listPackagePaths returns the agent's packages at path, which is a file or a directory.
@@ -144,13 +148,16 @@ func listPackagePaths(path string) (paths []string, err error) {
 	}
 	entries, err := os.ReadDir(path)
 	for _, e := range entries {
-		if ref, ok := api.ParsePackageName(e.Name()); ok && ref.Format != api.ServerPackage { // few sites need that, so it must be named
+		// Few sites need the server's package, so it is added only if the user names its file.
+		if ref, ok := api.ParsePackageName(e.Name()); ok && ref.Format != api.ServerPackage {
 			paths = append(paths, filepath.Join(path, e.Name()))
 		}
 	}
 	return paths, err
 }
 
+// readPackageFile returns the name, size and digest of the package at path. It checks the file's magic
+// number and size, and its hash if a SHA256SUMS file beside it lists one.
 func readPackageFile(path string) (api.PackageFile, error) {
 	file := api.PackageFile{Name: filepath.Base(path)}
 	r, err := os.Open(path)
@@ -159,12 +166,16 @@ func readPackageFile(path string) (api.PackageFile, error) {
 	}
 	defer r.Close()
 	ref, _ := api.ParsePackageName(file.Name)
-	content, magic := bufio.NewReader(io.LimitReader(r, api.MaxPackageSize+1)), packageMagic[ref.Format]
-	if start, err := content.Peek(len(magic)); err != nil && err != io.EOF {
+	magic := packageMagic[ref.Format]
+	content := bufio.NewReader(io.LimitReader(r, api.MaxPackageSize+1))
+	start, err := content.Peek(len(magic))
+	if err != nil && err != io.EOF {
 		return file, err
-	} else if string(start) != magic {
+	}
+	if string(start) != magic {
 		return file, fmt.Errorf("it is empty or not in the format %s; build or copy it again", ref.Format)
 	}
+
 	sum := sha256.New()
 	if file.Size, err = io.Copy(sum, content); err != nil {
 		return file, err
@@ -173,12 +184,19 @@ func readPackageFile(path string) (api.PackageFile, error) {
 		return file, fmt.Errorf("it is larger than %s; build or copy it again", display.Size(api.MaxPackageSize))
 	}
 	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
+
 	sums, err := textfile.From(os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS")))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
 	for line := range strings.Lines(string(sums)) {
-		if f := strings.Fields(line); len(f) == 2 && strings.TrimPrefix(f[1], "*") == file.Name && !strings.EqualFold("sha256:"+f[0], file.Digest) {
+		fields := strings.Fields(line)
+		if len(fields) != 2 {
+			continue
+		}
+		digest := "sha256:" + fields[0]
+		name := strings.TrimPrefix(fields[1], "*") // sha256sum marks binary mode with an asterisk
+		if name == file.Name && !strings.EqualFold(digest, file.Digest) {
 			return file, errors.New("it does not match SHA256SUMS; build or copy it again")
 		}
 	}

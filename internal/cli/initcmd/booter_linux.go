@@ -25,29 +25,35 @@ import (
 )
 
 func (s *setup) fetchLoaders(ctx context.Context) error {
-	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Cache: downloadsDir, Progress: s.a.Stderr}))
+	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Cache: downloadsDir, Progress: s.app.Stderr}))
 }
 
-// copyLoaders puts the files of --loaders where the booter, which sees neither /root nor /tmp, can read them.
+// copyLoaders copies the boot loaders from the directory of --loaders to loadersDir. The booter may be
+// unable to read the originals, because its systemd unit hides /root and /tmp.
 func (s *setup) copyLoaders(context.Context) error {
 	if err := errors.Join(os.MkdirAll(loadersDir, 0o755), os.Chmod(loadersDir, 0o755)); err != nil {
 		return err
 	}
 	for _, name := range slices.Concat(boot.Loaders(), boot.SignedLoaders()) {
-		content, err := os.ReadFile(filepath.Join(s.a.Abs(s.o.loaders), name))
-		if err == nil {
-			err = atomicfile.Replace(filepath.Join(loadersDir, name), content, 0o644)
+		content, err := os.ReadFile(filepath.Join(s.app.Abs(s.opts.loaders), name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err != nil {
+			return err
+		}
+		if err := atomicfile.Replace(filepath.Join(loadersDir, name), content, 0o644); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// configureBooter redeems a token, so the first booter gets its keys as any other does. Keys that still work,
-// as after an interruption or apt purge, are kept, because the booter's name belongs to them. It writes the
-// flags last, because they mark the booter as set up.
+// configureBooter gives the booter its API keys, by redeeming a join token, and writes its environment file.
+//
+// Working keys may remain from an interrupted run or after "apt purge". They are kept, because the control
+// plane has bound the booter's name to them. The environment file is written last, because later runs
+// take its flags as the sign that the booter is set up.
 func (s *setup) configureBooter(ctx context.Context) error {
 	token, err := s.booterToken(ctx)
 	if err != nil {
@@ -60,42 +66,48 @@ func (s *setup) configureBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	flags := s.booterArguments(s.o, token.Addresses(), token.Fingerprint)
-	if !s.addBooter { // an operator may have edited the flags, and the control plane may be a new one
-		flags = withCA(variable(s.f.files[s.booter.env], booterFlags), token.Fingerprint)
+	flags := s.booterArguments(s.opts, token.Addresses(), token.Fingerprint)
+	if !s.addBooter {
+		// Keep the existing flags, which an operator may have edited. Update only the CA, because the
+		// control plane may have been reinstalled.
+		flags = withCA(envVariable(s.facts.files[s.booter.env], booterFlags), token.Fingerprint)
 	}
-	s.f.files[s.booter.env] = withVariable(s.f.files[s.booter.env], booterFlags, flags)
-	return atomicfile.Replace(s.booter.env, []byte(s.f.files[s.booter.env]), 0o640)
+	s.facts.files[s.booter.env] = withEnvVariable(s.facts.files[s.booter.env], booterFlags, flags)
+	return atomicfile.Replace(s.booter.env, []byte(s.facts.files[s.booter.env]), 0o640)
 }
 
-// hasLostKeys reports whether a booter that is set up must join again, as after a revocation. It ignores
-// other errors, because the step that starts the booter reports them.
+// hasLostKeys reports whether an existing booter must join again because its key is missing or revoked.
+// It ignores other errors, because the step that starts the booter reports them.
 func (s *setup) hasLostKeys(ctx context.Context) bool {
 	if s.booter.name == "" || s.addBooter {
 		return false
 	}
-	if token := s.o.token; token != nil {
+	if token := s.opts.token; token != nil {
 		_, err := s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(*token))
 		return needsNewKeys(err)
 	}
-	c, err := s.a.ResolveConnection()
+	c, err := s.app.ResolveConnection()
 	if err != nil {
 		return false
 	}
-	// A booter that was pointed at another site fails the check of the CA, and so keeps its keys.
+	// If an operator has pointed the booter at another site's control plane, this request fails
+	// certificate verification. That does not count as a refused key, so the booter keeps its keys.
 	_, err = s.readPolicyAsBooter(ctx, s.booterFlag("--control", c.URL), client.Trust{CA: c.CA})
 	return needsNewKeys(err)
 }
 
+// trustOf returns the TLS trust that pins the CA fingerprint in token.
 func trustOf(token enrolltoken.Token) client.Trust {
 	return client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)}
 }
 
+// booterToken returns the token from --join. Without --join, it has the local control plane issue a
+// token for the networks of the interface.
 func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
-	if s.o.token != nil {
-		return *s.o.token, nil
+	if s.opts.token != nil {
+		return *s.opts.token, nil
 	}
-	f, err := s.a.Connect(ctx)
+	f, err := s.app.Connect(ctx)
 	if err != nil {
 		return enrolltoken.Token{}, err
 	}
@@ -103,19 +115,20 @@ func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
 	if err != nil {
 		return enrolltoken.Token{}, err
 	}
-	issued, err := f.IssueBooterToken(ctx, api.BooterNetworks{Networks: networksAt(policy, s.f.addresses)})
+	issued, err := f.IssueBooterToken(ctx, api.BooterNetworks{Networks: networksAt(policy, s.facts.addresses)})
 	if err != nil {
 		return enrolltoken.Token{}, err
 	}
 	return enrolltoken.Decode(issued.Token)
 }
 
+// createBooterKeys redeems token for the booter's two API keys, saves them, and checks that the main key works.
 func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) error {
 	name, err := s.booterName()
 	if err != nil {
 		return err
 	}
-	f, err := s.a.Dial(cmdutil.Connection{
+	f, err := s.app.Dial(cmdutil.Connection{
 		URL: token.Addresses(), Token: token.APIKey(), Fingerprint: hex.EncodeToString(token.Fingerprint),
 	})
 	if err != nil {
@@ -127,11 +140,12 @@ func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) e
 	} else if err != nil {
 		return err
 	}
-	// A booter reads its keys only when it starts.
+	// Stop a running booter, because it reads its keys only when it starts. A later step starts it again.
 	if err := execute(ctx, "systemctl", "stop", s.booter.name); err != nil {
 		return err
 	}
-	// Only the second key is checked later, so it must not exist without the first.
+	// Write the enrollment key first. A later run checks only the main key, so an interruption must not
+	// leave the main key without the enrollment key.
 	if err := atomicfile.Replace(s.booterFlag("--enroll-key-file", s.booter.enrollKey), []byte(keys.Enroll+"\n"), 0o600); err != nil {
 		return err
 	}
@@ -141,8 +155,8 @@ func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) e
 	return cmdutil.ErrorOf(s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(token)))
 }
 
-// readPolicyAsBooter makes the booter's first request to a control plane, with the booter's key.
-// The policy has only the booter's networks.
+// readPolicyAsBooter reads the boot policy from the control plane at the addresses in control, with the
+// booter's key, as the booter does when it starts. The returned policy has only that booter's networks.
 func (s *setup) readPolicyAsBooter(ctx context.Context, control string, trust client.Trust) (policy api.BootPolicy, err error) {
 	key, err := textfile.Value(os.ReadFile(s.booterFlag("--key-file", s.booter.key)))
 	if err != nil {
@@ -160,24 +174,29 @@ func (s *setup) readPolicyAsBooter(ctx context.Context, control string, trust cl
 	return cmdutil.OrZero(feed.Policy), err
 }
 
-// booterFlag returns the value of one of the booter's flags, which an operator may have edited.
+// booterFlag returns the value of a flag in the booter's environment file, which an operator may have
+// edited. It returns fallback if the flag is not set.
 func (s *setup) booterFlag(name, fallback string) string {
-	_, flags := booterFor(s.o.iface, s.f.files)
+	_, flags := booterFor(s.opts.iface, s.facts.files)
 	return cmp.Or(flagValue(flags, name), fallback)
 }
 
-// booterName returns the name with which the booter joins.
+// booterName returns the name with which the booter joins: its --name flag, or else the hostname. For
+// a further booter on this server, whose unit is muster-booter@INTERFACE, the interface is appended.
 func (s *setup) booterName() (string, error) {
 	name, err := os.Hostname()
 	if strings.Contains(s.booter.name, "@") {
-		name += "-" + s.o.iface
+		name += "-" + s.opts.iface
 	}
 	return s.booterFlag("--name", name), err
 }
 
+// runBooter enables and starts the booter's unit, and waits until the booter is ready.
 func (s *setup) runBooter(ctx context.Context) error {
-	if s.o.token != nil { // without its network, its machines could get the addresses of another
-		policy, err := s.readPolicyAsBooter(ctx, s.o.token.Addresses(), trustOf(*s.o.token))
+	if s.opts.token != nil {
+		// Do not start a joining booter that was not given the interface's network. It could hand out
+		// addresses from another network to the machines there.
+		policy, err := s.readPolicyAsBooter(ctx, s.opts.token.Addresses(), trustOf(*s.opts.token))
 		if err != nil {
 			return err
 		}
@@ -185,40 +204,44 @@ func (s *setup) runBooter(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := s.checkJoinedNetwork(s.o, s.f, policy, name); err != nil {
+		if err := s.checkJoinedNetwork(s.opts, s.facts, policy, name); err != nil {
 			return err
 		}
 	}
 	if err := execute(ctx, "systemctl", "enable", "--now", s.booter.name); err != nil {
 		return err
 	}
-	const patience = 10 * time.Minute
-	limited, cancel := context.WithTimeout(ctx, patience)
+	const timeout = 10 * time.Minute
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := s.a.WaitUntil(limited, s.awaitBooter)
-	if err != nil && ctx.Err() == nil && limited.Err() != nil {
-		return fmt.Errorf("it is not ready after %v; see journalctl -u %s", patience, s.booter.name)
+	err := s.app.WaitUntil(limited, s.awaitBooter)
+	timedOut := ctx.Err() == nil && limited.Err() != nil
+	if err != nil && timedOut {
+		return fmt.Errorf("it is not ready after %v; see journalctl -u %s", timeout, s.booter.name)
 	}
 	return err
 }
 
-// awaitBooter is met when the booter listens and, if the control plane is here to ask, can serve the image.
+// awaitBooter is a cmdutil.Condition that is met once the booter accepts connections. If the control plane
+// runs on this server, the booter must also have reported that it can serve the enrollment image.
 func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
 	// A booter always listens at the interface's first address.
-	address := net.JoinHostPort(s.booterFlag("--address", s.f.addresses[0].Addr().String()), s.booterFlag("--bus-port", "5672"))
-	conn, refused := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", address)
-	if refused == nil {
+	host := s.booterFlag("--address", s.facts.addresses[0].Addr().String())
+	address := net.JoinHostPort(host, s.booterFlag("--bus-port", "5672"))
+	conn, dialErr := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", address)
+	if dialErr == nil {
 		conn.Close()
 	}
 	switch {
 	case !isRunning(ctx, s.booter.name):
 		return "", notRunning(ctx, s.booter.name)
-	case refused != nil:
+	case dialErr != nil:
 		return "the booter to listen", nil
-	case s.o.token != nil:
-		return "", nil
+	case s.opts.token != nil:
+		return "", nil // a joining server has no login with which to ask the control plane
 	}
-	f, err := s.a.Connect(ctx)
+
+	f, err := s.app.Connect(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -231,12 +254,17 @@ func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
 		return "", err
 	}
 	booters, err := f.Booters(ctx)
-	i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == name && b.LastSeen != nil && !b.Stopped })
-	if i < 0 {
+	if err != nil {
 		return "the booter to report", err
 	}
+	i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == name && b.LastSeen != nil && !b.Stopped })
+	if i < 0 {
+		return "the booter to report", nil
+	}
 	switch b := booters[i]; {
-	case b.Offline && !s.f.noCarrier: // a bridge or a direct cable has none until a machine is powered on
+	case b.Offline && !s.facts.noCarrier:
+		// An interface without a carrier is not waited for, because a bridge or a direct cable has no
+		// carrier until a machine is powered on.
 		pending = "the booter to serve"
 	case !slices.Contains(b.Staged, cmdutil.OrZero(policy.EnrollmentImage).Digest):
 		pending = "the booter to download the image"

@@ -22,18 +22,21 @@ import (
 	"muster.internal/internal/image"
 )
 
-// The checks in this file find what would fail a step, before anything is changed.
+// The checks in this file run before anything is changed, and detect problems that would make a later
+// step of "muster init" fail.
 
-// checkInputs finds missing programs and files.
+// checkInputs returns an error if a program that the plan needs is missing, or if the SSH keys, the image
+// or the boot loaders that the user supplied are unusable.
 func (s *setup) checkInputs() error {
 	if _, err := exec.LookPath("apt-get"); err != nil && s.bundle == postgreSQL {
 		hint := "name your own database in " + controlStore + " in " + controlEnv
-		if s.o.database != "" {
+		if s.opts.database != "" {
 			hint = "leave out --database, or " + hint
 		}
 		return cmdutil.WithHint(errors.New("cannot install PostgreSQL on a server without apt"), hint)
 	}
-	var programs, missing []string // each is in the package of the same name
+
+	var programs, missing []string // each program comes from the Debian package of the same name
 	if s.bundle != "" {
 		programs = []string{"muster-host"}
 	}
@@ -47,29 +50,31 @@ func (s *setup) checkInputs() error {
 	}
 	if len(missing) > 0 {
 		const hint = "install the packages with those names; apt may need apt-get update first"
-		if err := missingPrerequisite(s.a, fmt.Errorf("cannot find %s", strings.Join(missing, ", ")), hint); err != nil {
+		if err := missingPrerequisite(s.app, fmt.Errorf("cannot find %s", strings.Join(missing, ", ")), hint); err != nil {
 			return err
 		}
 	}
+
 	if err := control.CheckSSHKeys(s.sshKeys...); err != nil {
 		return cmdutil.Usagef("--ssh-key: %v", err)
 	}
-	if s.addImage && s.o.image != "" {
-		if _, _, err := image.ReadDir(s.a.Abs(s.o.image)); err != nil {
+	if s.addImage && s.opts.image != "" {
+		if _, _, err := image.ReadDir(s.app.Abs(s.opts.image)); err != nil {
 			return cmdutil.Usagef("--image: %v", err)
 		}
 	}
 	exists := func(name string) bool {
-		return cmdutil.ErrorOf(os.Stat(filepath.Join(s.a.Abs(s.o.loaders), name))) == nil
+		return cmdutil.ErrorOf(os.Stat(filepath.Join(s.app.Abs(s.opts.loaders), name))) == nil
 	}
-	if s.addLoaders && s.o.loaders != "" && !slices.ContainsFunc(boot.Loaders(), exists) {
+	if s.addLoaders && s.opts.loaders != "" && !slices.ContainsFunc(boot.Loaders(), exists) {
 		return cmdutil.Usagef("--loaders: %s has none of %s; fill a directory with muster-booter loaders",
-			s.o.loaders, strings.Join(boot.Loaders(), ", "))
+			s.opts.loaders, strings.Join(boot.Loaders(), ", "))
 	}
 	return nil
 }
 
-// checkPorts binds the ports of each new service for a moment, as that service will.
+// checkPorts returns an error if a port that a new service needs is in use. It briefly binds each port
+// in the way that the service will.
 func (s *setup) checkPorts(ctx context.Context) error {
 	type socket struct{ program, device, network, host, port string }
 	var all []socket
@@ -78,31 +83,35 @@ func (s *setup) checkPorts(ctx context.Context) error {
 	}
 	if s.addBooter {
 		add := func(network, host, port string) {
-			all = append(all, socket{"muster-booter", s.o.iface, network, host, port})
+			all = append(all, socket{"muster-booter", s.opts.iface, network, host, port})
 		}
-		if add("udp4", "", "67"); s.proxy {
-			add("udp4", "", "4011")
+		add("udp4", "", "67") // DHCP
+		if s.proxy {
+			add("udp4", "", "4011") // proxyDHCP
 		}
-		for _, host := range []string{s.f.addresses[0].Addr().String(), s.address.Addr().String()} {
-			add("udp4", host, "69")
-			add("tcp4", host, "80")
-			add("tcp4", host, "5672")
+		for _, host := range []string{s.facts.addresses[0].Addr().String(), s.address.Addr().String()} {
+			add("udp4", host, "69")   // TFTP
+			add("tcp4", host, "80")   // HTTP
+			add("tcp4", host, "5672") // the boot bus (AMQP)
 		}
 	}
-	for _, k := range all {
-		if err := tryListening(ctx, k.device, k.network, net.JoinHostPort(k.host, k.port)); errors.Is(err, unix.EADDRINUSE) {
-			return cmdutil.WithHint(fmt.Errorf("%s needs port %s/%s, which is in use", k.program, k.port, k.network[:3]),
-				portRemedy(s.o, k.port))
+	for _, sock := range all {
+		err := tryListening(ctx, sock.device, sock.network, net.JoinHostPort(sock.host, sock.port))
+		if errors.Is(err, unix.EADDRINUSE) {
+			protocol := strings.TrimSuffix(sock.network, "4")
+			return cmdutil.WithHint(fmt.Errorf("%s needs port %s/%s, which is in use", sock.program, sock.port, protocol),
+				portRemedy(s.opts, sock.port))
 		}
 	}
 	return nil
 }
 
-// tryListening opens and closes a socket. device may be empty.
+// tryListening opens and closes a listening socket on the interface device, or on all interfaces if
+// device is empty.
 func tryListening(ctx context.Context, device, network, address string) (err error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		failed := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), device) })
-		return errors.Join(failed, err)
+		controlErr := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), device) })
+		return errors.Join(controlErr, err)
 	}}
 	var socket io.Closer
 	if strings.HasPrefix(network, "udp") {
@@ -117,13 +126,16 @@ func tryListening(ctx context.Context, device, network, address string) (err err
 }
 
 const (
+	// minFreeBytes is the free space below which a file system counts as full.
 	minFreeBytes = 100e6
-	// buildBytes covers the downloads, the temporary root and the three copies of the image.
+	// buildBytes is the space needed to build an image: the downloaded packages, the temporary root file
+	// system and three copies of the image.
 	buildBytes = 4e9
 )
 
-// checkSpace refuses a full disk. It only warns about one that looks too small for the image,
-// because an earlier run may have left most of the downloads.
+// checkSpace returns an error if a file system that the plan writes to is full. If there is merely too
+// little space to build the image, it only warns, because an interrupted run may already have
+// downloaded most of the packages.
 func (s *setup) checkSpace() error {
 	if s.controlEnv == "" && !s.addImage && !s.addBooter {
 		return nil
@@ -136,7 +148,7 @@ func (s *setup) checkSpace() error {
 	for _, dir := range dirs {
 		var st unix.Statfs_t
 		if unix.Statfs(dir, &st) != nil {
-			continue // the step that needs it reports the cause
+			continue // the step that needs the directory reports the error
 		}
 		if free := int64(st.Bavail) * int64(st.Bsize); free < least {
 			fullest, least = dir, free

@@ -17,7 +17,7 @@ type nftObject struct {
 	Elem []any
 }
 
-// addNFTables reads the output of nft --json list ruleset.
+// addNFTables adds the chains and rules in the output of "nft --json list ruleset" to w.
 func (w firewall) addNFTables(output []byte) error {
 	var ruleset struct {
 		Nftables []struct{ Chain, Rule, Set nftObject }
@@ -27,16 +27,18 @@ func (w firewall) addNFTables(output []byte) error {
 	}
 	sets := map[string][]any{}
 	for _, item := range ruleset.Nftables { // chains and sets precede the rules that use them
-		o := item.Rule
-		table := cmp.Or(o.Family, item.Chain.Family, item.Set.Family) + " " + cmp.Or(o.Table, item.Chain.Table, item.Set.Table) + " "
+		// An item is at most one of a rule, a chain and a set.
+		family := cmp.Or(item.Rule.Family, item.Chain.Family, item.Set.Family)
+		table := family + " " + cmp.Or(item.Rule.Table, item.Chain.Table, item.Set.Table) + " "
 		switch {
-		case !strings.HasPrefix(table, "ip ") && !strings.HasPrefix(table, "inet "):
+		case family != "ip" && family != "inet":
+			continue // only the tables for IPv4 are modeled
 		case item.Set.Name != "":
 			sets[table+"@"+item.Set.Name] = item.Set.Elem
 		case item.Chain.Name != "":
 			w.chains[table+item.Chain.Name] = chain{hook: item.Chain.Hook, drops: item.Chain.Policy == "drop"}
 		default:
-			w.addRules(table+o.Chain, nftTable{table, sets}.rules(o.Expr)...)
+			w.addRules(table+item.Rule.Chain, nftTable{table, sets}.rules(item.Rule.Expr)...)
 		}
 	}
 	return nil
@@ -48,10 +50,10 @@ func (w firewall) addRules(name string, rules ...rule) {
 	w.chains[name] = c
 }
 
-// An nftTable resolves the names in a rule.
+// An nftTable is the scope in which a rule's references to chains and named sets are resolved.
 type nftTable struct {
-	prefix string // "FAMILY TABLE "
-	sets   map[string][]any
+	prefix string           // "FAMILY TABLE "
+	sets   map[string][]any // the elements of each set, by "FAMILY TABLE @NAME"
 }
 
 // rules translates the statements of one rule. A verdict map becomes a rule for each of its entries.
@@ -60,31 +62,20 @@ func (t nftTable) rules(statements []map[string]any) (all []rule) {
 	for _, statement := range statements {
 		for kind, body := range statement {
 			switch kind {
-			case "counter", "log":
+			case "counter", "log": // these do not affect the verdict
 			case "accept", "drop", "reject", "return", "jump", "goto":
-				r.verdict, r.target = kind, t.prefix+fmt.Sprint(member(body, "target"))
+				r.verdict, r.target = kind, t.prefix+fmt.Sprint(jsonAt(body, "target"))
 			case "match":
-				r.conditions = append(r.conditions, t.conditions(member(body, "left"), member(body, "op"), member(body, "right"))...)
+				r.conditions = append(r.conditions, t.conditions(jsonAt(body, "left"), jsonAt(body, "op"), jsonAt(body, "right"))...)
 			case "vmap":
-				entries, _ := member(body, "data", "set").([]any)
-				if entries == nil { // a named map
-					all = append(all, rule{conditions: []condition{{}}, verdict: "accept"}, rule{conditions: []condition{{}}, verdict: "drop"})
-				}
-				for _, entry := range entries {
-					if pair, _ := entry.([]any); len(pair) == 2 {
-						verdict, _ := pair[1].(map[string]any)
-						mapped := t.rules([]map[string]any{verdict})[0]
-						mapped.conditions = slices.Concat(r.conditions, t.conditions(member(body, "key"), "==", pair[0]))
-						all = append(all, mapped)
-					}
-				}
-			case "xt": // a match or a target of iptables, without its details
-				if member(body, "name") == "REJECT" {
+				all = append(all, t.verdictMapRules(body, r.conditions)...)
+			case "xt": // an iptables match or target, of which nft shows only the name
+				if jsonAt(body, "name") == "REJECT" {
 					r.verdict = "reject"
-				} else if member(body, "name") != "comment" {
+				} else if jsonAt(body, "name") != "comment" {
 					r.conditions = append(r.conditions, condition{})
 				}
-			default:
+			default: // an unknown statement makes it uncertain whether the rule matches
 				r.conditions = append(r.conditions, condition{})
 			}
 		}
@@ -92,11 +83,32 @@ func (t nftTable) rules(statements []map[string]any) (all []rule) {
 	return append(all, r)
 }
 
-// conditions translates a comparison. One with a header's field also requires that header.
+// verdictMapRules returns one rule for each entry of a vmap statement. preceding holds the conditions
+// that come before the statement in its rule.
+func (t nftTable) verdictMapRules(vmap any, preceding []condition) (all []rule) {
+	entries, _ := jsonAt(vmap, "data", "set").([]any)
+	if entries == nil {
+		// The statement refers to a named map, whose entries are not read. It may accept or drop any packet.
+		unknown := []condition{{}}
+		return []rule{{conditions: unknown, verdict: "accept"}, {conditions: unknown, verdict: "drop"}}
+	}
+	for _, entry := range entries {
+		if pair, _ := entry.([]any); len(pair) == 2 { // a key and its verdict
+			verdict, _ := pair[1].(map[string]any)
+			mapped := t.rules([]map[string]any{verdict})[0]
+			mapped.conditions = slices.Concat(preceding, t.conditions(jsonAt(vmap, "key"), "==", pair[0]))
+			all = append(all, mapped)
+		}
+	}
+	return all
+}
+
+// conditions translates an nftables comparison. Comparing a header's field, as in "tcp dport 80", implies a
+// second condition: that the packet has that header. An unsupported comparison gets an empty field name.
 func (t nftTable) conditions(left, operator, right any) (all []condition) {
-	field, _ := cmp.Or(member(left, "meta", "key"), member(left, "ct", "key"), member(left, "payload", "field")).(string)
-	switch header, _ := member(left, "payload", "protocol").(string); header {
-	case "", "th":
+	field, _ := cmp.Or(jsonAt(left, "meta", "key"), jsonAt(left, "ct", "key"), jsonAt(left, "payload", "field")).(string)
+	switch header, _ := jsonAt(left, "payload", "protocol").(string); header {
+	case "", "th": // no header, or the transport header of any protocol
 	case "ip":
 		field = strings.Replace(field, "protocol", "l4proto", 1)
 	case "ip6":
@@ -115,6 +127,8 @@ func (t nftTable) conditions(left, operator, right any) (all []condition) {
 	return append(all, condition{field: field, values: t.values(right), negated: operator == "!="})
 }
 
+// values flattens the right side of an nftables comparison into patterns such as "80", "1024-65535" and
+// "10.0.0.0/8". It expands both anonymous and named sets.
 func (t nftTable) values(v any) (all []string) {
 	switch v := v.(type) {
 	case []any:
@@ -127,9 +141,9 @@ func (t nftTable) values(v any) (all []string) {
 		case v["range"] != nil:
 			return []string{strings.Join(t.values(v["range"]), "-")}
 		case v["prefix"] != nil:
-			return []string{fmt.Sprint(member(v, "prefix", "addr"), "/", member(v, "prefix", "len"))}
+			return []string{fmt.Sprint(jsonAt(v, "prefix", "addr"), "/", jsonAt(v, "prefix", "len"))}
 		case v["elem"] != nil:
-			return t.values(member(v, "elem", "val"))
+			return t.values(jsonAt(v, "elem", "val"))
 		}
 		return t.values(v["set"])
 	}
@@ -139,8 +153,8 @@ func (t nftTable) values(v any) (all []string) {
 	return []string{fmt.Sprint(v)}
 }
 
-// member returns the value at a path in decoded JSON, or nil.
-func member(v any, path ...string) any {
+// jsonAt returns the value at a path in decoded JSON, or nil.
+func jsonAt(v any, path ...string) any {
 	for _, key := range path {
 		object, _ := v.(map[string]any)
 		v = object[key]
@@ -151,47 +165,55 @@ func member(v any, path ...string) any {
 var (
 	// iptablesOption matches an option with its negation and its first value.
 	iptablesOption = regexp.MustCompile(`(! )?(--?[A-Za-z][\w-]*)(?: ("(?:[^"\\]|\\.)*"|[^-!\s]\S*))?`)
+	// iptablesFields maps iptables options to the fields of a packet.
 	iptablesFields = map[string]string{
 		"-i": "iifname", "-o": "oifname", "-s": "saddr", "-d": "daddr", "-p": "l4proto", "--dst-type": "addrtype",
 		"--sport": "sport", "--sports": "sport", "--dport": "dport", "--dports": "dport", "--ctstate": "state", "--state": "state",
 	}
+	// iptablesValues converts iptables' syntax for ranges and wildcards to that of nftables.
 	iptablesValues = strings.NewReplacer(":", "-", "+", "*")
 )
 
-// addIPTables reads the output of iptables-save.
+// addIPTables adds the chains and rules in the output of iptables-save to w, under the given family.
 func (w firewall) addIPTables(family, output string) {
 	var table string
 	for line := range strings.Lines(output) {
-		words := append(strings.Fields(line), "", "")
+		words := append(strings.Fields(line), "", "") // padded, so that words[0] and words[1] exist
 		switch {
-		case strings.HasPrefix(line, "*"):
+		case strings.HasPrefix(line, "*"): // *TABLE
 			table = family + " " + words[0][1:] + " "
-		case strings.HasPrefix(line, ":"):
+		case strings.HasPrefix(line, ":"): // :CHAIN POLICY [COUNTERS]
 			name := words[0][1:]
 			c := chain{drops: words[1] == "DROP"}
-			if words[1] != "-" { // only the kernel's own chains have a policy
+			if words[1] != "-" { // only a built-in chain has a policy, and it is named after its hook
 				c.hook = strings.ToLower(name)
 			}
 			w.chains[table+name] = c
-		case words[0] == "-A":
+		case words[0] == "-A": // -A CHAIN OPTIONS...
 			w.addRules(table+words[1], w.parseIPTablesRule(table, line))
 		}
 	}
 }
 
+// parseIPTablesRule translates one "-A" line of iptables-save. table is the prefix of the names of the
+// table's chains, "FAMILY TABLE ".
 func (w firewall) parseIPTablesRule(table, line string) (r rule) {
 	for _, m := range iptablesOption.FindAllStringSubmatch(line, -1) {
 		negated, option, value := m[1] != "", m[2], m[3]
 		switch option {
-		case "-A", "-m", "--comment":
-		case "-j", "-g": // only the target's own options follow
+		case "-A", "-m", "--comment": // these test nothing
+		case "-j", "-g": // the rest of the line holds only the target's own options
 			r.verdict, r.target = strings.ToLower(value), table+value
 			if _, isChain := w.chains[r.target]; isChain {
-				r.verdict = map[string]string{"-j": "jump", "-g": "goto"}[option]
+				r.verdict = "jump"
+				if option == "-g" {
+					r.verdict = "goto"
+				}
 			}
 			return r
 		default:
-			r.conditions = append(r.conditions, condition{iptablesFields[option], strings.Split(iptablesValues.Replace(value), ","), negated})
+			values := strings.Split(iptablesValues.Replace(value), ",")
+			r.conditions = append(r.conditions, condition{field: iptablesFields[option], values: values, negated: negated})
 		}
 	}
 	return r

@@ -16,10 +16,11 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// options holds the command line. An empty field leaves the choice to decide.
+// options holds the arguments and flags of "muster init". For an empty field, the function decide
+// chooses a default.
 type options struct {
 	iface, address     string
-	addresses, gateway string
+	addresses, gateway string // addresses is the value of --range
 	resolvers          []string
 	dhcp, database     string
 	keyFiles           []string
@@ -103,10 +104,8 @@ func (o *options) validate(c *cobra.Command) error {
 			return cmdutil.Usagef("--%s needs the interface on which machines boot, as in: muster init eno2", name)
 		}
 	}
-	if o.address != "" {
-		if a, err := netip.ParseAddr(o.address); err != nil || a.IsUnspecified() || a.Zone() != "" {
-			return cmdutil.Usagef("--address: %q is not the IP address of a server", o.address)
-		}
+	if o.address != "" && !isServerAddress(o.address) {
+		return cmdutil.Usagef("--address: %q is not the IP address of a server", o.address)
 	}
 	if strings.Contains(o.tokenFile, enrolltoken.Prefix) {
 		return cmdutil.Usagef("--join takes a file or -, because other users can read a command's arguments; revoke this token")
@@ -114,6 +113,16 @@ func (o *options) validate(c *cobra.Command) error {
 	return nil
 }
 
+// isServerAddress reports whether text is an IP address that other machines could use to reach a server.
+func isServerAddress(text string) bool {
+	address, err := netip.ParseAddr(text)
+	if err != nil {
+		return false
+	}
+	return !address.IsUnspecified() && address.Zone() == ""
+}
+
+// readFiles reads the files of --ssh-key and --join into o.sshKeys and o.token.
 func (o *options) readFiles(ctx context.Context, a *cmdutil.App) error {
 	for _, file := range o.keyFiles {
 		if file == none {

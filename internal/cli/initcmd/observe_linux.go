@@ -54,14 +54,17 @@ func missingPrerequisite(a *cmdutil.App, err error, hint string) error {
 	return cmdutil.WithHint(err, hint)
 }
 
-// observe gathers the facts, except for the offers of DHCP servers. It changes nothing.
+// observe gathers the facts about this server, without changing the server. It leaves out the slow search
+// for other DHCP servers, which readOffers does later.
 func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error) {
 	if err := f.readInterface(o.iface); err != nil {
 		return f, err
 	}
 	f.readUserKeys()
 	_, err = os.Lstat(nodeCredential)
-	f.isNode, f.resolvers, f.files = err == nil, readResolvers(), map[string]string{}
+	f.isNode = err == nil
+	f.resolvers = readResolvers()
+	f.files = map[string]string{}
 	names, _ := filepath.Glob(configDir + "/*.env") // the pattern is valid
 	for _, name := range names {
 		text, err := os.ReadFile(name)
@@ -72,7 +75,7 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 	}
 	f.readReach(ctx, a, o)
 	if o.token != nil {
-		return f, nil
+		return f, nil // with --join, the control plane is on another server
 	}
 	if err := bypassProxy(cmp.Or(controlHost(f.files[controlEnv]), o.address)); err != nil {
 		return f, err
@@ -84,14 +87,16 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 // readOffers looks for DHCP servers on the interface, which takes a few seconds.
 func (f *facts) readOffers(ctx context.Context, a *cmdutil.App, o options) (err error) {
 	fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
-	if f.offers, err = probeDHCP(ctx, o.iface); err != nil && o.dhcp == "" {
+	f.offers, err = probeDHCP(ctx, o.iface)
+	if err != nil && o.dhcp == "" { // with --dhcp, the plan does not depend on the result
 		return cmdutil.WithHint(fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err),
 			"pass --dhcp proxy if the network has one, and otherwise --dhcp server")
 	}
 	return ctx.Err()
 }
 
-// readInterface reads the addresses and router of an interface, by default that of the default route.
+// readInterface records this server's addresses, and the IPv4 addresses and the router of the named
+// interface. If name is empty, it uses the interface of the default route.
 func (f *facts) readInterface(name string) error {
 	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
@@ -101,11 +106,16 @@ func (f *facts) readInterface(name string) error {
 		ip, _ := netip.AddrFromSlice(a.IP)
 		f.own = append(f.own, ip.Unmap())
 	}
+
+	// Find the default routes, and then the interface.
 	routes, err := netlink.RouteList(nil, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("listing routes: %w", err)
 	}
-	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool { return r.Dst != nil && r.Dst.String() != "0.0.0.0/0" || r.Gw == nil })
+	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool {
+		isDefault := r.Dst == nil || r.Dst.String() == "0.0.0.0/0"
+		return !isDefault || r.Gw == nil
+	})
 	if name == "" && len(routes) == 0 {
 		return nil
 	}
@@ -123,7 +133,9 @@ func (f *facts) readInterface(name string) error {
 			return err
 		}
 	}
-	f.device, f.noCarrier = link.Attrs().Name, link.Attrs().RawFlags&unix.IFF_RUNNING == 0
+
+	f.device = link.Attrs().Name
+	f.noCarrier = link.Attrs().RawFlags&unix.IFF_RUNNING == 0
 	if f.otherNetworks, err = readOtherNetworks(link); err != nil {
 		return err
 	}
@@ -133,7 +145,8 @@ func (f *facts) readInterface(name string) error {
 	}
 	for _, a := range addresses {
 		if prefix, err := netip.ParsePrefix(a.IPNet.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
-			if f.addresses = append(f.addresses, prefix); a.Flags&unix.IFA_F_PERMANENT == 0 {
+			f.addresses = append(f.addresses, prefix)
+			if a.Flags&unix.IFA_F_PERMANENT == 0 { // an address with a lifetime comes from DHCP
 				f.leased = append(f.leased, prefix)
 			}
 		}
@@ -146,8 +159,8 @@ func (f *facts) readInterface(name string) error {
 
 // checkBootInterface returns an error unless a booter could listen on the interface.
 func checkBootInterface(name string, link *netlink.LinkAttrs) error {
-	refuse := func(why, hint string) error {
-		return cmdutil.WithHint(fmt.Errorf("cannot use the interface %s: %s", name, why), hint)
+	refuse := func(reason, hint string) error {
+		return cmdutil.WithHint(fmt.Errorf("cannot use the interface %s: %s", name, reason), hint)
 	}
 	if link.MasterIndex != 0 {
 		if master, err := netlink.LinkByIndex(link.MasterIndex); err == nil && master.Type() != "vrf" {
@@ -165,10 +178,11 @@ func checkBootInterface(name string, link *netlink.LinkAttrs) error {
 	return nil
 }
 
-// readResolvers also returns the servers behind systemd-resolved, whose own address is on loopback.
+// readResolvers returns this server's DNS resolvers. It includes the upstream servers of systemd-resolved,
+// because other machines cannot use the loopback address of systemd-resolved itself.
 func readResolvers() (all []netip.Addr) {
 	for _, file := range []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"} {
-		text, _ := os.ReadFile(file) // the plan warns if none is found
+		text, _ := os.ReadFile(file) // the plan warns if no resolver is found
 		for line := range strings.Lines(string(text)) {
 			if words := strings.Fields(line); len(words) > 1 && words[0] == "nameserver" {
 				if a, err := netip.ParseAddr(words[1]); err == nil {
@@ -180,10 +194,10 @@ func readResolvers() (all []netip.Addr) {
 	return all
 }
 
-// readUserKeys finds the public keys of the person who runs the command, and those with which they log in.
-// Under sudo, that is in root's home directory and in their own.
+// readUserKeys collects the SSH public keys in ~/.ssh/id_*.pub and ~/.ssh/authorized_keys. Under sudo, it
+// searches the home directories of both root and the invoking user.
 func (f *facts) readUserKeys() {
-	homes := []string{cmp.Or(os.Getenv("HOME"), "/root")} // cloud-init sets none
+	homes := []string{cmp.Or(os.Getenv("HOME"), "/root")} // HOME is unset under cloud-init
 	if u, err := user.Lookup(os.Getenv("SUDO_USER")); err == nil {
 		homes = append(homes, u.HomeDir)
 	} else if home := os.Getenv("SUDO_HOME"); home != "" { // the user is not in /etc/passwd
@@ -194,42 +208,53 @@ func (f *facts) readUserKeys() {
 		f.sshDirs = append(f.sshDirs, dir)
 		files, _ := filepath.Glob(filepath.Join(dir, "id_*.pub"))
 		for _, file := range append(files, filepath.Join(dir, "authorized_keys")) {
-			text, _ := os.ReadFile(file) // decide refuses if none is found
+			text, _ := os.ReadFile(file) // decidePolicy fails if no key is found at all
 			f.sshKeys = append(f.sshKeys, api.ParseAuthorizedKeys(string(text))...)
 		}
 	}
 	f.sshKeys = slices.DeleteFunc(f.sshKeys, func(key string) bool { return control.CheckSSHKeys(key) != nil })
 }
 
+// readControl records whether this server has a control plane, and its boot policy if it is running.
 func (f *facts) readControl(ctx context.Context, a *cmdutil.App, o options) error {
 	state, err := os.ReadDir(controlDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	f.hasState, f.running = len(state) > 0, isRunning(ctx, "musterd")
+	f.hasState = len(state) > 0
+	f.running = isRunning(ctx, "musterd")
 	if err := checkLocal(a, o); err != nil {
 		return err
 	}
 	if !f.running {
 		return nil
 	}
-	var policy api.BootPolicy
-	fleet, err := a.Connect(ctx)
-	if err == nil {
-		policy, err = fleet.BootPolicy(ctx)
-	}
+	policy, err := fetchBootPolicy(ctx, a)
 	if errors.As(err, new(*client.Unreachable)) {
 		return cmdutil.WithHint(err, localControlHint)
 	}
+	if err != nil {
+		return err
+	}
 	f.policy = &policy
-	return err
+	return nil
+}
+
+func fetchBootPolicy(ctx context.Context, a *cmdutil.App) (api.BootPolicy, error) {
+	f, err := a.Connect(ctx)
+	if err != nil {
+		return api.BootPolicy{}, err
+	}
+	return f.BootPolicy(ctx)
 }
 
 const localControlHint = "check that this server can reach the address in " + controlEnv + ", and see journalctl -u musterd"
 
-// checkLocal keeps init from changing another site, to which the user may be logged in.
+// checkLocal returns an error if the CLI is set to use a control plane whose CA is not the one on this
+// server. That keeps init from changing another site, to which the user may be logged in.
 func checkLocal(a *cmdutil.App, o options) error {
-	c, _ := a.ResolveConnection() // without an address there is no other site, and Connect reports any other error
+	// The error is ignored here, because Connect reports it later. Without a URL there is no other site.
+	c, _ := a.ResolveConnection()
 	if c.URL == "" {
 		return nil
 	}
@@ -250,23 +275,25 @@ func checkLocal(a *cmdutil.App, o options) error {
 		"for a site on this server, "+remedy+"; to add a booter to the other site, "+joinHint(o))
 }
 
-// isRunning reports whether a unit runs now and will after a reboot.
+// isRunning reports whether a systemd unit is both active and enabled, so that it also runs after a reboot.
 func isRunning(ctx context.Context, unit string) bool {
 	return exec.CommandContext(ctx, "systemctl", "--quiet", "is-active", unit).Run() == nil &&
 		exec.CommandContext(ctx, "systemctl", "--quiet", "is-enabled", unit).Run() == nil
 }
 
-// probeDHCP broadcasts DHCPDISCOVER, and returns the servers that offer an address. It requests none.
+// probeDHCP broadcasts DHCPDISCOVER, and returns the servers that offer an address. It never
+// requests an offered address.
 func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err error) {
 	iface, err := net.InterfaceByName(name)
 	if err != nil {
 		return nil, err
 	}
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		failed := c.Control(func(fd uintptr) { // this server's own DHCP client may have the port
+		controlErr := c.Control(func(fd uintptr) {
+			// SO_REUSEADDR is needed because this server's own DHCP client may have bound the port.
 			err = errors.Join(unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.BindToDevice(int(fd), name))
 		})
-		return errors.Join(failed, err)
+		return errors.Join(controlErr, err)
 	}}
 	conn, err := config.ListenPacket(ctx, "udp4", fmt.Sprintf(":%d", dhcp.ClientPort))
 	if err != nil {
@@ -278,16 +305,22 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 		return nil, err
 	}
 	defer replies.Close()
+
 	discover := dhcp.Packet{Op: dhcp.BootRequest, XID: rand.Uint32(), Flags: dhcp.BroadcastFlag}
 	discover.SetMAC(dhcp.MAC(iface.HardwareAddr))
 	discover.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
 	buf := make([]byte, 1<<16)
-	// dnsmasq pings an address for three seconds before it offers it.
-	for try := 0; try < 2 && len(servers) == 0 && ctx.Err() == nil; try++ {
+	// The two attempts together must outlast dnsmasq, which pings an address for three seconds before it
+	// offers that address.
+	const attempts, replyTimeout, maxServers = 2, 2500 * time.Millisecond, 8
+	for range attempts {
+		if len(servers) > 0 || ctx.Err() != nil {
+			break
+		}
 		if _, err := conn.WriteTo(discover.Append(nil), &net.UDPAddr{IP: net.IPv4bcast, Port: dhcp.ServerPort}); err != nil {
 			return nil, err
 		}
-		if err := replies.SetReadDeadline(time.Now().Add(2500 * time.Millisecond)); err != nil {
+		if err := replies.SetReadDeadline(time.Now().Add(replyTimeout)); err != nil {
 			return nil, err
 		}
 		for {
@@ -298,10 +331,14 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 				return nil, err
 			}
 			var offer dhcp.Packet
-			if offer.Parse(udpPayload(buf[:n])) != nil || offer.XID != discover.XID || offer.Type() != dhcp.Offer || offer.YIAddr.IsUnspecified() {
+			if err := offer.Parse(udpPayload(buf[:n])); err != nil {
 				continue
 			}
-			if server := offer.Addr(dhcp.OptServerID); server.IsValid() && !slices.Contains(servers, server) && len(servers) < 8 {
+			offersAddress := offer.Type() == dhcp.Offer && !offer.YIAddr.IsUnspecified() // a proxyDHCP server offers none
+			if offer.XID != discover.XID || !offersAddress {
+				continue
+			}
+			if server := offer.Addr(dhcp.OptServerID); server.IsValid() && !slices.Contains(servers, server) && len(servers) < maxServers {
 				servers = append(servers, server)
 			}
 		}
@@ -309,21 +346,23 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 	return servers, ctx.Err()
 }
 
-// openDHCPReplies returns a socket that reads the IP packets for DHCP clients. Unlike a UDP socket, it gets
-// them before a firewall can drop them, which would make the booter a second DHCP server on the network.
+// openDHCPReplies returns a packet socket that reads the IP packets sent to the DHCP client port. Unlike a
+// UDP socket, it receives them before the firewall can drop them. If init missed another server's offers,
+// it would set up the booter as a second DHCP server on the network.
 func openDHCPReplies(iface *net.Interface) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH},      // the length of the IP header
-		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}, // the destination port
+		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH},      // load the length of the IP header
+		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}, // load the UDP destination port
 		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: dhcp.ClientPort, Jf: 1},
-		{Code: unix.BPF_RET, K: 1 << 16},
-		{Code: unix.BPF_RET},
+		{Code: unix.BPF_RET, K: 1 << 16}, // it is the DHCP client port: keep the whole packet
+		{Code: unix.BPF_RET},             // it is another port: discard the packet
 	}
-	// ETH_P_ALL includes outgoing packets, and so the offers of a DHCP server on this host.
+	// ETH_P_ALL includes outgoing packets, so the offers of a DHCP server on this host are seen too.
+	// The kernel wants the value in network byte order.
 	protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 	err = errors.Join(
 		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
@@ -335,8 +374,9 @@ func openDHCPReplies(iface *net.Interface) (*os.File, error) {
 	return os.NewFile(uintptr(fd), iface.Name), nil
 }
 
-// udpPayload returns what follows the IPv4 and UDP headers of a packet that is not empty.
+// udpPayload returns the bytes after the IPv4 and UDP headers of packet, which must not be empty.
 func udpPayload(packet []byte) []byte {
-	headers := int(packet[0]&0x0f)*4 + 8
-	return packet[min(headers, len(packet)):]
+	const udpHeaderSize = 8
+	ipHeaderSize := int(packet[0]&0x0f) * 4 // the IHL field counts 32-bit words
+	return packet[min(ipHeaderSize+udpHeaderSize, len(packet)):]
 }

@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// The layout of the package muster.
+// The paths and environment variables that the Debian package muster uses.
 const (
 	configDir  = "/etc/muster"
 	controlEnv = configDir + "/musterd.env"
@@ -32,51 +32,55 @@ const (
 	booterFlags  = "MUSTER_BOOTER_FLAGS"
 	controlStore = "MUSTER_STORE"
 
-	// localPostgreSQL is the database that the bundle postgresql creates.
+	// localPostgreSQL is the URL of the database that "muster-host reconcile --bundle postgresql" creates.
 	localPostgreSQL = "postgres:///muster?host=/run/postgresql"
 )
 
 // facts holds what was observed on this server.
 type facts struct {
-	addresses []netip.Prefix // of the interface or, without one, of the default route, in the kernel's order
-	leased    []netip.Prefix // those that are from DHCP
-	own       []netip.Addr   // of every interface
+	// addresses are the IPv4 addresses of the boot interface, in the kernel's order. If the user named no
+	// interface, the interface of the default route takes its place.
+	addresses []netip.Prefix
+	leased    []netip.Prefix // the subset of addresses that was leased by DHCP
+	own       []netip.Addr   // the addresses of all of this server's interfaces
 	device    string         // the interface's name
 	noCarrier bool
-	gateway   netip.Addr // of a default route through the interface
+	gateway   netip.Addr // the router of a default route through the interface, if there is one
 	resolvers []netip.Addr
 	offers    []netip.Addr // the DHCP servers that answered on the interface
-	sshDirs   []string
-	sshKeys   []string // from the public key files in sshDirs
+	sshDirs   []string     // the .ssh directories that were searched
+	sshKeys   []string     // from the public key files in sshDirs
 
-	otherNetworks []netip.Prefix // that this server reaches without a router, and not through the interface
-	forwards      bool           // it routes IPv4 packets
-	withoutDNS    []string       // its own addresses that are named as resolvers, and at which no program listens
+	otherNetworks []netip.Prefix // the networks that are directly attached to this server's other interfaces
+	forwards      bool           // this server forwards IPv4 packets
+	withoutDNS    []string       // the proposed resolvers that are this server's addresses, but where no DNS server listens
 	hostsFile     []string       // the names in /etc/hosts
 	mirrors       []string       // URLs from which the nodes of a new image would download packages
-	usesProxy     bool           // for its own downloads
+	usesProxy     bool           // this server downloads through an HTTP proxy
 
 	files    map[string]string // the environment files in configDir, by path
-	isNode   bool              // of this site or another
+	isNode   bool              // this server is enrolled as a node, of this site or another
 	hasState bool              // controlDir is not empty
 	running  bool              // musterd is active and enabled
-	policy   *api.BootPolicy   // nil unless it is running
+	policy   *api.BootPolicy   // nil unless musterd is running
 }
 
-// policyUnknown reports whether this server may have a boot policy that cannot be read now.
+// policyUnknown reports whether musterd is configured but not running, so that it may have a boot policy
+// that cannot be read yet.
 func (f facts) policyUnknown() bool {
-	return !f.running && variable(f.files[controlEnv], controlFlags) != ""
+	return !f.running && envVariable(f.files[controlEnv], controlFlags) != ""
 }
 
 // A plan says what init does. Its fields describe the site as it will be, and the booleans which
 // parts are still missing.
 type plan struct {
-	address netip.Prefix // this server's, on the boot network
+	address netip.Prefix // this server's address on the boot network
 
-	controlEnv   string // new content of that file, or "" to keep it
-	bundle       string // that starts musterd, or "" if systemctl does
+	controlEnv   string // the new content of musterd.env, or "" to keep the file
+	bundle       string // the muster-host bundle that starts musterd, or "" to start it with systemctl
 	startControl bool
-	// partial is set if the plan ends once musterd runs. The rest depends on its boot policy.
+	// partial is set if the plan only starts musterd, because the remaining steps depend on a boot policy
+	// that cannot be read until then. init makes a second plan afterwards.
 	partial bool
 
 	network    api.AdminNetwork
@@ -85,7 +89,7 @@ type plan struct {
 	addImage   bool
 
 	booter     booterUnit
-	proxy      bool
+	proxy      bool // the booter is a proxyDHCP server, and assigns no addresses
 	addLoaders bool
 	addBooter  bool
 
@@ -97,10 +101,11 @@ type booterUnit struct{ name, env, key, enrollKey string }
 
 // decide returns the plan for a server. It refuses options that contradict what is already set up.
 func decide(o options, f facts) (p plan, err error) {
-	if p.address = chooseAddress(o, f); o.iface != "" && !p.address.IsValid() {
+	p.address = chooseAddress(o, f)
+	if o.iface != "" && !p.address.IsValid() {
 		return p, cmdutil.WithHint(fmt.Errorf("cannot set up %s: it has no IPv4 address", o.iface), addressHint)
 	}
-	if o.token == nil {
+	if o.token == nil { // with --join, the control plane and its boot policy are on another server
 		if err := p.decideControl(o, f); err != nil {
 			return p, err
 		}
@@ -112,7 +117,8 @@ func decide(o options, f facts) (p plan, err error) {
 		return p, err
 	}
 	if o.token == nil {
-		if p.partial = f.policyUnknown(); p.partial {
+		p.partial = f.policyUnknown()
+		if p.partial {
 			return p, nil
 		}
 		if err := p.decidePolicy(o, f); err != nil {
@@ -131,13 +137,11 @@ func chooseAddress(o options, f facts) netip.Prefix {
 	from, _, _ := strings.Cut(o.addresses, "-")
 	start, _ := netip.ParseAddr(from) // no prefix contains an invalid address
 	policy := cmdutil.OrZero(f.policy)
-	for _, fits := range []func(netip.Prefix) bool{
-		func(a netip.Prefix) bool { return networkIndex(policy, a.Masked().String()) >= 0 },
-		func(a netip.Prefix) bool { return a.Contains(start) },
-		func(a netip.Prefix) bool { return fitsBootNetwork(a) && !slices.Contains(f.leased, a) },
-		fitsBootNetwork,
-		netip.Prefix.IsValid,
-	} {
+	isInPolicy := func(a netip.Prefix) bool { return networkIndex(policy, a.Masked().String()) >= 0 }
+	containsRange := func(a netip.Prefix) bool { return a.Contains(start) }
+	isStatic := func(a netip.Prefix) bool { return fitsBootNetwork(a) && !slices.Contains(f.leased, a) }
+	// The criteria are in order of preference.
+	for _, fits := range []func(netip.Prefix) bool{isInPolicy, containsRange, isStatic, fitsBootNetwork, netip.Prefix.IsValid} {
 		if i := slices.IndexFunc(f.addresses, fits); i >= 0 {
 			return f.addresses[i]
 		}
@@ -156,23 +160,29 @@ func conflict(flag, remedy string) error {
 		"leave out the flag, or "+remedy)
 }
 
-// joinHint gives the whole command, because --join needs an interface and excludes most other flags.
+// joinHint tells the user how to add a booter to a control plane elsewhere. It spells out the whole
+// command, because --join needs an interface and excludes most other flags.
 func joinHint(o options) string {
 	return "pass the output of muster boot booter token to: muster init " + cmp.Or(o.iface, "INTERFACE") + " --join -"
 }
 
-// startOver names the section of the documentation that removes a site.
+// startOver refers the user to the instructions for removing a site.
 const startOver = `see "Start over" in the production guide`
 
+// decideControl plans the configuration and the start of musterd. It returns an error if the options
+// contradict an existing configuration, or if this server already belongs to a site that it cannot start.
 func (p *plan) decideControl(o options, f facts) error {
 	env := f.files[controlEnv]
-	flags, store := variable(env, controlFlags), variable(env, controlStore)
+	flags, store := envVariable(env, controlFlags), envVariable(env, controlStore)
+	isConfigured := flags != "" || store != ""
+	usesPostgreSQL := store != ""
+	wantsOtherDatabase := o.database != "" && (o.database == postgreSQL) != usesPostgreSQL
 	switch {
 	case flags != "" && o.address != "" && !slices.Contains(strings.Fields(flags), o.address):
 		return conflict("--address", "edit "+controlEnv)
-	case (flags != "" || store != "") && o.database != "" && (o.database == postgreSQL) != (store != ""):
+	case isConfigured && wantsOtherDatabase:
 		return conflict("--database", "move the data with musterd backup and musterd restore; if there is none, "+startOver)
-	case flags == "" && f.hasState: // as after apt purge
+	case flags == "" && f.hasState: // "apt purge" deletes the settings but keeps the data
 		return cmdutil.WithHint(
 			api.Problemf(api.CodeConflict, "%s holds a control plane, but %s has lost its settings", controlDir, controlEnv),
 			"restore them, such as "+controlFlags+"="+listenFlags+"ADDRESS and any "+controlStore+", and repeat this command\n"+
@@ -184,15 +194,17 @@ func (p *plan) decideControl(o options, f facts) error {
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a booter of a control plane elsewhere"),
 			"to add another booter here, or to replace revoked keys, "+joinHint(o))
 	case flags == "":
-		p.controlEnv = withVariable(env, controlFlags, listenFlags+p.newControlAddress(o, f))
+		p.controlEnv = withEnvVariable(env, controlFlags, listenFlags+p.newControlAddress(o, f))
 		if store == "" && o.database == postgreSQL {
 			store = localPostgreSQL
-			p.controlEnv = withVariable(p.controlEnv, controlStore, store)
+			p.controlEnv = withEnvVariable(p.controlEnv, controlStore, store)
 		}
 	}
+
 	p.startControl = !f.running
 	switch {
-	case f.running || f.hasState || f.isNode: // the agent applies a bundle only to a new server
+	case f.running || f.hasState || f.isNode:
+		// Use systemctl, because muster-host applies a bundle only to a new server.
 	case store == localPostgreSQL:
 		p.bundle = postgreSQL
 	default:
@@ -204,6 +216,8 @@ func (p *plan) decideControl(o options, f facts) error {
 // listenFlags, followed by an address, are the flags of a new control plane.
 const listenFlags = "--listen :8443 --name "
 
+// newControlAddress returns the address at which machines will reach a new control plane. It adds a
+// warning to the plan if that address may not work.
 func (p *plan) newControlAddress(o options, f facts) string {
 	switch a, _ := netip.ParseAddr(o.address); {
 	case a.IsValid():
@@ -220,21 +234,27 @@ func (p *plan) newControlAddress(o options, f facts) string {
 	return p.address.Addr().String()
 }
 
-// controlHost returns the name or address that machines are given for the control plane, if its environment file shows one.
+// controlHost returns the name or address that machines are given for the control plane, or "" if none is
+// set. env is the content of musterd's environment file.
 func controlHost(env string) string {
-	flags := strings.Fields(variable(env, controlFlags))
+	flags := strings.Fields(envVariable(env, controlFlags))
 	return cmp.Or(hostOf(flagValue(flags, "--advertise")), flagValue(flags, "--name"))
 }
 
 // decidePolicy compares the proposed network with the boot policy, and chooses the SSH keys and the image.
 func (p *plan) decidePolicy(o options, f facts) error {
 	policy := cmdutil.OrZero(f.policy)
-	if p.addImage = policy.EnrollmentImage == nil; !p.addImage && o.image != "" {
+	p.addImage = policy.EnrollmentImage == nil
+	if !p.addImage && o.image != "" {
 		p.warn("--image is not used, because the boot policy has the image %s", policy.EnrollmentImage.Name)
 	}
-	if p.sshKeys = usableKeys(o.sshKeys); len(o.keyFiles) == 0 {
+	p.sshKeys = usableKeys(o.sshKeys)
+	if len(o.keyFiles) == 0 {
 		p.sshKeys = usableKeys(f.sshKeys)
 	}
+
+	// next is the boot policy as it will be. Existing settings take precedence over proposed settings, so
+	// a flag whose value does not end up in next conflicts with the existing site.
 	next, err := withNetwork(policy, p.network, p.sshKeys)
 	if err != nil {
 		return err
@@ -248,7 +268,8 @@ func (p *plan) decidePolicy(o options, f facts) error {
 			"create one with ssh-keygen, or pass --ssh-key FILE or --ssh-key none")
 	}
 	proposed := p.network
-	p.network, p.sshKeys = next.Networks[networkIndex(next, proposed.Prefix)], next.SSHKeys
+	p.network = next.Networks[networkIndex(next, proposed.Prefix)]
+	p.sshKeys = next.SSHKeys
 	const remedy = "use muster boot policy set --network"
 	switch n := p.network; {
 	case o.addresses != "" && (n.Start != proposed.Start || n.End != proposed.End):
@@ -258,18 +279,21 @@ func (p *plan) decidePolicy(o options, f facts) error {
 	case len(o.resolvers) > 0 && !slices.Equal(n.Resolvers, proposed.Resolvers):
 		return conflict("--resolver", remedy)
 	}
+
 	if p.addImage {
 		p.checkMirrors(f)
 	}
-	if p.addNetwork = len(next.Networks) > len(policy.Networks); !p.addNetwork {
+	p.addNetwork = len(next.Networks) > len(policy.Networks)
+	if !p.addNetwork {
 		return nil
 	}
 	return p.checkNewNetwork(o, f)
 }
 
-// checkNewNetwork looks for what nodes on the network could not reach.
+// checkNewNetwork warns if nodes on the planned network may be unable to reach the control plane, a DNS
+// resolver or a package mirror. It returns an error if the control plane has a loopback address.
 func (p *plan) checkNewNetwork(o options, f facts) error {
-	remote := slices.IndexFunc(p.network.Resolvers, func(r string) bool { return !p.address.Contains(netip.MustParseAddr(r)) })
+	remoteResolver := slices.IndexFunc(p.network.Resolvers, func(r string) bool { return !p.address.Contains(netip.MustParseAddr(r)) })
 	host, remedy := controlHost(p.controlEnv), "give it another address with --address"
 	if p.controlEnv == "" {
 		host, remedy = controlHost(f.files[controlEnv]), "give it another address in "+controlEnv+", and restart musterd"
@@ -279,15 +303,16 @@ func (p *plan) checkNewNetwork(o options, f facts) error {
 		return cmdutil.WithHint(fmt.Errorf("cannot set up %s: machines cannot reach a control plane at %s", o.iface, host), remedy)
 	case control.IsValid() && p.network.Gateway == "" && !p.address.Contains(control):
 		p.warn("without a gateway, machines on %s cannot reach the control plane at %s; name one with --gateway", o.iface, control)
-	case p.network.Gateway == "" && remote >= 0:
+	case p.network.Gateway == "" && remoteResolver >= 0:
 		p.warn("without a gateway, nodes cannot download packages or reach the resolver %s; name one with --gateway",
-			p.network.Resolvers[remote])
+			p.network.Resolvers[remoteResolver])
 	case p.network.Gateway == "" && o.gateway == "":
 		p.warn("this server has no router on %s, so nodes cannot download packages; name one with --gateway", o.iface)
 	}
 	if len(p.network.Resolvers) == 0 && len(o.resolvers) == 0 {
 		p.warn("this server has no DNS resolver that nodes could use; name one with --resolver")
 	}
+
 	p.checkReach(f, "control plane", host, remedy)
 	for _, resolver := range p.network.Resolvers {
 		p.checkReach(f, "resolver", resolver, "name another with --resolver")
@@ -302,6 +327,8 @@ func (p *plan) checkNewNetwork(o options, f facts) error {
 	if f.usesProxy {
 		p.warn("this server downloads through a proxy, which nodes do not inherit; if they need it, see %s", proxyGuide)
 	}
+
+	// The interface may have an address in a second network, which the user may have meant instead.
 	elsewhere := func(a netip.Prefix) bool { return fitsBootNetwork(a) && !p.address.Contains(a.Addr()) }
 	if i := slices.IndexFunc(f.addresses, elsewhere); i >= 0 && o.addresses == "" {
 		p.warn("%s is also in %s; to boot machines there instead, give a --range in it", o.iface, f.addresses[i].Masked())
@@ -313,8 +340,8 @@ func networkIndex(policy api.BootPolicy, prefix string) int {
 	return slices.IndexFunc(policy.Networks, func(n api.AdminNetwork) bool { return n.Prefix == prefix })
 }
 
-// withNetwork adds a network to the policy unless it has that prefix. Only the first network brings
-// SSH keys along, so that repeating init cannot restore a key that was removed.
+// withNetwork returns policy with the network n added, unless the policy already has n's prefix. It adds
+// sshKeys only to an empty policy, so that repeating init cannot restore a key that an admin removed.
 func withNetwork(policy api.BootPolicy, n api.AdminNetwork, sshKeys []string) (api.BootPolicy, error) {
 	if networkIndex(policy, n.Prefix) >= 0 {
 		return policy, nil
@@ -333,7 +360,9 @@ func withNetwork(policy api.BootPolicy, n api.AdminNetwork, sshKeys []string) (a
 	return policy, nil
 }
 
-// proposeNetwork names no interface, so that a further booter on the network may have another name for it.
+// proposeNetwork returns the boot network for this server's address: its gateway, resolvers and address
+// range, from the flags or else from the facts. The network is not tied to an interface name, because a
+// second booter may reach the same network through an interface with a different name.
 func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwork, err error) {
 	if !fitsBootNetwork(address) {
 		return n, cmdutil.WithHint(
@@ -341,10 +370,15 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 	}
 	prefix := address.Masked()
 	n = bootcmd.DefaultNetwork(prefix)
-	host := func(flag, text string) (netip.Addr, error) {
+	parseHost := func(flag, text string) (netip.Addr, error) {
+		notHost := cmdutil.Usagef("%s: %q is not a host address in %s, the network of %s", flag, text, prefix, o.iface)
 		a, err := netip.ParseAddr(text)
-		if err != nil || !prefix.Contains(a.Prev()) || !prefix.Contains(a.Next()) {
-			return a, cmdutil.Usagef("%s: %q is not a host address in %s, the network of %s", flag, text, prefix, o.iface)
+		if err != nil {
+			return a, notHost
+		}
+		// Testing both neighbors also excludes the network and broadcast addresses.
+		if !prefix.Contains(a.Prev()) || !prefix.Contains(a.Next()) {
+			return a, notHost
 		}
 		return a, nil
 	}
@@ -354,7 +388,7 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 		gateway = netip.Addr{}
 	}
 	if o.gateway != "" && o.gateway != none {
-		if gateway, err = host("--gateway", o.gateway); err != nil {
+		if gateway, err = parseHost("--gateway", o.gateway); err != nil {
 			return n, err
 		}
 	}
@@ -368,19 +402,22 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 	first, last := netip.MustParseAddr(n.Start), netip.MustParseAddr(n.End)
 	if o.addresses != "" {
 		from, to, _ := strings.Cut(o.addresses, "-")
-		if first, err = host("--range", from); err != nil {
+		if first, err = parseHost("--range", from); err != nil {
 			return n, err
 		}
-		if last, err = host("--range", to); err != nil {
+		if last, err = parseHost("--range", to); err != nil {
 			return n, err
 		}
 	}
+	// Keep addresses that are in use out of the range. The default range shrinks to its larger side of
+	// such an address, and a range from --range is refused.
 	for _, used := range slices.Concat([]netip.Addr{address.Addr(), gateway}, f.own, f.resolvers, f.offers) {
 		switch {
 		case used.Less(first) || last.Less(used):
+			continue
 		case o.addresses != "":
 			return n, cmdutil.Usagef("--range: %s includes %s, which is in use", o.addresses, used)
-		case number(used)-number(first) > number(last)-number(used):
+		case ipv4Number(used)-ipv4Number(first) > ipv4Number(last)-ipv4Number(used):
 			last = used.Prev()
 		default:
 			first = used.Next()
@@ -393,6 +430,8 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 	return n, nil
 }
 
+// proposeResolvers returns the resolvers from --resolver. Without that flag, it returns those of this
+// server's resolvers that a node could use.
 func proposeResolvers(o options, f facts) (all []string, err error) {
 	usable := func(a netip.Addr) bool { return a.Is4() && !a.IsLoopback() && !a.IsUnspecified() }
 	for _, text := range o.resolvers {
@@ -404,36 +443,49 @@ func proposeResolvers(o options, f facts) (all []string, err error) {
 		}
 		all = append(all, text)
 	}
+	if len(o.resolvers) > 0 {
+		return all, nil
+	}
 	for _, a := range f.resolvers {
-		if len(o.resolvers) == 0 && usable(a) && !slices.Contains(all, a.String()) {
+		if usable(a) && !slices.Contains(all, a.String()) {
 			all = append(all, a.String())
 		}
 	}
 	return all, nil
 }
 
-func number(a netip.Addr) uint32 { return binary.BigEndian.Uint32(a.AsSlice()) }
+func ipv4Number(a netip.Addr) uint32 { return binary.BigEndian.Uint32(a.AsSlice()) }
 
-// booterFor returns the unit that serves an interface, or will, and its flags if it has any. The first
-// booter of a server is muster-booter.service, and any other an instance of its template.
+// booterFor returns the booter's systemd unit for an interface, and the unit's flags, which are empty if
+// the booter is not set up yet. A server's first booter is muster-booter.service. Each further booter is
+// an instance of the template, muster-booter@INTERFACE.service.
 func booterFor(iface string, files map[string]string) (booterUnit, []string) {
-	u := booterUnit{"muster-booter@" + iface, configDir + "/muster-booter-" + iface + ".env",
-		configDir + "/booter-" + iface + ".key", configDir + "/enroll-" + iface + ".key"}
-	if flags := strings.Fields(variable(files[u.env], booterFlags)); len(flags) > 0 {
-		return u, flags
+	instance := booterUnit{
+		name:      "muster-booter@" + iface,
+		env:       configDir + "/muster-booter-" + iface + ".env",
+		key:       configDir + "/booter-" + iface + ".key",
+		enrollKey: configDir + "/enroll-" + iface + ".key",
 	}
-	first := booterUnit{"muster-booter", configDir + "/muster-booter.env", configDir + "/booter.key", configDir + "/enroll.key"}
-	flags := strings.Fields(variable(files[first.env], booterFlags))
-	if cmp.Or(flagValue(flags, "--interface"), iface) == iface {
+	if flags := strings.Fields(envVariable(files[instance.env], booterFlags)); len(flags) > 0 {
+		return instance, flags
+	}
+	first := booterUnit{
+		name:      "muster-booter",
+		env:       configDir + "/muster-booter.env",
+		key:       configDir + "/booter.key",
+		enrollKey: configDir + "/enroll.key",
+	}
+	flags := strings.Fields(envVariable(files[first.env], booterFlags))
+	if served := flagValue(flags, "--interface"); served == "" || served == iface {
 		return first, flags
 	}
-	return u, nil
+	return instance, nil
 }
 
 // anyBooter reports whether a booter on this server has flags that match.
 func anyBooter(files map[string]string, match func(flags []string) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(files)), func(text string) bool {
-		return match(strings.Fields(variable(text, booterFlags)))
+		return match(strings.Fields(envVariable(text, booterFlags)))
 	})
 }
 
@@ -441,6 +493,8 @@ func hasBooter(files map[string]string) bool {
 	return anyBooter(files, func(flags []string) bool { return len(flags) > 0 })
 }
 
+// decideBooter plans the booter for the interface. For an existing booter, it only checks that the options
+// agree with its flags. For a new booter, it chooses between a full DHCP server and proxyDHCP.
 func (p *plan) decideBooter(o options, f facts) error {
 	var flags []string
 	p.booter, flags = booterFor(o.iface, f.files)
@@ -463,11 +517,12 @@ func (p *plan) decideBooter(o options, f facts) error {
 		}
 		return nil
 	}
+
 	if o.token != nil && f.usesProxy {
 		p.warn("this server uses a proxy, which the booter does not inherit; if the booter needs it to reach %s, set https_proxy in %s",
 			o.token.URL, p.booter.env)
 	}
-	p.proxy = o.dhcp == dhcpProxy || o.dhcp == "" && len(f.offers) > 0
+	p.proxy = o.dhcp == dhcpProxy || (o.dhcp == "" && len(f.offers) > 0)
 	switch {
 	case len(f.offers) > 0 && !p.proxy:
 		p.warn("the DHCP server %s answers on %s too; machines that accept its offer will not boot", f.offers[0], o.iface)
@@ -523,8 +578,9 @@ func (p *plan) booterArguments(o options, control string, fingerprint []byte) st
 	return flags
 }
 
-// isRefused reports whether the control plane does not know a request's key or token. A revoked booter keeps
-// trying, so the answer may instead be that this server has sent too many invalid ones.
+// isRefused reports whether err means that the control plane does not accept the request's key or token.
+// A rate-limit error counts too: a booter with a revoked key keeps retrying, until the control plane
+// limits all requests from this server that have an invalid key.
 func isRefused(err error) bool {
 	return api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeTooMany)
 }
@@ -532,9 +588,10 @@ func isRefused(err error) bool {
 // needsNewKeys reports whether the error of a request with a booter's key shows that the key is missing or revoked.
 func needsNewKeys(err error) bool { return isRefused(err) || errors.Is(err, fs.ErrNotExist) }
 
-// warnOfLostNetworks is for a booter that gets new keys. Its revocation deleted the list of its networks.
+// warnOfLostNetworks warns that a booter with new keys no longer serves relayed networks, because revoking
+// its old keys deleted the list of its networks.
 func (p *plan) warnOfLostNetworks(o options) {
-	if o.token == nil { // otherwise an admin has chosen them for the token
+	if o.token == nil { // with --join, an admin chose the networks when issuing the token
 		p.warn("with its new keys, the booter serves only the networks of %s; give it any relayed ones again with "+
 			"muster boot booter set BOOTER --network NAME", o.iface)
 	}
@@ -552,7 +609,11 @@ func withCA(flags string, fingerprint []byte) string {
 func usableKeys(lines []string) (keys []string) {
 	for _, line := range lines {
 		_, _, restrictions, _, err := ssh.ParseAuthorizedKey([]byte(line))
-		if err == nil && len(restrictions) == 0 && !slices.Contains(fingerprints(keys), fingerprints([]string{line})[0]) {
+		if err != nil {
+			continue
+		}
+		fingerprint, _ := api.DescribeSSHKey(line)
+		if len(restrictions) == 0 && !slices.Contains(fingerprints(keys), fingerprint) {
 			keys = append(keys, line)
 		}
 	}
@@ -570,26 +631,31 @@ func fingerprints(keys []string) (all []string) {
 
 func sameKeys(a, b []string) bool { return slices.Equal(fingerprints(a), fingerprints(b)) }
 
+// assignment returns a pattern for the lines that set a variable in a systemd environment file. Its
+// group captures the value.
 func assignment(name string) *regexp.Regexp {
 	return regexp.MustCompile(`(?m)^[ \t]*` + name + `=(.*)$`)
 }
 
-// variable returns a value from the text of a systemd environment file.
-func variable(file, name string) (value string) {
+// envVariable returns a variable's value, without quotes, from the text of a systemd environment file.
+// It joins continued lines, and the last assignment wins.
+func envVariable(file, name string) (value string) {
 	for _, m := range assignment(name).FindAllStringSubmatch(strings.ReplaceAll(file, "\\\n", " "), -1) {
 		value = strings.Trim(m[1], "\"' \t\r")
 	}
 	return value
 }
 
-// withVariable sets an empty or missing variable, and keeps the rest of the file.
-func withVariable(file, name, value string) string {
+// withEnvVariable returns the text of a systemd environment file with a variable set to value. It replaces
+// existing assignments in place, and otherwise appends one.
+func withEnvVariable(file, name, value string) string {
 	if a := assignment(name); a.MatchString(file) {
 		return a.ReplaceAllLiteralString(file, name+"="+value)
 	}
 	return strings.TrimLeft(strings.TrimRight(file, "\n")+"\n"+name+"="+value+"\n", "\n")
 }
 
+// flagValue returns the value of flag in args, written as "--flag value" or "--flag=value", or "" if there is none.
 func flagValue(args []string, flag string) string {
 	for i, arg := range args {
 		if value, ok := strings.CutPrefix(arg, flag+"="); ok {

@@ -56,7 +56,7 @@ func finished(t *testing.T, o options) facts {
 	f := newServer()
 	p := mustDecide(t, o, f)
 	f.files[controlEnv] = p.controlEnv
-	f.files[p.booter.env] = withVariable("", booterFlags, p.booterArguments(o, "https://10.77.0.1:8443", []byte{1}))
+	f.files[p.booter.env] = withEnvVariable("", booterFlags, p.booterArguments(o, "https://10.77.0.1:8443", []byte{1}))
 	f.hasState, f.running = true, true
 	f.policy = &api.BootPolicy{Networks: []api.AdminNetwork{p.network}, SSHKeys: p.sshKeys, EnrollmentImage: &api.ImageRef{Name: "linux"}}
 	return f

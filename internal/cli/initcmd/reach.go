@@ -8,14 +8,16 @@ import (
 	"strings"
 )
 
-// This file compares what works on this server with what will work for a machine on the boot network.
+// This file warns about hosts that this server can reach, but that a machine on the boot network may not.
 
 const proxyGuide = `"Use a proxy" in the production guide`
 
-// checkReach warns about a host that machines are told to use, if this server reaches it in a way that they cannot.
+// checkReach warns if machines are told to use a host that this server reaches by means that machines lack:
+// loopback, a link-local address, /etc/hosts or another interface. role names the host's purpose in the warning.
 func (p *plan) checkReach(f facts, role, host, remedy string) {
-	address, _ := netip.ParseAddr(host) // a name is in no network
-	onOtherNetwork := !p.address.Contains(address) && slices.ContainsFunc(f.otherNetworks, func(n netip.Prefix) bool { return n.Contains(address) })
+	address, _ := netip.ParseAddr(host) // for a hostname, this is the zero Addr, which is in no network
+	onOtherNetwork := !p.address.Contains(address) &&
+		slices.ContainsFunc(f.otherNetworks, func(n netip.Prefix) bool { return n.Contains(address) })
 	usesRouter := p.network.Gateway != "" && !f.isOwn(p.network.Gateway)
 	switch {
 	case isLoopback(host), address.IsLinkLocalUnicast():
@@ -23,13 +25,14 @@ func (p *plan) checkReach(f facts, role, host, remedy string) {
 	case slices.Contains(f.hostsFile, strings.ToLower(host)):
 		p.warn("machines may not find the %s %s: this server has that name in /etc/hosts; unless their resolver knows it too, %s",
 			role, host, remedy)
-	case onOtherNetwork && usesRouter: // checkNewNetwork warns if there is no gateway, or if this server forwards nothing
+	case onOtherNetwork && usesRouter:
+		// checkNewNetwork covers the cases without a router: no gateway, or this server as the gateway.
 		p.warn("machines may not reach the %s %s: it is on another network of this server; unless the gateway %s has a route there, %s",
 			role, host, p.network.Gateway, remedy)
 	}
 }
 
-// checkMirrors checks the package sources that nodes keep from their image.
+// checkMirrors warns about each Debian mirror that the image gives to nodes, and that they may not reach.
 func (p *plan) checkMirrors(f facts) {
 	const remedy = "build an image with muster image build --mirror URL, and pass it with --image"
 	var seen []string
@@ -40,7 +43,7 @@ func (p *plan) checkMirrors(f facts) {
 			continue
 		}
 		seen = append(seen, name)
-		if host == "" { // as in file:/srv/debian
+		if host == "" { // a local mirror, such as file:/srv/debian
 			p.warn("machines cannot use the Debian mirror %s: only this server can reach it; %s", mirror, remedy)
 		} else {
 			p.checkReach(f, "Debian mirror", host, remedy)
@@ -57,6 +60,7 @@ func hostOf(address string) string {
 	return u.Hostname()
 }
 
+// isLoopback reports whether host is a loopback address, "localhost", or a name below ".localhost".
 func isLoopback(host string) bool {
 	address, _ := netip.ParseAddr(host)
 	return address.IsLoopback() || strings.HasSuffix("."+host, ".localhost")
@@ -72,9 +76,11 @@ func (f facts) isOwn(text string) bool {
 func portRemedy(o options, port string) string {
 	program := "the program that ss -lntup 'sport = :" + port + "' shows"
 	switch {
-	case port == "8443": // musterd listens on every address
+	case port == "8443":
+		// musterd listens on every address, so moving the program to another interface would not help.
 		return "stop " + program + ", or give it another port"
-	case port == "67" && o.dhcp != dhcpServer: // the network may depend on that program
+	case port == "67" && o.dhcp != dhcpServer:
+		// The other program is a DHCP server on which the network may depend, so do not just advise stopping it.
 		return "the booter works beside a DHCP server only if that runs on another host, so move either of them\n" +
 			"or let the booter assign the addresses: stop " + program + ", and use --dhcp server"
 	}
@@ -92,21 +98,23 @@ func (p *plan) traffic(o options, f facts) (all []packet) {
 		return incoming
 	}
 	if o.iface != "" {
+		// DHCPDISCOVER is a broadcast from a machine that has no address yet.
 		discover := add("udp", "67")
-		discover["saddr"], discover["sport"], discover["daddr"], discover["addrtype"] = "0.0.0.0", "68", "255.255.255.255", "broadcast"
-		add("udp", "69")
-		add("udp", "4011")
-		add("tcp", "80")
-		add("tcp", "5672")
+		discover["saddr"], discover["sport"] = "0.0.0.0", "68"
+		discover["daddr"], discover["addrtype"] = "255.255.255.255", "broadcast"
+		add("udp", "69")   // TFTP
+		add("udp", "4011") // proxyDHCP
+		add("tcp", "80")   // HTTP
+		add("tcp", "5672") // the boot bus (AMQP)
 	}
 	if o.token == nil && p.address.IsValid() {
-		add("tcp", "8443")
+		add("tcp", "8443") // the control plane's API
 	}
 	if o.iface == "" {
 		return all
 	}
 	if slices.ContainsFunc(p.network.Resolvers, f.isOwn) {
-		add("udp", "53")
+		add("udp", "53") // DNS
 	}
 	if f.isOwn(p.network.Gateway) {
 		all = append(all, newPacket("forwarding", "forward", packet{"iifname": f.device, "saddr": machine, "l4proto": "tcp", "dport": "80"}))

@@ -25,6 +25,7 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 	forwarding, _ := os.ReadFile("/proc/sys/net/ipv4/ip_forward")
 	f.forwards = strings.HasPrefix(string(forwarding), "1")
 
+	// If port 53 can be bound at one of this server's addresses, no DNS server listens there.
 	resolvers, _ := proposeResolvers(o, *f)
 	for _, resolver := range resolvers {
 		if f.isOwn(resolver) && tryListening(ctx, "", "udp4", resolver+":53") == nil {
@@ -42,7 +43,7 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 
 	f.usesProxy = cmp.Or(os.Getenv("https_proxy"), os.Getenv("HTTPS_PROXY")) != ""
 	if o.token != nil || o.iface == "" {
-		return
+		return // this run adds no image, so apt's proxy and the mirrors do not matter
 	}
 	aptProxy, _ := exec.CommandContext(ctx, "apt-config", "shell", "proxy", "Acquire::http::Proxy").Output()
 	f.usesProxy = f.usesProxy || os.Getenv("http_proxy") != "" || strings.Contains(string(aptProxy), "://")
@@ -54,7 +55,9 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 	}
 }
 
-// readOtherNetworks reads all routing tables, because this server's own addresses and some VPNs are not in the main one.
+// readOtherNetworks returns the IPv4 networks that this server reaches without a router, through interfaces
+// other than link. It reads all routing tables, because the main table lacks this server's own addresses
+// and the routes of some VPNs.
 func readOtherNetworks(link netlink.Link) (all []netip.Prefix, err error) {
 	routes, err := netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 	if err != nil {
@@ -71,8 +74,9 @@ func readOtherNetworks(link netlink.Link) (all []netip.Prefix, err error) {
 	return all, nil
 }
 
-// bypassProxy adds the control plane's host to no_proxy, and must precede the first request. Package client
-// recognizes this server's own addresses, but neither one that is forwarded here nor a name in DNS.
+// bypassProxy adds the control plane's host to no_proxy, and must be called before the first HTTP request.
+// Package client already bypasses the proxy for this server's own addresses, but it does not recognize a
+// DNS name of this server, or an address that is forwarded to this server.
 func bypassProxy(host string) error {
 	if host == "" {
 		return nil
@@ -82,7 +86,7 @@ func bypassProxy(host string) error {
 }
 
 // readFirewall reads the kernel's rules, which is also where ufw and firewalld put theirs. It runs a
-// program only if the kernel has tables for it, so a server without a firewall needs none.
+// tool such as nft only if the kernel has tables for that tool, so a server without a firewall needs no tools.
 func readFirewall(ctx context.Context) firewall {
 	w := firewall{chains: map[string]chain{}}
 	output := func(program string, args ...string) ([]byte, error) {
@@ -93,12 +97,13 @@ func readFirewall(ctx context.Context) firewall {
 		return out, nil
 	}
 	if mayHaveNFTables() {
-		ruleset, err := output("nft", "--json", "list", "ruleset")
-		if err == nil {
-			err = w.addNFTables(ruleset)
+		if ruleset, err := output("nft", "--json", "list", "ruleset"); err != nil {
+			w.unreadable = err
+		} else {
+			w.unreadable = w.addNFTables(ruleset)
 		}
-		w.unreadable = err
-		// nft leaves out the details of rules that iptables has added, so these chains replace its own.
+		// nft leaves out the details of rules that iptables has added. The chains from iptables-nft-save
+		// have those details, and replace the chains of the same names.
 		if saved, err := output("iptables-nft-save"); err == nil {
 			w.addIPTables("ip", string(saved))
 		}
@@ -114,6 +119,7 @@ func readFirewall(ctx context.Context) firewall {
 	return w
 }
 
+// mayHaveNFTables reports whether the kernel has any nftables chains, or does not allow this process to ask.
 func mayHaveNFTables() bool {
 	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETCHAIN, unix.NLM_F_DUMP)
 	request.AddData(&nl.Nfgenmsg{})

@@ -26,7 +26,8 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// workDir exists until a run has finished. A repeated run reuses the downloads of an interrupted one, and overwrites its image.
+// workDir holds temporary files, and is deleted when "muster init" succeeds. After an interruption, the
+// next run reuses the downloads in it, and overwrites the image.
 const (
 	workDir      = "/var/cache/muster-init"
 	imageDir     = workDir + "/image"
@@ -35,28 +36,31 @@ const (
 
 // A setup carries out a plan.
 type setup struct {
-	a *cmdutil.App
-	o options
-	f facts
+	app   *cmdutil.App
+	opts  options
+	facts facts
 	plan
 
 	firewallWarning string
-	replaceKeys     bool // of a booter that is set up
+	replaceKeys     bool // an existing booter's keys are revoked or missing
 }
 
-// A step checks its own effect before it returns.
+// A step is one numbered action of the plan. Its function checks its own effect before it returns.
 type step struct {
 	title string
 	do    func(context.Context) error
-	// offline is the flag that replaces the step, if it needs a Debian mirror.
-	offline string
+	// offlineFlag is set for a step that needs a Debian mirror. It is the flag with which the user can
+	// supply the step's result instead.
+	offlineFlag string
 }
 
+// run carries out "muster init". It locks configDir, so that only one run changes the server at a time.
 func run(a *cmdutil.App, c *cobra.Command, o options) error {
 	if err := checkServer(a); err != nil {
 		return err
 	}
-	if !a.Flags.DryRun { // which changes nothing, and may precede the package that creates the directory
+	// A dry run takes no lock. It changes nothing, and must work before the package has created configDir.
+	if !a.Flags.DryRun {
 		dir, err := os.Open(configDir)
 		if err != nil {
 			return err
@@ -70,64 +74,72 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 		defer lock.Close()
 	}
 	for {
-		s := &setup{a: a, o: o}
+		s := &setup{app: a, opts: o}
 		if err := s.planAndApply(c); err != nil {
 			return err
 		}
 		if s.partial {
-			continue
+			continue // musterd runs now, so plan the remaining steps from its boot policy
 		}
 		if err := os.RemoveAll(workDir); err != nil {
 			return err
 		}
-		if s.firewallWarning != "" { // the plan has scrolled out of sight
+		if s.firewallWarning != "" { // repeat the warning, because the plan has scrolled out of sight
 			a.Warn(a.Stderr, "%s", s.firewallWarning)
 		}
 		return s.printResult()
 	}
 }
 
+// planAndApply observes the server, makes and checks a plan, asks for confirmation, and runs the plan's steps.
 func (s *setup) planAndApply(c *cobra.Command) (err error) {
-	ctx, a := c.Context(), s.a
-	if s.f, err = observe(ctx, a, s.o); err != nil {
+	ctx, a := c.Context(), s.app
+	if s.facts, err = observe(ctx, a, s.opts); err != nil {
 		return err
 	}
-	if s.plan, err = decide(s.o, s.f); err != nil {
+	if s.plan, err = decide(s.opts, s.facts); err != nil {
 		return err
 	}
 	if err := s.checkInputs(); err != nil {
 		return err
 	}
-	if s.addBooter && !s.f.noCarrier { // only now, so that a mistake is reported without this wait
-		if err := s.f.readOffers(ctx, a, s.o); err != nil {
+	if s.addBooter && !s.facts.noCarrier {
+		// Looking for other DHCP servers takes seconds, so it comes after the checks that catch mistakes in
+		// the flags. The result can change the booter's role, so decide again.
+		if err := s.facts.readOffers(ctx, a, s.opts); err != nil {
 			return err
 		}
-		if s.plan, err = decide(s.o, s.f); err != nil {
+		if s.plan, err = decide(s.opts, s.facts); err != nil {
 			return err
 		}
 	}
-	if err := cmp.Or(s.checkPorts(ctx), s.checkSpace()); err != nil {
+	if err := s.checkPorts(ctx); err != nil {
+		return err
+	}
+	if err := s.checkSpace(); err != nil {
 		return err
 	}
 	if !s.partial {
-		s.firewallWarning = readFirewall(ctx).warning(s.traffic(s.o, s.f))
+		s.firewallWarning = readFirewall(ctx).warning(s.traffic(s.opts, s.facts))
 	}
 	if s.firewallWarning != "" {
 		s.warn("%s", s.firewallWarning)
 	}
 	s.replaceKeys = s.hasLostKeys(ctx)
 	if s.replaceKeys {
-		s.warnOfLostNetworks(s.o)
+		s.warnOfLostNetworks(s.opts)
 	}
+
 	steps := s.steps()
 	show := func(w io.Writer) { s.printPlan(w, steps) }
-	if !a.Flags.DryRun {
+	if !a.Flags.DryRun { // in a dry run, ConfirmChange shows the plan
 		show(a.Stderr)
 	}
 	change := cmdutil.Change{Action: "set up this server", Details: show, Harmless: len(steps) == 0}
 	if err := a.ConfirmChange(c, change); err != nil {
 		return err
 	}
+
 	for i, step := range steps {
 		fmt.Fprintf(a.Stderr, "[%d/%d] %s\n", i+1, len(steps), step.title)
 		end := a.BeginStage("still working: " + step.title)
@@ -140,7 +152,7 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	return nil
 }
 
-// explainFailure adds the step and a remedy to its error.
+// explainFailure wraps the error of a failed step with the step's title and a remedy.
 func (s *setup) explainFailure(failed step, err error) error {
 	err = fmt.Errorf("cannot %s: %w", failed.title, err)
 	const repeat = "repeat this command to continue from here"
@@ -148,16 +160,18 @@ func (s *setup) explainFailure(failed step, err error) error {
 	switch {
 	case cmdutil.HasHint(err):
 		return err
-	case unreachable && s.o.token != nil:
-		return cmdutil.WithHint(err, "check that this server can reach "+s.o.token.URL+", and that no_proxy lists it if https_proxy is set; then "+repeat)
+	case unreachable && s.opts.token != nil:
+		return cmdutil.WithHint(err, "check that this server can reach "+s.opts.token.URL+
+			", and that no_proxy lists it if https_proxy is set; then "+repeat)
 	case unreachable:
 		return cmdutil.WithHint(err, localControlHint+"; then "+repeat)
-	case failed.offline != "":
-		return cmdutil.WithHint(err, repeat+"; if this server cannot reach a Debian mirror, add "+failed.offline)
+	case failed.offlineFlag != "":
+		return cmdutil.WithHint(err, repeat+"; if this server cannot reach a Debian mirror, add "+failed.offlineFlag)
 	}
 	return cmdutil.WithHint(err, repeat)
 }
 
+// steps returns the steps that the plan needs, in order.
 func (s *setup) steps() (steps []step) {
 	add := func(needed bool, st step) {
 		if needed {
@@ -168,45 +182,52 @@ func (s *setup) steps() (steps []step) {
 	add(s.addNetwork, step{title: "add the network to the boot policy", do: s.setNetwork})
 	add(s.buildsImage(), step{"build a Debian image, which takes a few minutes", s.buildImage, "--image DIR"})
 	add(s.addImage, step{title: "upload the image, and select it for new machines", do: s.setImage})
-	add(s.addLoaders && s.o.loaders == "", step{"download iPXE and the signed boot loaders", s.fetchLoaders, "--loaders DIR"})
-	add(s.addLoaders && s.o.loaders != "", step{title: "copy the boot loaders to " + loadersDir, do: s.copyLoaders})
+	add(s.addLoaders && s.opts.loaders == "", step{"download iPXE and the signed boot loaders", s.fetchLoaders, "--loaders DIR"})
+	add(s.addLoaders && s.opts.loaders != "", step{title: "copy the boot loaders to " + loadersDir, do: s.copyLoaders})
 	add(s.addBooter, step{title: "create the booter's keys and " + s.booter.env, do: s.configureBooter})
 	add(s.replaceKeys, step{title: "replace the booter's keys, which are revoked or missing", do: s.configureBooter})
-	add(s.o.iface != "" && !s.partial, step{title: "start and check " + s.booter.name, do: s.runBooter})
+	add(s.opts.iface != "" && !s.partial, step{title: "start and check " + s.booter.name, do: s.runBooter})
 	return steps
 }
 
-func (s *setup) buildsImage() bool { return s.addImage && s.o.image == "" }
+func (s *setup) buildsImage() bool { return s.addImage && s.opts.image == "" }
 
 func (s *setup) printPlan(w io.Writer, steps []step) {
 	var fields []any
 	switch {
-	case s.o.token != nil:
-		fields = append(fields, "control plane", s.o.token.URL)
+	case s.opts.token != nil:
+		fields = append(fields, "control plane", s.opts.token.URL)
 	case s.controlEnv != "":
-		address := flagValue(strings.Fields(variable(s.controlEnv, controlFlags)), "--name")
-		database := map[bool]string{false: "SQLite", true: "PostgreSQL"}[variable(s.controlEnv, controlStore) != ""]
+		address := flagValue(strings.Fields(envVariable(s.controlEnv, controlFlags)), "--name")
+		database := "SQLite"
+		if envVariable(s.controlEnv, controlStore) != "" {
+			database = "PostgreSQL"
+		}
 		fields = append(fields, "control plane", "https://"+net.JoinHostPort(address, "8443")+", with "+database)
 	default:
 		fields = append(fields, "control plane", "as set up in "+controlEnv)
 	}
 	switch n := s.network; {
-	case s.o.token != nil: // the boot policy, which a token cannot read, decides the rest
-		role := map[bool]string{false: "the booter assigns addresses", true: "proxy; your DHCP server assigns addresses"}[s.proxy]
-		fields = append(fields, "boot network", n.Prefix+" on "+s.o.iface, "DHCP", role)
-	case s.o.iface != "" && !s.partial:
+	case s.opts.token != nil:
+		// The range, the gateway and the resolvers are in the boot policy, which a join token cannot read.
+		role := "the booter assigns addresses"
+		if s.proxy {
+			role = "proxy; your DHCP server assigns addresses"
+		}
+		fields = append(fields, "boot network", n.Prefix+" on "+s.opts.iface, "DHCP", role)
+	case s.opts.iface != "" && !s.partial:
 		role := "the booter assigns " + n.Start + " to " + n.End + ", which nothing else may use"
 		if s.proxy {
 			role = "proxy; your DHCP server assigns " + n.Start + " to " + n.End
 		}
-		fields = append(fields, "boot network", n.Prefix+" on "+s.o.iface, "DHCP", role,
+		fields = append(fields, "boot network", n.Prefix+" on "+s.opts.iface, "DHCP", role,
 			"gateway", cmp.Or(n.Gateway, none), "resolvers", cmp.Or(strings.Join(n.Resolvers, " "), none))
 	}
 	for _, key := range s.sshKeys {
 		fingerprint, comment := api.DescribeSSHKey(key)
 		fields = append(fields, "root's SSH key", strings.TrimSpace(fingerprint+" "+display.Clean(comment)))
 	}
-	s.a.PrintFields(w, fields...)
+	s.app.PrintFields(w, fields...)
 	fmt.Fprintln(w)
 	for i, step := range steps {
 		fmt.Fprintf(w, "%d. %s\n", i+1, step.title)
@@ -218,7 +239,7 @@ func (s *setup) printPlan(w io.Writer, steps []step) {
 		fmt.Fprintln(w, "the rest of the plan depends on the boot policy, and is shown once musterd runs")
 	}
 	for _, warning := range s.warnings {
-		s.a.Warn(w, "%s", warning)
+		s.app.Warn(w, "%s", warning)
 	}
 }
 
@@ -233,8 +254,9 @@ func (s *setup) runControl(ctx context.Context) error {
 	command := []string{"systemctl", "enable", "--now", "musterd"}
 	if s.bundle != "" {
 		command = []string{"muster-host", "reconcile", "--bundle", s.bundle}
-	} else if variable(s.f.files[controlEnv], controlStore) == localPostgreSQL {
-		// systemctl queues the units in this order, and musterd waits only for one that is already queued.
+	} else if envVariable(s.facts.files[controlEnv], controlStore) == localPostgreSQL {
+		// The order matters. systemctl queues the start jobs in the given order, and musterd waits for
+		// PostgreSQL only if the job for PostgreSQL is already queued.
 		command = []string{"systemctl", "enable", "--now", "postgresql", "musterd"}
 	}
 	if err := execute(ctx, command[0], command[1:]...); err != nil {
@@ -243,19 +265,20 @@ func (s *setup) runControl(ctx context.Context) error {
 	if !isRunning(ctx, "musterd") {
 		return notRunning(ctx, "musterd")
 	}
-	if err := checkLocal(s.a, s.o); err != nil {
+	if err := checkLocal(s.app, s.opts); err != nil {
 		return err
 	}
-	f, err := s.a.Connect(ctx)
+	f, err := s.app.Connect(ctx)
 	if err != nil {
 		return err
 	}
 	return f.Ready(ctx)
 }
 
-// editPolicy reads the boot policy again, because someone may have changed it since the plan was made.
+// editPolicy applies edit to the boot policy, and saves the policy if edit reports a change. It reads the
+// policy again first, because someone may have changed it since the plan was made.
 func (s *setup) editPolicy(ctx context.Context, edit func(cmdutil.Fleet, *api.BootPolicy) (changed bool, err error)) error {
-	f, err := s.a.Connect(ctx)
+	f, err := s.app.Connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -265,43 +288,51 @@ func (s *setup) editPolicy(ctx context.Context, edit func(cmdutil.Fleet, *api.Bo
 func (s *setup) setNetwork(ctx context.Context) error {
 	return s.editPolicy(ctx, func(_ cmdutil.Fleet, p *api.BootPolicy) (_ bool, err error) {
 		before := len(p.Networks)
-		if *p, err = withNetwork(*p, s.network, s.sshKeys); err == nil && len(p.Networks) == before {
-			fmt.Fprintln(s.a.Stderr, "the boot policy has this network already, and keeps its settings")
+		if *p, err = withNetwork(*p, s.network, s.sshKeys); err != nil {
+			return false, err
 		}
-		return len(p.Networks) > before, err
+		if len(p.Networks) == before {
+			fmt.Fprintln(s.app.Stderr, "the boot policy has this network already, and keeps its settings")
+		}
+		return len(p.Networks) > before, nil
 	})
 }
 
 func (s *setup) buildImage(ctx context.Context) error {
 	return cmdutil.ErrorOf(image.Build(ctx, image.Options{
-		Out: imageDir, Cache: downloadsDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: s.a.Stderr,
+		Out: imageDir, Cache: downloadsDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: s.app.Stderr,
 	}))
 }
 
+// setImage uploads the image, and makes it the boot policy's enrollment image unless the policy has one.
 func (s *setup) setImage(ctx context.Context) error {
 	return s.editPolicy(ctx, func(f cmdutil.Fleet, p *api.BootPolicy) (bool, error) {
 		if p.EnrollmentImage != nil {
-			fmt.Fprintln(s.a.Stderr, "the boot policy has an image already, and keeps it")
+			fmt.Fprintln(s.app.Stderr, "the boot policy has an image already, and keeps it")
 			return false, nil
 		}
-		i, err := imagecmd.UploadFiles(ctx, s.a, f, s.a.Abs(cmp.Or(s.o.image, imageDir)))
-		if err == nil {
-			_, err = f.AddImage(ctx, i, false)
+		i, err := imagecmd.UploadFiles(ctx, s.app, f, s.app.Abs(cmp.Or(s.opts.image, imageDir)))
+		if err != nil {
+			return false, err
 		}
+		_, err = f.AddImage(ctx, i, false)
 		if api.IsCode(err, api.CodeConflict) {
 			err = cmdutil.WithHint(err, "to use the stored image, run muster boot policy set --enrollment-image "+
 				i.Name+", and then muster init again")
 		}
+		if err != nil {
+			return false, err
+		}
 		p.EnrollmentImage = &api.ImageRef{Name: i.Name}
-		return true, err
+		return true, nil
 	})
 }
 
 func (s *setup) printResult() error {
-	if s.o.token != nil {
-		return s.a.PrintResultf(map[string]string{"url": s.o.token.URL}, "the booter runs, and starts again after a reboot")
+	if s.opts.token != nil {
+		return s.app.PrintResultf(map[string]string{"url": s.opts.token.URL}, "the booter runs, and starts again after a reboot")
 	}
-	c, err := s.a.ResolveConnection()
+	c, err := s.app.ResolveConnection()
 	if err != nil {
 		return err
 	}
@@ -310,18 +341,18 @@ func (s *setup) printResult() error {
 		signIn = "as " + statedir.FirstOperator + ", with the password in " + file
 	}
 	sudo := ""
-	if os.Getenv("SUDO_USER") != "" { // only root is logged in
+	if os.Getenv("SUDO_USER") != "" { // only root can use the initial login, so the suggested commands need sudo too
 		sudo = "sudo "
 	}
 	next := "power on a machine, find it with %[1]smuster machine ls, and run: %[1]smuster machine approve SERIAL --wait"
-	if s.o.iface == "" && s.f.isNode {
+	if s.opts.iface == "" && s.facts.isNode {
 		next = "add network boot, if you need it, with: %[1]smuster init INTERFACE"
-	} else if s.o.iface == "" {
+	} else if s.opts.iface == "" {
 		next = "make this server a node with: %[1]smuster auth token issue | %[1]smuster-host enroll --token -"
 	}
-	return s.a.PrintResult(map[string]string{"url": c.URL}, func(w io.Writer) {
+	return s.app.PrintResult(map[string]string{"url": c.URL}, func(w io.Writer) {
 		fmt.Fprintln(w, "\nmuster is running, and starts again after a reboot")
-		s.a.PrintFields(w, "console", c.URL, "sign in", signIn, "next", fmt.Sprintf(next, sudo))
+		s.app.PrintFields(w, "console", c.URL, "sign in", signIn, "next", fmt.Sprintf(next, sudo))
 	})
 }
 
@@ -333,6 +364,7 @@ func execute(ctx context.Context, program string, args ...string) error {
 	return nil
 }
 
+// notRunning returns the error for a unit that has stopped, with the last lines of its log.
 func notRunning(ctx context.Context, unit string) error {
 	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=8", "--unit", unit).Output()
 	return fmt.Errorf("%s does not stay running; its log ends with:\n%s", unit, strings.TrimSpace(string(log)))

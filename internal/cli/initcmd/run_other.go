@@ -10,5 +10,5 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// cmdutil.LinuxOnly keeps this from being called.
+// run is never called, because cmdutil.LinuxOnly refuses "muster init" on other systems.
 func run(*cmdutil.App, *cobra.Command, options) error { return errors.ErrUnsupported }

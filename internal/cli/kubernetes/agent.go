@@ -2,7 +2,7 @@
 // cluster runs on, so that muster waits for the cluster before it removes one. A
 // machine is claimed while its node is in the cluster. When the claim is draining, the
 // node is cordoned, its pods are evicted within their disruption budgets, and the claim
-// is released once none is left.
+// is released once no pod is left.
 //
 // The package never uncordons a node that it did not cordon, never bypasses a
 // disruption budget, and never logs credentials.
@@ -25,7 +25,7 @@ import (
 	"muster.internal/api"
 )
 
-// maxConcurrentDrains is the number of machines synced in parallel, so that a slow one
+// maxConcurrentDrains is the number of machines synced in parallel, so that a slow machine
 // does not delay the rest.
 const maxConcurrentDrains = 8
 
@@ -39,7 +39,7 @@ type Fleet interface {
 }
 
 // An Agent holds muster workload claims on the machines of one Kubernetes cluster.
-// Running two with the same holder and key is harmless.
+// Running two agents with the same holder and key is harmless.
 type Agent struct {
 	Cluster  *Cluster
 	Fleet    Fleet
@@ -105,10 +105,10 @@ func (a *Agent) followNodes(ctx context.Context) {
 	}
 }
 
-func (a *Agent) updateNode(n corev1.Node, gone bool) {
+func (a *Agent) updateNode(n corev1.Node, deleted bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if gone {
+	if deleted {
 		delete(a.kubeNodes, n.Name)
 		return
 	}
@@ -121,14 +121,19 @@ type claimedMachine struct {
 	name  string // for log messages
 	nodes []corev1.Node
 	claim api.Claim
-	keep  bool // keep the workload claim even without Kubernetes nodes, because some node's match is ambiguous
+	// keep retains the workload claim even if nodes is empty. It is set while some Kubernetes node matches
+	// several machines, because that node may be running on this machine.
+	keep bool
 }
 
 // syncAll takes, renews or drains the workload claim of every machine once.
 func (a *Agent) syncAll(ctx context.Context) error {
 	known, err := a.cachedNodes()
-	if err != nil || known == nil {
+	if err != nil {
 		return err
+	}
+	if known == nil {
+		return nil // no Kubernetes node is known yet, and syncing would release every claim
 	}
 	if time.Since(a.fleetFetchedAt) >= fleetRefreshInterval {
 		fleet, err := api.All(ctx, a.Fleet.Nodes, api.NodeFilter{})
@@ -145,13 +150,13 @@ func (a *Agent) syncAll(ctx context.Context) error {
 	var all sync.WaitGroup
 	for range maxConcurrentDrains {
 		all.Go(func() {
-			for h := range queue {
-				a.syncAndLog(ctx, h)
+			for m := range queue {
+				a.syncAndLog(ctx, m)
 			}
 		})
 	}
-	for _, h := range a.groupByMachine(known, live) {
-		queue <- h
+	for _, m := range a.groupByMachine(known, live) {
+		queue <- m
 	}
 	close(queue)
 	all.Wait()
@@ -171,36 +176,36 @@ func (a *Agent) cachedNodes() ([]corev1.Node, error) {
 // groupByMachine groups Kubernetes nodes and muster workload claims by machine.
 func (a *Agent) groupByMachine(known []corev1.Node, live []api.Claim) (work []claimedMachine) {
 	machines := map[string]*claimedMachine{}
-	keep := false
+	anyAmbiguous := false
 	for _, n := range known {
-		m, ambiguous, reason := matchNode(n, a.Label, a.fleet)
-		keep = keep || ambiguous
-		if m.ID == "" {
+		match, ambiguous, reason := matchNode(n, a.Label, a.fleet)
+		anyAmbiguous = anyAmbiguous || ambiguous
+		if match.ID == "" {
 			a.logOnce(n.Name, "Kubernetes node matches no machine in the fleet", "reason", reason)
 			continue
 		}
-		h := machines[m.ID]
-		if h == nil {
-			h = &claimedMachine{claim: api.Claim{NodeID: m.ID}}
-			machines[m.ID] = h
+		m := machines[match.ID]
+		if m == nil {
+			m = &claimedMachine{claim: api.Claim{NodeID: match.ID}}
+			machines[match.ID] = m
 		}
-		h.nodes = append(h.nodes, n)
+		m.nodes = append(m.nodes, n)
 	}
 	for _, c := range live {
 		if c.DiskID != "" {
-			continue
+			continue // only claims on whole machines are synced
 		}
 		if machines[c.NodeID] == nil {
-			machines[c.NodeID] = &claimedMachine{name: c.NodeID, keep: keep}
+			machines[c.NodeID] = &claimedMachine{name: c.NodeID, keep: anyAmbiguous}
 		}
 		machines[c.NodeID].claim = c
 	}
-	for _, h := range machines {
-		slices.SortFunc(h.nodes, func(a, b corev1.Node) int { return strings.Compare(a.Name, b.Name) })
-		for _, n := range h.nodes {
-			h.name = strings.TrimPrefix(h.name+", "+n.Name, ", ")
+	for _, m := range machines {
+		slices.SortFunc(m.nodes, func(a, b corev1.Node) int { return strings.Compare(a.Name, b.Name) })
+		for _, n := range m.nodes { // name the machine after its Kubernetes nodes
+			m.name = strings.TrimPrefix(m.name+", "+n.Name, ", ")
 		}
-		work = append(work, *h)
+		work = append(work, *m)
 	}
 	return work
 }
@@ -218,46 +223,55 @@ func (a *Agent) logOnce(subject, message string, args ...any) {
 }
 
 // syncAndLog syncs one machine and logs a failure.
-func (a *Agent) syncAndLog(ctx context.Context, h claimedMachine) {
-	err := a.syncMachine(ctx, h)
+func (a *Agent) syncAndLog(ctx context.Context, m claimedMachine) {
+	err := a.syncMachine(ctx, m)
 	if err != nil && ctx.Err() == nil {
-		a.logOnce(h.name, "sync failed; retrying", "reason", err)
+		a.logOnce(m.name, "sync failed; retrying", "reason", err)
 	}
 }
 
-func (a *Agent) syncMachine(ctx context.Context, h claimedMachine) (err error) {
+// syncMachine releases the workload claim of a machine that has left the cluster, and takes a claim on a
+// machine that has none. It then drains the machine if muster asks for that, and otherwise renews the claim.
+func (a *Agent) syncMachine(ctx context.Context, m claimedMachine) (err error) {
 	switch {
-	case len(h.nodes) == 0 && h.keep:
-		return a.renewClaim(ctx, h.claim, h.claim.Reason)
-	case len(h.nodes) == 0:
-		if _, err = a.Fleet.ReleaseClaim(ctx, h.claim.ID); err == nil {
-			a.logOnce(h.name, "node left the cluster; released its workload claim")
+	case len(m.nodes) == 0 && m.keep:
+		return a.renewClaim(ctx, m.claim, m.claim.Reason)
+	case len(m.nodes) == 0:
+		if _, err := a.Fleet.ReleaseClaim(ctx, m.claim.ID); err != nil {
+			return err
 		}
-		return err
-	case h.claim.ID == "":
-		if h.claim, err = a.Fleet.AddClaim(ctx, api.CreateClaimRequest{NodeID: h.claim.NodeID, Holder: a.Holder, Reason: "in the cluster as " + h.name, Lease: int(a.Lease / time.Second)}); err != nil {
+		a.logOnce(m.name, "node left the cluster; released its workload claim")
+		return nil
+	case m.claim.ID == "":
+		request := api.CreateClaimRequest{
+			NodeID: m.claim.NodeID,
+			Holder: a.Holder,
+			Reason: "in the cluster as " + m.name,
+			Lease:  int(a.Lease / time.Second),
+		}
+		if m.claim, err = a.Fleet.AddClaim(ctx, request); err != nil {
 			return err
 		}
 	}
-	if h.claim.State == api.ClaimDraining {
-		return a.drain(ctx, h)
+	if m.claim.State == api.ClaimDraining {
+		return a.drain(ctx, m)
 	}
-	return a.holdClaim(ctx, h)
+	return a.holdClaim(ctx, m)
 }
 
 // holdClaim renews the cluster's workload claim on a machine, and removes the cordon of
 // a canceled drain.
-func (a *Agent) holdClaim(ctx context.Context, h claimedMachine) error {
-	for _, n := range h.nodes {
+func (a *Agent) holdClaim(ctx context.Context, m claimedMachine) error {
+	for _, n := range m.nodes {
 		if _, ours := n.Annotations[cordonAnnotation]; !ours {
 			continue
 		}
-		if err := a.Cluster.cordon(ctx, n, ""); err != nil {
-			return err // includes conflicts; the next sync retries
+		if err := a.Cluster.cordon(ctx, n, ""); err != nil { // an empty claim ID uncordons the node
+			return err // this may be a conflict with another update of the node; the next sync retries
 		}
-		a.logOnce(h.name, "drain canceled; uncordoned node", "cordoned", n.Name)
+		a.logOnce(m.name, "drain canceled; uncordoned node", "cordoned", n.Name)
 	}
-	return a.renewClaim(ctx, h.claim, "in the cluster as "+h.name)
+	return a.renewClaim(ctx, m.claim, "in the cluster as "+m.name)
 }
 
 // renewClaim extends a workload claim once a third of its lease has passed, by the
@@ -281,14 +295,14 @@ func (a *Agent) renewClaim(ctx context.Context, c api.Claim, reason string) erro
 
 // drain cordons the machine's Kubernetes nodes and evicts their pods. It releases the
 // workload claim once no pod is left.
-func (a *Agent) drain(ctx context.Context, h claimedMachine) error {
+func (a *Agent) drain(ctx context.Context, m claimedMachine) error {
 	remaining, blocker := 0, ""
-	for _, n := range h.nodes {
+	for _, n := range m.nodes {
 		if !n.Spec.Unschedulable {
-			if err := a.Cluster.cordon(ctx, n, h.claim.ID); err != nil {
+			if err := a.Cluster.cordon(ctx, n, m.claim.ID); err != nil {
 				return err
 			}
-			a.logOnce(h.name, "drain requested; cordoned node", "reason", h.claim.StateReason)
+			a.logOnce(m.name, "drain requested; cordoned node", "reason", m.claim.StateReason)
 		}
 		pods, blocked, err := a.evictPods(ctx, n.Name)
 		if err != nil {
@@ -301,13 +315,13 @@ func (a *Agent) drain(ctx context.Context, h claimedMachine) error {
 	}
 	if remaining > 0 {
 		text := drainProgress(remaining, blocker)
-		a.logOnce(h.name, "draining", "left", text)
-		return a.renewClaim(ctx, h.claim, text)
+		a.logOnce(m.name, "draining", "left", text)
+		return a.renewClaim(ctx, m.claim, text)
 	}
-	if _, err := a.Fleet.ReleaseClaim(ctx, h.claim.ID); err != nil {
+	if _, err := a.Fleet.ReleaseClaim(ctx, m.claim.ID); err != nil {
 		return err
 	}
-	a.logOnce(h.name, "node drained; released its workload claim", "claim", h.claim.ID)
+	a.logOnce(m.name, "node drained; released its workload claim", "claim", m.claim.ID)
 	return nil
 }
 
@@ -328,7 +342,7 @@ func (a *Agent) evictPods(ctx context.Context, name string) (remaining int, bloc
 		}
 		var rejection *apierrors.StatusError
 		switch err := a.Cluster.evict(ctx, p); {
-		case err == nil || apierrors.IsNotFound(err):
+		case err == nil, apierrors.IsNotFound(err): // the pod is being evicted, or is already gone
 		case errors.As(err, &rejection):
 			blocker = "cannot evict " + p.Namespace + "/" + p.Name + ": " + err.Error()
 			if details := rejection.Status().Details; details != nil {

@@ -39,7 +39,7 @@ func newCluster(config *rest.Config) (*Cluster, error) {
 	config.APIPath, config.GroupVersion = "/api", &corev1.SchemeGroupVersion
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	config.UserAgent = "muster"
-	config.QPS = -1 // maxConcurrentDrains limits the load
+	config.QPS = -1 // disable client-side rate limiting; maxConcurrentDrains already limits the load
 	core, err := rest.RESTClientFor(config)
 	return &Cluster{core: core}, err
 }
@@ -50,15 +50,17 @@ func (c *Cluster) get(resource string, options metav1.ListOptions) *rest.Request
 
 // listNodes returns all nodes and the resource version to watch from.
 func (c *Cluster) listNodes(ctx context.Context) (nodes []corev1.Node, version string, err error) {
-	for options := (metav1.ListOptions{Limit: pageSize}); ; {
+	options := metav1.ListOptions{Limit: pageSize}
+	for {
 		var page corev1.NodeList
 		if err := c.get("nodes", options).Timeout(requestTimeout).Do(ctx).Into(&page); err != nil {
 			return nil, "", err
 		}
 		nodes = append(nodes, page.Items...)
-		if options.Continue = page.Continue; options.Continue == "" {
+		if page.Continue == "" {
 			return nodes, page.ResourceVersion, nil
 		}
+		options.Continue = page.Continue
 	}
 }
 
@@ -84,15 +86,17 @@ func (c *Cluster) watchNodes(ctx context.Context, version string, f func(n corev
 
 // listPods returns the pods that are bound to a node.
 func (c *Cluster) listPods(ctx context.Context, node string) (pods []corev1.Pod, err error) {
-	for options := (metav1.ListOptions{Limit: pageSize, FieldSelector: "spec.nodeName=" + node}); ; {
+	options := metav1.ListOptions{Limit: pageSize, FieldSelector: "spec.nodeName=" + node}
+	for {
 		var page corev1.PodList
 		if err := c.get("pods", options).Timeout(requestTimeout).Do(ctx).Into(&page); err != nil {
 			return nil, err
 		}
 		pods = append(pods, page.Items...)
-		if options.Continue = page.Continue; options.Continue == "" {
+		if page.Continue == "" {
 			return pods, nil
 		}
+		options.Continue = page.Continue
 	}
 }
 

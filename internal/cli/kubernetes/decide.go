@@ -15,20 +15,22 @@ import (
 // system UUID, then by hostname. An ambiguous match returns no node, because draining
 // the wrong machine is worse than draining none.
 func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, ambiguous bool, reason string) {
-	one := func(is func(m api.Node) bool) (api.Node, int) {
+	// search returns the last node that matches, and the number of matches.
+	search := func(matches func(m api.Node) bool) (api.Node, int) {
 		var last api.Node
 		count := 0
 		for _, m := range all {
-			if m.State != api.NodeDecommissioned && is(m) {
+			if m.State != api.NodeDecommissioned && matches(m) {
 				last = m
 				count++
 			}
 		}
 		return last, count
 	}
+
 	value := strings.ToLower(n.Labels[label])
 	if value != "" {
-		m, count := one(func(m api.Node) bool {
+		m, count := search(func(m api.Node) bool {
 			return m.ID == value || m.ServerUUID == value || strings.ToLower(m.Hostname) == value
 		})
 		if count == 1 {
@@ -36,18 +38,22 @@ func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, amb
 		}
 		return api.Node{}, count > 1, fmt.Sprintf("its label %s=%s matches the ID, UUID or hostname of %d nodes", label, value, count)
 	}
+
 	if uuid, err := api.ParseUUID(n.Status.NodeInfo.SystemUUID); err == nil {
-		if m, count := one(func(m api.Node) bool { return m.ServerUUID == uuid || m.ServerUUID == api.SwapUUID(uuid) }); count == 1 {
+		// Programs disagree about the byte order of an SMBIOS UUID, so both orders match.
+		m, count := search(func(m api.Node) bool { return m.ServerUUID == uuid || m.ServerUUID == api.SwapUUID(uuid) })
+		if count == 1 {
 			return m, false, ""
 		}
 	}
+
 	names := []string{strings.ToLower(n.Name)}
 	for _, a := range n.Status.Addresses {
 		if a.Type == corev1.NodeHostName {
 			names = append(names, strings.ToLower(a.Address))
 		}
 	}
-	m, count := one(func(m api.Node) bool {
+	m, count := search(func(m api.Node) bool {
 		return m.Hostname != "" && slices.Contains(names, strings.ToLower(m.Hostname))
 	})
 	if count == 1 {
@@ -59,7 +65,9 @@ func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, amb
 // mustEvict reports whether a drain has to evict p. DaemonSet pods, mirror pods and
 // finished pods stay.
 func mustEvict(p corev1.Pod) bool {
-	if _, is := p.Annotations[corev1.MirrorPodAnnotationKey]; is || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
+	_, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]
+	isFinished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+	if isMirror || isFinished {
 		return false
 	}
 	controller := metav1.GetControllerOf(&p)
@@ -76,8 +84,9 @@ func drainProgress(pods int, blocker string) string {
 	if blocker != "" {
 		text += "; " + blocker
 	}
-	if len(text) > 512 {
-		text = strings.ToValidUTF8(text[:509], "") + "…"
+	const maxBytes, ellipsis = 512, "…"
+	if len(text) > maxBytes {
+		text = strings.ToValidUTF8(text[:maxBytes-len(ellipsis)], "") + ellipsis
 	}
 	return api.OneLine(text)
 }

@@ -26,18 +26,20 @@ func Open(file, context string) (*Cluster, error) {
 func loadCluster(file, context string) (*Cluster, error) {
 	kubeconfig, err := (&clientcmd.ClientConfigLoadingRules{ExplicitPath: file}).Load()
 	if err != nil {
-		// The parser's error could quote a secret.
+		// The parser's error is not returned, because it could quote a secret from the file.
 		return nil, errors.New(`invalid format; check it with "kubectl config view"`)
 	}
 	config, err := clientcmd.NewNonInteractiveClientConfig(*kubeconfig, context, &clientcmd.ConfigOverrides{}, nil).ClientConfig()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
+	}
+	hasCertificate := config.CertFile != "" || config.CertData != nil
+	switch {
 	case !strings.HasPrefix(config.Host, "https://"):
 		return nil, fmt.Errorf("server %.80q must start with https://", config.Host)
 	case config.Insecure:
 		return nil, errors.New("insecure-skip-tls-verify is not allowed; set certificate-authority instead")
-	case config.BearerToken == "" && config.CertFile == "" && config.CertData == nil && config.ExecProvider == nil:
+	case config.BearerToken == "" && !hasCertificate && config.ExecProvider == nil:
 		return nil, errors.New("the context's user has no token, client certificate or exec plugin")
 	}
 	return newCluster(config)

@@ -39,7 +39,7 @@ can end a claim held by someone else, with "muster module claim release --force"
 // describeClaimTarget names the node or disk that workload claim c is held on.
 func describeClaimTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, c api.Claim) string {
 	if c.DiskID != "" {
-		found, _ := f.Disks(ctx, api.DiskFilter{Search: c.DiskID}) // without a name, the ID will do
+		found, _ := f.Disks(ctx, api.DiskFilter{Search: c.DiskID}) // on an error, the disk's ID is shown instead
 		return "disk " + claimedDisk(c, found.Items) + " of node " + a.NodeTitle(ctx, f, c.NodeID)
 	}
 	return "node " + a.NodeTitle(ctx, f, c.NodeID)
@@ -55,7 +55,7 @@ func claimedDisk(c api.Claim, disks []api.NodeDisk) string {
 	return c.DiskID
 }
 
-// formatClaimEnd returns when a live workload claim expires, or how an ended one ended.
+// formatClaimEnd returns when a live workload claim expires, or else the reason that the claim ended.
 func formatClaimEnd(a *cmdutil.App, c api.Claim) string {
 	if !c.Live() {
 		return string(c.Ended)
@@ -63,22 +63,22 @@ func formatClaimEnd(a *cmdutil.App, c api.Claim) string {
 	return formatClaimRemaining(a, c, "in ")
 }
 
-// formatClaimRemaining returns the time left on a workload claim's lease, prefixed by
-// in. An overdue claim is either in a grace period or about to expire.
-func formatClaimRemaining(a *cmdutil.App, c api.Claim, in string) string {
-	switch more := c.Deadline(a.Now()).Sub(a.Now()); {
-	case more <= 0:
+// formatClaimRemaining returns the time left on a workload claim's lease, after a prefix such as "in ".
+// If the lease has run out, it describes the claim's grace period, or returns "now" if there is none.
+func formatClaimRemaining(a *cmdutil.App, c api.Claim, prefix string) string {
+	switch remaining := c.Deadline(a.Now()).Sub(a.Now()); {
+	case remaining <= 0:
 		return "now"
 	case c.ExpiresAt.After(a.Now()):
-		return in + display.Remaining(more)
+		return prefix + display.Remaining(remaining)
 	default:
-		return "overdue, extended by " + display.Remaining(more)
+		return "overdue, extended by " + display.Remaining(remaining)
 	}
 }
 
 func claimLs(a *cmdutil.App) *cobra.Command {
-	var f api.ClaimFilter
-	var on string
+	var filter api.ClaimFilter
+	var node string
 	var untilChanged bool
 	c := &cobra.Command{
 		Use:        "ls [CLAIM]",
@@ -87,42 +87,46 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 		Example: `  muster module claim ls
   muster module claim ls --node 8CX2P53 --all
   muster module claim ls 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
-		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, args []string) (err error) {
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
 			switch {
 			case len(args) == 0 && untilChanged:
 				return cmdutil.Usagef("--until-changed requires CLAIM")
-			case len(args) > 0 && on+f.Holder != "":
+			case len(args) > 0 && (node != "" || filter.Holder != ""):
 				return cmdutil.Usagef("--node and --holder filter the list, and cannot be used with CLAIM")
 			case len(args) > 0:
-				return showClaim(c.Context(), a, fl, args[0], untilChanged)
+				return showClaim(c.Context(), a, f, args[0], untilChanged)
 			}
-			if f.NodeID, err = find.NodeID(c.Context(), fl, on); err != nil {
+			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
 				return err
 			}
-			cs, err := api.All(c.Context(), fl.Claims, f)
-			if err == nil && len(cs) == 0 && f.Holder != "" {
-				err = checkHolder(c.Context(), fl, f.Holder)
-			}
+			claims, err := api.All(c.Context(), f.Claims, filter)
 			if err != nil {
 				return err
+			}
+			if len(claims) == 0 && filter.Holder != "" {
+				if err := checkHolder(c.Context(), f, filter.Holder); err != nil {
+					return err
+				}
 			}
 			return cmdutil.List[api.Claim]{
 				Columns: []string{"HOLDER", "ON", "CLAIM", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"},
 				Row: func(k api.Claim) []any {
-					return []any{k.Holder, describeClaimTarget(c.Context(), a, fl, k), api.ShortID(k.ID), k.State, k.Since, formatClaimEnd(a, k), k.Reason, k.StateReason}
+					return []any{k.Holder, describeClaimTarget(c.Context(), a, f, k), api.ShortID(k.ID), k.State, k.Since,
+						formatClaimEnd(a, k), k.Reason, k.StateReason}
 				},
 				Name:  func(k api.Claim) string { return k.ID },
 				Empty: "no claims found",
-			}.Print(a, cs)
+			}.Print(a, claims)
 		}),
 	}
-	c.Flags().StringVar(&on, "node", "", "list only claims on this node and its disks")
-	c.Flags().StringVar(&f.Holder, "holder", "", "filter by holder")
-	c.Flags().BoolVar(&f.Ended, "all", false, "include ended claims, which are kept for 30 days")
+	c.Flags().StringVar(&node, "node", "", "list only claims on this node and its disks")
+	c.Flags().StringVar(&filter.Holder, "holder", "", "filter by holder")
+	c.Flags().BoolVar(&filter.Ended, "all", false, "include ended claims, which are kept for 30 days")
 	c.Flags().BoolVar(&untilChanged, "until-changed", false, "with CLAIM: wait until its state changes")
 	return c
 }
 
+// showClaim prints a claim. With untilChanged, it first waits until the claim changes its state or ends.
 func showClaim(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string, untilChanged bool) error {
 	id, err := findClaim(ctx, f, ref)
 	if err != nil {
@@ -132,19 +136,24 @@ func showClaim(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string,
 	if err != nil {
 		return err
 	}
-	for was := k.State; untilChanged && k.Live() && k.State == was; {
-		if k, err = f.Claim(ctx, id, api.ClaimWait{Unless: was, Wait: time.Minute}); err != nil {
-			return err
+	if untilChanged {
+		for initial := k.State; k.Live() && k.State == initial; {
+			if k, err = f.Claim(ctx, id, api.ClaimWait{Unless: initial, Wait: time.Minute}); err != nil {
+				return err
+			}
 		}
 	}
 	return a.PrintResult(k, func(w io.Writer) {
-		a.PrintFields(w, "claim", k.ID, "holder", k.Holder, "on", describeClaimTarget(ctx, a, f, k), "reason", k.Reason, "state", k.State, "since", k.Since,
-			"message", k.StateReason, "expires", formatClaimEnd(a, k), "created", k.CreatedAt, "by", k.CreatedBy)
+		a.PrintFields(w, "claim", k.ID, "holder", k.Holder, "on", describeClaimTarget(ctx, a, f, k), "reason", k.Reason,
+			"state", k.State, "since", k.Since, "message", k.StateReason, "expires", formatClaimEnd(a, k),
+			"created", k.CreatedAt, "by", k.CreatedBy)
 	})
 }
 
-func leaseVar(c *cobra.Command, to *cmdutil.DurationFlag, otherwise string) {
-	cmdutil.DurationVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration, at most 24h (default "+otherwise+")")
+// leaseVar adds the flag --for, which sets the duration of a claim's lease.
+func leaseVar(c *cobra.Command, lease *cmdutil.DurationFlag, defaultText string) {
+	cmdutil.DurationVar(c.Flags(), lease, "for", api.MinClaimLease, api.MaxClaimLease,
+		"lease duration, at most 24h (default "+defaultText+")")
 }
 
 func claimAdd(a *cmdutil.App) *cobra.Command {
@@ -185,19 +194,18 @@ func findNodeOrDisk(ctx context.Context, f cmdutil.Fleet, ref string) (nodeID, d
 	if !api.IsCode(err, api.CodeNotFound) {
 		return n.ID, "", err
 	}
-	d, e := find.Disk(ctx, f, ref)
-	if api.IsCode(e, api.CodeNotFound) {
+	d, err := find.Disk(ctx, f, ref)
+	if api.IsCode(err, api.CodeNotFound) {
 		return "", "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster machine ls, muster disk ls")
 	}
-	return "", d.ID, e
+	return "", d.ID, err
 }
 
 // findClaim resolves the ID or ID prefix of a workload claim.
 func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return find.ByIDPrefix("claim", "muster module claim ls --all", ref, func() ([]api.Claim, error) {
 		return api.All(ctx, f.Claims, api.ClaimFilter{Ended: true, Search: strings.TrimSpace(ref)})
-	},
-		func(c api.Claim) string { return c.ID })
+	}, func(c api.Claim) string { return c.ID })
 }
 
 // claimPrinter returns a function that prints the result of an API call on a workload
@@ -211,12 +219,14 @@ func claimPrinter(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) func(api
 	}
 }
 
+// printClaim prints a claim's state in one line. on names the claimed node or disk.
 func printClaim(a *cmdutil.App, w io.Writer, k api.Claim, on string) {
 	switch {
 	case !k.Live():
 		fmt.Fprintf(w, "claim %s by %s on %s ended: %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason))
 	case k.State == api.ClaimDraining:
-		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason), formatClaimRemaining(a, k, "in "))
+		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n",
+			k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason), formatClaimRemaining(a, k, "in "))
 	default:
 		fmt.Fprintf(w, "claim %s by %s on %s is active for %s\n", k.ID, display.Clean(k.Holder), on, display.Remaining(k.ExpiresAt.Sub(a.Now())))
 	}
@@ -287,29 +297,35 @@ func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim, disks ...api.NodeD
 		return "node " + api.ShortID(k.NodeID)
 	}
 	for _, k := range cs {
-		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", display.Clean(k.Holder), claimed(k), a.RelativeTime(&k.Since), cmdutil.OrDash(k.Reason), formatClaimRemaining(a, k, "for another "))
+		holder, reason, since := display.Clean(k.Holder), cmdutil.OrDash(k.Reason), a.RelativeTime(&k.Since)
 		switch {
 		case k.Ended == api.ClaimGone:
-			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", display.Clean(k.Holder), claimed(k))
+			fmt.Fprintf(w, "%s had claimed %s; the claim was not waited for\n", holder, claimed(k))
 		case k.State == api.ClaimDraining:
-			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", display.Clean(k.Holder), claimed(k), cmdutil.OrDash(k.Reason), a.RelativeTime(&k.Since), formatClaimRemaining(a, k, "in "))
+			fmt.Fprintf(w, "waiting for %s to drain %s (%s), requested %s; the claim expires %s\n",
+				holder, claimed(k), reason, since, formatClaimRemaining(a, k, "in "))
+		default:
+			fmt.Fprintf(w, "%s claims %s (since %s; %s), %s\n",
+				holder, claimed(k), since, reason, formatClaimRemaining(a, k, "for another "))
 		}
-		fmt.Fprintln(w, what)
 	}
 }
 
-// checkHolder returns an error unless a holder has a claim, which may have ended. The API accepts any
-// holder, because a scheduler lists its claims before it has made one.
+// checkHolder catches a mistyped --holder: it returns an error unless the holder has a live or ended claim.
+// The API itself accepts any holder, because a new scheduler lists its claims before it has made any.
 func checkHolder(ctx context.Context, f cmdutil.Fleet, holder string) error {
 	page, err := f.Claims(ctx, api.ClaimFilter{Holder: holder, Ended: true})
-	if err != nil || len(page.Items) > 0 {
+	if err != nil {
 		return err
+	}
+	if len(page.Items) > 0 {
+		return nil
 	}
 	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster module claim ls --all")
 }
 
-func completeClaims(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: now.ReadOnly})
+func completeClaims(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: req.ReadOnly})
 	return cmdutil.Candidates(all, func(c api.Claim) (string, string) {
 		return c.ID, c.Holder + " on " + api.ShortID(cmp.Or(c.DiskID, c.NodeID))
 	}), err
@@ -320,11 +336,11 @@ func completeHolders(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionR
 	return cmdutil.Candidates(all, func(c api.Claim) (string, string) { return c.Holder, "" }), err
 }
 
-func completeNodesAndDisks(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	nodes, err := cmdutil.CompleteNodes(ctx, f, now)
+func completeNodesAndDisks(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	nodes, err := cmdutil.CompleteNodes(ctx, f, req)
 	if err != nil {
 		return nil, err
 	}
-	disks, err := cmdutil.CompleteDisks(ctx, f, now)
+	disks, err := cmdutil.CompleteDisks(ctx, f, req)
 	return append(nodes, disks...), err
 }

@@ -13,10 +13,11 @@ type kubernetesOptions struct {
 	lease                        cmdutil.DurationFlag
 }
 
-// claimKubernetes is a service for servers. It is left out of the builds for other systems,
-// where the Kubernetes client would be the largest dependency.
+// claimKubernetes returns the command "muster module claim kubernetes". The command is meant to run as a
+// service on a server, so it works only on Linux. That keeps the large Kubernetes client out of the
+// builds for other systems.
 func claimKubernetes(a *cmdutil.App) *cobra.Command {
-	o := kubernetesOptions{lease: 600}
+	o := kubernetesOptions{lease: 600} // in seconds
 	c := &cobra.Command{
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
 		Short: "Make muster drain a Kubernetes cluster's nodes before it removes them",

@@ -14,14 +14,22 @@ import (
 const kubernetesInterval = 5 * time.Second
 
 func runKubernetesAgent(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, o kubernetesOptions) error {
-	k, err := kubernetes.Open(o.file, o.context)
+	cluster, err := kubernetes.Open(o.file, o.context)
 	if err != nil {
 		return err
 	}
-	var lines slog.Handler = slog.NewTextHandler(a.Stderr, nil)
+	var handler slog.Handler = slog.NewTextHandler(a.Stderr, nil)
 	if a.Output == "json" {
-		lines = slog.NewJSONHandler(a.Stderr, nil)
+		handler = slog.NewJSONHandler(a.Stderr, nil)
 	}
-	agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: o.holder, Label: o.label, Lease: time.Duration(o.lease) * time.Second, Interval: kubernetesInterval, Log: slog.New(lines)}
+	agent := kubernetes.Agent{
+		Cluster:  cluster,
+		Fleet:    f,
+		Holder:   o.holder,
+		Label:    o.label,
+		Lease:    time.Duration(o.lease) * time.Second,
+		Interval: kubernetesInterval,
+		Log:      slog.New(handler),
+	}
 	return agent.Run(ctx)
 }

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// cmdutil.LinuxOnly keeps this from being called.
+// runKubernetesAgent is never called, because cmdutil.LinuxOnly refuses its command on other systems.
 func runKubernetesAgent(context.Context, *cmdutil.App, cmdutil.Fleet, kubernetesOptions) error {
 	return errors.ErrUnsupported
 }

@@ -111,12 +111,13 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if err != nil {
 				return err
 			}
-			had, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
+
+			existing, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
 			if err != nil {
 				return err
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
-			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
+			isNew := !slices.ContainsFunc(existing, func(old api.ModuleVersion) bool { return old.Name == m.Name })
 			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
@@ -129,11 +130,13 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if !storeOnly {
 				a.WarnIfPlanningStopped(c.Context(), f)
 			}
-			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
-				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
+
+			isUnchanged := slices.ContainsFunc(existing, func(old api.ModuleVersion) bool {
+				return old.Name == v.Name && old.Version == v.Version && old.Desired == v.Desired
 			})
-			return a.PrintResultAndWait(c.Context(), v, rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version}), func(w io.Writer) {
-				if same {
+			isRolledOut := rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version})
+			return a.PrintResultAndWait(c.Context(), v, isRolledOut, func(w io.Writer) {
+				if isUnchanged {
 					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
 				}
 				printModuleResult(a, w, v)
@@ -149,11 +152,11 @@ every placement is verified, and fails if the rollout does or the module is unhe
 }
 
 func printModuleResult(a *cmdutil.App, w io.Writer, v api.ModuleVersion) {
-	is := "is stored but not desired"
+	state := "is stored but not desired"
 	if v.Desired {
-		is = "is desired: " + display.Clean(v.Place)
+		state = "is desired: " + display.Clean(v.Place)
 	}
-	fmt.Fprintf(w, "%s version %d %s\n", display.Clean(v.Name), v.Version, is)
+	fmt.Fprintf(w, "%s version %d %s\n", display.Clean(v.Name), v.Version, state)
 	a.PrintNotes(v.Notes)
 }
 
@@ -196,11 +199,11 @@ at any version. ROLLOUT is the state of the module's latest rollout.`,
 func printModules(a *cmdutil.App, w io.Writer, vs []api.ModuleVersion) {
 	rows := make([][]any, len(vs))
 	for i, v := range vs {
-		wanted := a.Colorize(cmdutil.Dim, "no")
+		desired := a.Colorize(cmdutil.Dim, "no")
 		if v.Desired {
-			wanted = a.Colorize(cmdutil.Green, "yes")
+			desired = a.Colorize(cmdutil.Green, "yes")
 		}
-		rows[i] = []any{v.Name, v.Version, wanted, v.Place, v.AddedAt, v.AddedBy}
+		rows[i] = []any{v.Name, v.Version, desired, v.Place, v.AddedAt, v.AddedBy}
 	}
 	a.PrintTable(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
 }
@@ -226,7 +229,7 @@ With --shipped, print a built-in module, with its scripts included.`,
 				return err
 			}
 			i := slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Version == version })
-			if version == 0 {
+			if version == 0 { // show the desired version, or else the newest, which is listed first
 				i = max(0, slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Desired }))
 			}
 			if i < 0 || i >= len(vs) {
@@ -235,6 +238,8 @@ With --shipped, print a built-in module, with its scripts included.`,
 			if a.Structured() {
 				return a.WriteStructured(a.Stdout, vs[i])
 			}
+
+			// Above the definition, comments list the versions and any warnings that the placements report.
 			var header strings.Builder
 			printModules(a, &header, vs)
 			if vs[i].Document.Commands().Warnings != nil {
@@ -252,6 +257,7 @@ With --shipped, print a built-in module, with its scripts included.`,
 			return printDefinition(a, header.String(), *vs[i].Document)
 		}),
 	}
+	// A built-in module is printed without connecting to the control plane or resolving its name there.
 	showStored := find.FirstArgument(a, find.Module, c).RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if builtin {
@@ -299,7 +305,8 @@ After a rollback, selecting the version that was restored acknowledges it, so th
 				return err
 			}
 			a.WarnIfPlanningStopped(c.Context(), f)
-			return a.PrintResultAndWait(c.Context(), v, rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version}), func(w io.Writer) { printModuleResult(a, w, v) })
+			isRolledOut := rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version})
+			return a.PrintResultAndWait(c.Context(), v, isRolledOut, func(w io.Writer) { printModuleResult(a, w, v) })
 		}),
 	}
 }
@@ -335,33 +342,35 @@ be removed while another depends on it.`,
 	return a.Complete(c, cmdutil.CompleteDesiredModules, "NAME")
 }
 
-func completeModulesAndPlacements(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	placements, err := cmdutil.CompletePlacements(ctx, f, now)
+func completeModulesAndPlacements(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	placements, err := cmdutil.CompletePlacements(ctx, f, req)
 	if err != nil {
 		return nil, err
 	}
-	modules, _ := cmdutil.CompleteModules(ctx, f, now) // an operator with a selector cannot list them
+	// The error is ignored, because an operator who is limited by a selector may not list modules.
+	modules, _ := cmdutil.CompleteModules(ctx, f, req)
 	return append(modules, placements...), nil
 }
 
 // completeVersions completes the versions of the module given as the first argument.
-func completeVersions(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	if len(now.Args) == 0 {
+func completeVersions(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	if len(req.Args) == 0 {
 		return nil, nil
 	}
-	vs, err := api.All(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: now.Args[0]})
+	vs, err := api.All(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: req.Args[0]})
 	var words []string
 	for _, v := range vs {
-		is := "added by " + display.Clean(v.AddedBy)
+		description := "added by " + display.Clean(v.AddedBy)
 		if v.Desired {
-			is = "desired"
+			description = "desired"
 		}
-		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+is)
+		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+description)
 	}
 	return words, err
 }
 
-// ModuleIsRemoved waits until a module has no placements left, and the agents have confirmed that.
+// ModuleIsRemoved returns the condition that a module has no placements left, and that the agents have
+// confirmed the removal of each placement.
 func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.Exit{Purpose: "to keep the module", Command: "module add FILE"})
@@ -373,8 +382,11 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 			return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
 		}
 		target, err := f.Blueprint(ctx, "target")
-		if api.IsCode(err, api.CodeNotFound) { // nothing was ever planned
+		if api.IsCode(err, api.CodeNotFound) { // no blueprint has ever been created
 			return "", nil
+		}
+		if err != nil {
+			return "", err
 		}
 		for _, n := range target.Blueprint.Nodes {
 			for _, p := range n.Placements {
@@ -385,11 +397,11 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 				}
 			}
 		}
-		return "", err
+		return "", nil
 	}
 }
 
-// Entries of lists, each with its health.
+// The items of "muster module ls" and "muster module placements": each is a record together with its status.
 type (
 	moduleEntry struct {
 		api.ModuleVersion
@@ -415,13 +427,15 @@ func printModuleList(a *cmdutil.App, all []moduleEntry) error {
 		Columns: []string{"MODULE", "VERSION", "DESIRED", "UPDATED", "HEALTHY", "ROLLOUT", "PLACE", "ADDED"},
 		Wide:    []string{"BY"},
 		Row: func(m moduleEntry) []any {
-			row := []any{m.Name, m.Version, a.Colorize(cmdutil.Dim, "no"), "", "", "", m.Place, m.AddedAt, m.AddedBy}
 			if s := m.Status; s != nil {
-				row[2], row[3], row[4], row[5] = s.Desired, s.Updated, healthyCount(*s), s.Rollout
-			} else if m.Desired {
-				row[2] = "yes"
+				return []any{m.Name, m.Version, s.Desired, s.Updated, healthyCount(*s), s.Rollout, m.Place, m.AddedAt, m.AddedBy}
 			}
-			return row
+			// Without a status there are no counts, so only show whether a version is desired.
+			var desired any = a.Colorize(cmdutil.Dim, "no")
+			if m.Desired {
+				desired = "yes"
+			}
+			return []any{m.Name, m.Version, desired, "", "", "", m.Place, m.AddedAt, m.AddedBy}
 		},
 		Empty: "no modules found; write one with muster module init",
 	}.Print(a, all)

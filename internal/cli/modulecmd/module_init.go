@@ -38,7 +38,8 @@ package installs. A copy is in docs/reference/schemas.`,
   muster module init wiki --container docker.io/library/mediawiki:1.43 --port 80 --data /var/www/data > wiki.yaml
   muster module init mail --vm https://images.example.net/debian-13.qcow2 --memory 4GiB --ssh-key ada.pub > mail.yaml`,
 		RunE: func(c *cobra.Command, args []string) (err error) {
-			if d.Name = args[0]; keyFile != "" {
+			d.Name = args[0]
+			if keyFile != "" {
 				if d.SSHKeys, err = a.ReadSSHKeys(keyFile); err != nil {
 					return err
 				}
@@ -79,17 +80,21 @@ package installs. A copy is in docs/reference/schemas.`,
 	return a.CompleteWith(c, cmdutil.Files(), "--ssh-key")
 }
 
-// pinImage sets d.SHA256.
+// pinImage sets d.SHA256 to the hash of the virtual machine's image. It downloads the image to compute
+// that hash, unless checksum is already a SHA-256 hash.
 func pinImage(ctx context.Context, a *cmdutil.App, d *draft.Module, checksum string) (err error) {
+	// Validate the module with a placeholder hash, so that a mistake is reported before a long download.
 	d.SHA256 = strings.Repeat("0", 64)
-	if _, _, err := d.Render(); err != nil { // before a long download
+	if _, _, err := d.Render(); err != nil {
 		return err
 	}
 	bar := cmdutil.NewProgressBar(a, "downloading the image")
 	d.SHA256, err = cloud.Source{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
-	if bar.Finish(); checksum != "" {
-		return err
-	} else if err != nil {
+	bar.Finish()
+	if checksum != "" {
+		return err // the hint and the note below are only for a user who gave no hash
+	}
+	if err != nil {
 		return cmdutil.WithHint(err, "to skip the download, give the image's SHA-256 hash as --checksum")
 	}
 	fmt.Fprintf(a.Stderr, "pinned the image as it was downloaded, with SHA-256 %s\n", d.SHA256)
@@ -100,9 +105,13 @@ func pinImage(ctx context.Context, a *cmdutil.App, d *draft.Module, checksum str
 type mebibytes int64
 
 func (m *mebibytes) Set(text string) error {
+	invalid := errors.New("must be a whole number of MiB, with a unit, such as 512MiB or 2GiB")
 	size, err := units.RAMInBytes(text)
-	if err != nil || size <= 0 || size%units.MiB != 0 {
-		return errors.New("must be a whole number of MiB, with a unit, such as 512MiB or 2GiB")
+	if err != nil {
+		return invalid
+	}
+	if size <= 0 || size%units.MiB != 0 {
+		return invalid
 	}
 	*m = mebibytes(size / units.MiB)
 	return nil

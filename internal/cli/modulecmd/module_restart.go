@@ -15,9 +15,10 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// findRestarted resolves the argument of "module restart". A whole module may have placements outside the
-// limit of an operator with a selector, who must therefore choose one.
-func findRestarted(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string) (find.Workload, error) {
+// findRestartTarget resolves the argument of "muster module restart" to a module or a placement. An operator
+// who is limited by a label selector must name a single placement, because a module may also have
+// placements on nodes outside that selector.
+func findRestartTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string) (find.Workload, error) {
 	if !a.IsLimited(ctx) {
 		return find.ModuleOrPlacement(ctx, f, ref)
 	}
@@ -25,10 +26,13 @@ func findRestarted(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref str
 	return find.Workload{Placement: p}, err
 }
 
+// restartModule requests a rolling restart of all of a module's placements, or cancels that request.
 func restartModule(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, module string, req api.RestartRequest) error {
-	change, done := cmdutil.Change{Action: "restart the placements of module " + module + " in turn"}, "requested"
+	change := cmdutil.Change{Action: "restart the placements of module " + module + " in turn"}
+	verb := "requested"
 	if req.Cancel {
-		change.Action, done = "cancel the restart of module "+module, "canceled"
+		change.Action = "cancel the restart of module " + module
+		verb = "canceled"
 	}
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleRestart, error) {
 		return f.RestartModule(ctx, module, req)
@@ -45,7 +49,7 @@ func restartModule(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, module str
 		for _, p := range r.Placements {
 			names = append(names, p.Name)
 		}
-		fmt.Fprintf(w, "%s the restart of module %s: %s\n", done, module, display.Clean(api.ListSome(names)))
+		fmt.Fprintf(w, "%s the restart of module %s: %s\n", verb, module, display.Clean(api.ListSome(names)))
 		if !req.Cancel && !a.Flags.Wait {
 			fmt.Fprintf(a.Stderr, "progress: muster module explain %s\n", module)
 		}
@@ -60,7 +64,9 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 		if err != nil {
 			return "", err
 		}
-		current := map[string]*api.BlueprintPlacement{} // a guest is found by its own ID, which a migration keeps
+		// Index the module's placements by ID. A virtual machine is indexed by its guest ID instead, because
+		// a live migration keeps that ID but gives the guest a new placement.
+		current := map[string]*api.BlueprintPlacement{}
 		for _, n := range target.Blueprint.Nodes {
 			for i := range n.Placements {
 				if p := &n.Placements[i]; p.Module == r.Module && !p.HasEnded() && !p.IsIncoming() {
@@ -68,7 +74,8 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 				}
 			}
 		}
-		var next *api.BlueprintPlacement
+
+		var next *api.BlueprintPlacement // the placement to name in the progress message
 		finished := 0
 		for _, asked := range r.Placements {
 			p := current[cmp.Or(asked.Guest, asked.ID)]
@@ -79,7 +86,8 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 			switch {
 			case !p.RestartRequested && isVerified(p):
 				finished++
-			case next == nil, next.RestartRequested && !p.RestartRequested: // the others wait for one that has begun
+			case next == nil, next.RestartRequested && !p.RestartRequested:
+				// Prefer a placement whose restart has begun, because the queued placements wait for it.
 				next = p
 			}
 		}
@@ -91,12 +99,15 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 	}
 }
 
-// restartFailure returns why a placement, which is now p or nil, will not complete its restart, or "".
+// restartFailure returns why a placement will not complete its restart, or "" if it has or still may.
+// asked is the placement when the restart was requested. p is its current state, or nil if it has ended.
 func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
 	if p == nil {
 		return "it has ended"
 	}
-	if p.ID != asked.ID { // generations of two nodes cannot be compared
+	if p.ID != asked.ID {
+		// The guest has migrated. RestartedIn is a generation number of the old node, and cannot be
+		// compared with those of the new node.
 		asked.RestartedIn = 0
 	}
 	switch {

@@ -20,8 +20,8 @@ func readShipped(name string) (module.Module, error) {
 	return m.Parse()
 }
 
-// printShipped prints a built-in module so that it can be added. That is its source, with the
-// comments, unless the source refers to other files.
+// printShipped prints a built-in module in a form that "muster module add" accepts. Normally that is the
+// module's source text, with its comments.
 func printShipped(a *cmdutil.App, name string) error {
 	m, err := readShipped(name)
 	if err != nil {
@@ -29,6 +29,8 @@ func printShipped(a *cmdutil.App, name string) error {
 	}
 	source, _ := shipped.Find(name)
 	if _, err := module.ParseDraft(name, source.Text); err != nil && !a.Structured() {
+		// The source does not parse by itself, because it refers to other files. Print the parsed
+		// module, which includes those files, below the source's leading comment.
 		var comment strings.Builder
 		for line := range strings.Lines(string(source.Text)) {
 			text, isComment := strings.CutPrefix(line, "# ")
@@ -42,9 +44,11 @@ func printShipped(a *cmdutil.App, name string) error {
 	return a.PrintResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s", source.Text) })
 }
 
+// showShipped lists the built-in modules with their descriptions.
 func showShipped(a *cmdutil.App) error {
 	all := shipped.All()
-	if a.Output == "name" || a.Output == "csv" { // the descriptions are too long for a table
+	// The default output is not a table, because the descriptions are too long for a column.
+	if a.Output == "name" || a.Output == "csv" {
 		return cmdutil.List[shipped.Module]{
 			Columns: []string{"NAME", "DESCRIPTION"},
 			Row:     func(m shipped.Module) []any { return []any{m.Name, m.What} },
@@ -66,7 +70,7 @@ func completeModuleSource(c *cobra.Command, args []string, _ string) ([]cobra.Co
 		return cmdutil.DocumentExtensions, cobra.ShellCompDirectiveFilterFileExt
 	}
 	return cmdutil.Candidates(shipped.All(), func(m shipped.Module) (string, string) {
-		what, _, _ := strings.Cut(m.What, ".")
-		return m.Name, what
+		firstSentence, _, _ := strings.Cut(m.What, ".")
+		return m.Name, firstSentence
 	}), cobra.ShellCompDirectiveNoFileComp
 }

@@ -51,7 +51,7 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
   muster module placements db-2`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
-			q := q // --watch runs this again
+			q := q // work on a copy, because --watch runs this function repeatedly
 			if len(args) > 0 {
 				if q.Module != "" {
 					return cmdutil.Usagef("--module cannot be used with the name of a module or placement")
@@ -76,8 +76,10 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			if err != nil {
 				return err
 			}
+			// An operator who is limited by a selector cannot read the fleet's list of data left behind.
+			// "muster machine show" gives that operator the same information for each node.
 			var left []api.PlacementData
-			if !a.IsLimited(c.Context()) { // "machine show" has it for each of their nodes
+			if !a.IsLimited(c.Context()) {
 				if left, err = findLeftBehind(c.Context(), f, q.Module, q.Node); err != nil {
 					a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", err.Error())
 				}
@@ -85,9 +87,10 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
 				entries[i] = placementEntry{p, cmdutil.OrZero(p.Status)}
-				entries[i].Status = nil // its fields are at the top level
+				entries[i].Status = nil // the entry already embeds the status, so JSON output would repeat it
 			}
-			slices.SortStableFunc(entries, func(p, q placementEntry) int { // web-2 before web-10
+			// Shorter names come first, so that web-2 sorts before web-10.
+			slices.SortStableFunc(entries, func(p, q placementEntry) int {
 				return cmp.Or(cmp.Compare(p.Module, q.Module), cmp.Compare(len(p.Name), len(q.Name)), cmp.Compare(p.Name, q.Name))
 			})
 			if !a.Structured() {
@@ -112,7 +115,8 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 		Columns: columns,
 		Wide:    []string{"ID", "KIND", "DISK", "CREATED"},
 		Row: func(p placementEntry) []any {
-			row := []any{cmp.Or(p.Name, api.ShortID(p.ID)), p.Module, p.Version, a.Cell(display.State(p.State)) + HeldSuffix(a, p.NodeHeld), p.ChangedAt,
+			state := a.Cell(display.State(p.State)) + HeldSuffix(a, p.NodeHeld)
+			row := []any{cmp.Or(p.Name, api.ShortID(p.ID)), p.Module, p.Version, state, p.ChangedAt,
 				cmdutil.ListedNodeTitle(p.NodeID, p.NodeName), formatPlacementHealth(a, p.PlacementStatus)}
 			if withDNS {
 				row = append(row, p.DNS)
@@ -160,7 +164,8 @@ func placementExplain(a *cmdutil.App) *cobra.Command {
 	}
 }
 
-// explainEach explains the placements of a module to an operator with a selector, who may not see all of it.
+// explainEach explains a module's placements one by one. It serves operators who are limited by a selector:
+// they may see the placements on their own nodes, but not the explanation of the whole module.
 func explainEach(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, w find.Workload) error {
 	var all []api.Explanation
 	for _, p := range w.Placements {
@@ -220,15 +225,30 @@ func formatRetryTime(at *time.Time) string {
 }
 
 func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
-	kind, guest := string(d.Kind), []any(nil)
+	kind := string(d.Kind)
+	var guestFields []any
 	if g := d.Guest; g != nil {
 		kind = "virtual machine"
-		guest = []any{"size", display.GuestSize(*g), "guest disks", strings.Join(display.GuestDisks(*g), ", "), "guest mac", g.MAC, "addresses", display.GuestAddresses(*g)}
+		guestFields = []any{
+			"size", display.GuestSize(*g),
+			"guest disks", strings.Join(display.GuestDisks(*g), ", "),
+			"guest mac", g.MAC,
+			"addresses", display.GuestAddresses(*g),
+		}
 	}
 	state := a.Cell(display.State(d.State)) + ", " + a.Cell(d.ChangedAt)
-	a.PrintFields(w, slices.Concat([]any{"placement", d.ID, "name", d.Name, "module", fmt.Sprintf("%s version %d", d.Module, d.Version), "kind", kind,
-		"state", state, "node", strings.TrimSpace(d.NodeID + " " + d.Hostname)}, guest,
-		[]any{"dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt})...)
+	fields := []any{
+		"placement", d.ID,
+		"name", d.Name,
+		"module", fmt.Sprintf("%s version %d", d.Module, d.Version),
+		"kind", kind,
+		"state", state,
+		"node", strings.TrimSpace(d.NodeID + " " + d.Hostname),
+	}
+	fields = append(fields, guestFields...)
+	fields = append(fields, "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
+	a.PrintFields(w, fields...)
+
 	if request := explain.Request(d); request != "" {
 		fmt.Fprintln(w, display.Clean(request))
 	}
@@ -286,13 +306,16 @@ covers the placements that exist when it starts.
 	return c
 }
 
-// maxHealthReason limits the reason in a table, unless the output is wide.
+// maxHealthReason is the width to which the reason in the HEALTH column is cut, unless the output is wide.
 const maxHealthReason = 60
 
+// formatPlacementHealth returns the HEALTH cell of a placement. Wide output adds the reason for any health
+// other than healthy. Normal output adds it, shortened, only for an unhealthy or flapping placement.
 func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) cmdutil.Styled {
 	text := a.Cell(display.State(cmp.Or(s.Health, "-")))
 	switch {
 	case s.Reason == "" || s.Health == "" || s.Health == api.Healthy:
+		return text
 	case a.Output == "wide":
 		return text + ": " + cmdutil.Plain(s.Reason)
 	case s.Health == api.Unhealthy || s.Health == api.HealthFlapping:
@@ -301,15 +324,15 @@ func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) cmdutil.Styled
 	return text
 }
 
-// PrintHandOvers prints the progress of placements that are being evacuated or forgotten.
+// PrintHandOvers prints the progress of placements whose module is running its "evacuate" or "forget" command.
 func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
 	for _, h := range all {
 		fmt.Fprintf(w, "%s on %s, started %s: %s\n", display.Clean(h.Name), display.Clean(h.NodeName), a.RelativeTime(&h.Since), display.Clean(h.Summary()))
 	}
 }
 
-// HeldSuffix returns the suffix for the state of a node or placement whose registration
-// state keeps it from serving.
+// HeldSuffix returns a suffix such as ", held (disabled)" for the state of a node or placement, if the
+// machine's registration is in a state s other than approved. It returns "" if s is empty.
 func HeldSuffix(a *cmdutil.App, s api.RegistrationState) cmdutil.Styled {
 	if s == "" {
 		return ""

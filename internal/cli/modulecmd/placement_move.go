@@ -47,6 +47,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls 
 	return c
 }
 
+// printMoves prints a table of moves. title returns the name to show for a node ID.
 func printMoves(a *cmdutil.App, all []api.MoveRecord, title func(string) string) error {
 	columns := []string{"PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}
 	if slices.ContainsFunc(all, func(v api.MoveRecord) bool { return v.Migration != nil }) {

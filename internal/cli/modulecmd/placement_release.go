@@ -35,7 +35,7 @@ You must type the module's name, or pass it with --abandon-data.`,
   muster module release db --yes --abandon-data db`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 		RunE: cmdutil.WithResolved(a, find.ModuleOrPlacement, func(c *cobra.Command, f cmdutil.Fleet, w find.Workload) error {
-			all, err := findReleased(c.Context(), f, w)
+			all, err := findDataToRelease(c.Context(), f, w)
 			if err != nil {
 				return err
 			}
@@ -56,11 +56,18 @@ You must type the module's name, or pass it with --abandon-data.`,
 	}
 }
 
-// findReleased returns the data that a release of w gives up. It is never empty.
-func findReleased(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([]api.PlacementData, error) {
+// findDataToRelease returns the data that "muster module release" gives up: the data of one placement, or
+// all data that a module's ended placements have left behind. It returns an error if there is no such data.
+func findDataToRelease(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([]api.PlacementData, error) {
 	if p := w.Placement; w.Module == "" {
-		return []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
-			NodeName: api.NodeTitle(p.NodeID, p.Hostname, ""), Ended: p.Target != nil && p.Target.HasEnded()}}, nil
+		return []api.PlacementData{{
+			Placement: p.ID,
+			Name:      p.Name,
+			Module:    p.Module,
+			Node:      p.NodeID,
+			NodeName:  api.NodeTitle(p.NodeID, p.Hostname, ""),
+			Ended:     p.Target != nil && p.Target.HasEnded(),
+		}}, nil
 	}
 	all, err := findLeftBehind(ctx, f, w.Module, "")
 	if err != nil {
@@ -84,13 +91,15 @@ func printReleased(w io.Writer, r api.ReleasedData) {
 	fmt.Fprintf(w, "gave up the data of %s\n", display.Clean(api.ListData(r.Released)))
 }
 
-// AbandonForRemoval gives up the data that --abandon-data names on a node or disk whose removal has started.
+// AbandonForRemoval gives up the data that the modules named by --abandon-data have on the node or disk
+// in r. Call it after the removal of that node or disk has started.
 func AbandonForRemoval(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.ReleaseDataRequest) error {
 	for _, module := range a.Flags.AbandonData {
 		result, err := f.ReleaseData(ctx, module, r)
 		if err != nil {
 			return fmt.Errorf("the removal has started, but the data of module %s was not abandoned: %w", display.Clean(module), err)
-		} else if len(result.Released) == 0 {
+		}
+		if len(result.Released) == 0 {
 			a.Warn(a.Stderr, "--abandon-data %s had no effect: no data of that module is waiting for a decision there", module)
 		} else {
 			printReleased(a.Stderr, result)
@@ -99,11 +108,14 @@ func AbandonForRemoval(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r a
 	return nil
 }
 
-// findLeftBehind returns the data that a module has left on a node. An empty argument matches any.
+// findLeftBehind returns the data that a module's ended placements have left on a node. An empty module or
+// node matches every module or node.
 func findLeftBehind(ctx context.Context, f cmdutil.Fleet, module, node string) ([]api.PlacementData, error) {
 	health, err := f.FleetHealth(ctx)
 	return slices.DeleteFunc(slices.Clone(health.LeftBehind), func(d api.PlacementData) bool {
-		return node != "" && d.Node != node || module != "" && d.Module != module
+		isOtherNode := node != "" && d.Node != node
+		isOtherModule := module != "" && d.Module != module
+		return isOtherNode || isOtherModule
 	}), err
 }
 

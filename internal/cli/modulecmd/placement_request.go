@@ -38,7 +38,7 @@ A service that another placement needs too, or that the agent does not manage, k
 			if req.Cancel && a.Flags.Wait {
 				return cmdutil.Usagef("--wait cannot be used with --cancel")
 			}
-			w, err := findRestarted(c.Context(), a, f, args[0])
+			w, err := findRestartTarget(c.Context(), a, f, args[0])
 			if err != nil {
 				return err
 			}
@@ -95,28 +95,29 @@ of its module. It keeps its disks, and its CPUs and memory stay reserved.`,
 	}
 }
 
-// findGuestToStop is find.Placement. For a module without guests it says how to stop that, since naming
-// one of its placements would be refused too.
+// findGuestToStop resolves ref like find.Placement. If ref names a module that runs no virtual machines, the
+// error gets a hint on how to stop that module. The usual advice, to name one placement, would not help,
+// because only virtual machines can be stopped individually.
 func findGuestToStop(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
-	d, notOne := find.Placement(ctx, f, ref)
-	if !find.IsOtherKind(notOne) {
-		return d, notOne
+	d, findErr := find.Placement(ctx, f, ref)
+	if !find.IsOtherKind(findErr) {
+		return d, findErr
 	}
 	w, err := find.ModuleOrPlacement(ctx, f, ref)
 	if err != nil {
-		return d, notOne
+		return d, findErr
 	}
 	if len(w.Placements) == 0 {
-		return d, notOne
+		return d, findErr
 	}
 	first, err := f.Placement(ctx, w.Placements[0].ID)
 	if err != nil {
 		return d, err
 	}
 	if first.Guest != nil {
-		return d, notOne
+		return d, findErr
 	}
-	return d, cmdutil.WithHint(notOne, "only guests are stopped one by one; to stop all of this module: muster module rm "+w.Module+" --dry-run")
+	return d, cmdutil.WithHint(findErr, "only guests are stopped one by one; to stop all of this module: muster module rm "+w.Module+" --dry-run")
 }
 
 func guestStart(a *cmdutil.App) *cobra.Command {
@@ -156,26 +157,29 @@ audited. What the guest prints, including the keys that it echoes, is also in it
 	return c
 }
 
-// sendRequest previews and sends a request for placement d, or its cancellation, and waits for it.
+// sendRequest asks to restart, move, stop or start placement d, or cancels that request. It previews the
+// change, calls send to make it, and with --wait waits until the request has taken effect.
 func sendRequest(
-	a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail, what api.PlacementRequest, cancel bool,
+	a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail, request api.PlacementRequest, cancel bool,
 	send func(context.Context) (api.PlacementDetail, error),
 ) error {
 	name := display.Clean(d.Name)
-	change, done := cmdutil.Change{Action: fmt.Sprint(what, " ", name)}, "requested"
+	change := cmdutil.Change{Action: fmt.Sprint(request, " ", name)}
+	verb := "requested"
 	switch {
 	case cancel && a.Flags.Wait:
 		return cmdutil.Usagef("--wait cannot be used with --cancel")
 	case cancel:
-		change.Action, done = fmt.Sprintf("cancel the %s of %s", what, name), "canceled"
+		change.Action = fmt.Sprintf("cancel the %s of %s", request, name)
+		verb = "canceled"
 	}
 	d, err := cmdutil.Perform(a, c, &change, send)
 	if err != nil {
 		return err
 	}
 	a.WarnIfPlanningStopped(c.Context(), f)
-	return a.PrintResultAndWait(c.Context(), &d, isCarriedOut(f, &d, what), func(w io.Writer) {
-		fmt.Fprintf(w, "%s the %s of %s\n", done, what, name)
+	return a.PrintResultAndWait(c.Context(), &d, isCarriedOut(f, &d, request), func(w io.Writer) {
+		fmt.Fprintf(w, "%s the %s of %s\n", verb, request, name)
 		if !cancel && !a.Flags.Wait {
 			fmt.Fprintf(a.Stderr, "progress: muster module explain %s\n", d.ID)
 		}
@@ -183,48 +187,87 @@ func sendRequest(
 }
 
 // isCarriedOut returns the condition that a request for *d has taken effect, and keeps *d up to date.
-func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, what api.PlacementRequest) cmdutil.Condition {
+func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, request api.PlacementRequest) cmdutil.Condition {
+	// The planner has begun the requested restart once RestartedIn, a generation number, exceeds restartedIn.
 	restartedIn := cmdutil.OrZero(d.Target).RestartedIn
-	if !cmdutil.OrZero(d.Target).RestartRequested { // the planner was faster than the response
+	if !cmdutil.OrZero(d.Target).RestartRequested {
+		// The planner took the request before *d was read, so RestartedIn already counts this restart.
 		restartedIn--
 	}
 	return func(ctx context.Context) (string, error) {
 		if d.Target != nil {
 			cmdutil.NoteExit(ctx, work.RequestExit(d.Target))
 		}
-		now, err := f.Placement(ctx, d.ID)
-		if g := now.Guest; err == nil && what != api.RequestMove && g != nil && g.Placement != "" && g.Placement != now.ID {
-			now, err = f.Placement(ctx, g.Placement) // it has moved meanwhile
-			restartedIn = min(restartedIn, 0)
-		}
+		current, err := f.Placement(ctx, d.ID)
 		if err != nil {
 			return "", err
 		}
-		*d = now
-		p, stopped := cmdutil.OrZero(d.Target), cmdutil.OrZero(d.Guest).Stopped
-		ended, reason := d.Target == nil || p.HasEnded(), ""
+		guestPlacement := cmdutil.OrZero(current.Guest).Placement
+		hasMigrated := guestPlacement != "" && guestPlacement != current.ID
+		if hasMigrated && request != api.RequestMove {
+			// Follow the guest to its new placement. The old node's generation number means nothing there.
+			restartedIn = min(restartedIn, 0)
+			if current, err = f.Placement(ctx, guestPlacement); err != nil {
+				return "", err
+			}
+		}
+		*d = current
+
+		p := d.Target
+		ended := p == nil || p.HasEnded()
+		var reason string // why the request has failed, if it has
 		switch {
-		case what == api.RequestMove && ended && d.State != api.PlacementLost:
+		case request == api.RequestMove && ended && d.State != api.PlacementLost:
 			return awaitReplacement(ctx, f, d)
 		case ended:
 			reason = "it has ended"
-		case stopped != (what == api.RequestStop), what == api.RequestMove && !p.MoveRequested,
-			what == api.RequestRestart && !p.RestartRequested && p.RestartedIn <= restartedIn:
+		case isWithdrawn(request, d, restartedIn):
 			reason = "the request was withdrawn"
-		case what == api.RequestStop && p.IsSuspended() && !p.IsStopping(),
-			what == api.RequestStart && isVerified(&p), what == api.RequestRestart && !p.RestartRequested && isVerified(&p):
+		case hasTakenEffect(request, p):
 			return "", nil
-		case !p.RestartRequested && what != api.RequestMove:
+		case !p.RestartRequested && request != api.RequestMove:
 			reason = cmdutil.OrZero(p.Progress).Overdue
 		}
 		if reason != "" {
-			err := fmt.Errorf("the %s of %s has not succeeded: %s", what, display.Clean(d.Name), display.Clean(reason))
+			err := fmt.Errorf("the %s of %s has not succeeded: %s", request, display.Clean(d.Name), display.Clean(reason))
 			return "", cmdutil.WithHint(err, "muster module explain "+d.ID)
 		}
-		return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, d.ID, fmt.Sprintf("%s to %s", d.Name, what))
+		return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, d.ID, fmt.Sprintf("%s to %s", d.Name, request))
 	}
 }
 
+// isWithdrawn reports whether a request for d has been canceled or overridden by another request.
+// d.Target must not be nil. restartedIn is the placement's RestartedIn from before the request.
+func isWithdrawn(request api.PlacementRequest, d *api.PlacementDetail, restartedIn int64) bool {
+	isStopped := cmdutil.OrZero(d.Guest).Stopped
+	switch p := d.Target; {
+	case request == api.RequestStop:
+		return !isStopped
+	case isStopped:
+		return true
+	case request == api.RequestMove:
+		return !p.MoveRequested
+	case request == api.RequestRestart:
+		return !p.RestartRequested && p.RestartedIn <= restartedIn
+	}
+	return false
+}
+
+// hasTakenEffect reports whether p is in the state that a stop, start or restart leads to. It is false for
+// a move, which ends the placement.
+func hasTakenEffect(request api.PlacementRequest, p *api.BlueprintPlacement) bool {
+	switch request {
+	case api.RequestStop:
+		return p.IsSuspended() && !p.IsStopping()
+	case api.RequestStart:
+		return isVerified(p)
+	case api.RequestRestart:
+		return !p.RestartRequested && isVerified(p)
+	}
+	return false
+}
+
+// isVerified reports whether p is declared on its node, has come up, and has no change that awaits verification.
 func isVerified(p *api.BlueprintPlacement) bool {
 	return p.Declared() && p.State != api.PlacementReserved && p.Unverified == nil
 }
