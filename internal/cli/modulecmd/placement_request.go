@@ -272,20 +272,27 @@ func isVerified(p *api.BlueprintPlacement) bool {
 	return p.Declared() && p.State != api.PlacementReserved && p.Unverified == nil
 }
 
-// awaitReplacement waits until the module of a placement that has left its node has none that is starting.
+// awaitReplacement is the last stage of waiting for a move, once the placement old has left its node. It
+// returns a pending message while a replacement is still starting, and an error if that is unhealthy.
 func awaitReplacement(ctx context.Context, f cmdutil.Fleet, old *api.PlacementDetail) (string, error) {
 	all, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: old.Module, State: api.PlacementReserved, WithStatus: true})
+	if err != nil {
+		return "", err
+	}
 	for _, p := range all {
-		if old.Guest != nil && p.Name != old.Name || !p.CreatedAt.After(old.CreatedAt) {
+		// Any newer placement of the module may be the replacement, except that a guest keeps its name.
+		isOtherGuest := old.Guest != nil && p.Name != old.Name
+		if isOtherGuest || !p.CreatedAt.After(old.CreatedAt) {
 			continue
 		}
 		switch s := cmdutil.OrZero(p.Status); s.Health {
 		case api.HealthStopped:
+			continue // a stopped placement will not come up, so do not wait for it
 		case api.Unhealthy:
 			return "", cmdutil.WithHint(errors.New(display.Clean(p.Name+" is unhealthy: "+s.Reason)), "muster module explain "+p.ID)
 		default:
 			return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, p.ID, p.Name+" to come up")
 		}
 	}
-	return "", err
+	return "", nil
 }

@@ -57,19 +57,22 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		fields = append(fields, "window", s.Window.String())
 	}
 	a.PrintFields(w, append(fields, "unavailable", use)...)
+
 	var rows [][]any
 	for _, n := range s.Unavailable {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
 	}
 	a.PrintSection(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
-	a.PrintSection(w, []string{"FAULTY NODE", "SINCE", "NEW PLACEMENTS"},
-		cmdutil.Rows(s.Faulty, func(n api.FaultyNode) []any {
-			if n.Avoided {
-				return []any{n.Node, n.Since, "none"}
-			}
-			return []any{n.Node, n.Since,
-				display.Label{Text: fmt.Sprint("allowed: beyond the limit of ", s.FaultyLimit), Severity: display.Danger}}
-		}))
+
+	rows = cmdutil.Rows(s.Faulty, func(n api.FaultyNode) []any {
+		if n.Avoided {
+			return []any{n.Node, n.Since, "none"}
+		}
+		return []any{n.Node, n.Since,
+			display.Label{Text: fmt.Sprint("allowed: beyond the limit of ", s.FaultyLimit), Severity: display.Danger}}
+	})
+	a.PrintSection(w, []string{"FAULTY NODE", "SINCE", "NEW PLACEMENTS"}, rows)
+
 	rows = nil
 	for _, m := range s.Modules {
 		available := display.Label{Text: fmt.Sprint(m.Available)}
@@ -118,9 +121,14 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 				change.Domain = &domain
 			}
 			if minHealthy != "" {
+				invalid := cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m",
+					minHealthy, display.ShortDuration(api.MaxMinHealthy))
 				d, err := api.ParseDuration(minHealthy)
-				if err != nil || d < 0 || d > api.MaxMinHealthy || d%time.Second != 0 {
-					return cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m", minHealthy, display.ShortDuration(api.MaxMinHealthy))
+				if err != nil {
+					return invalid
+				}
+				if d < 0 || d > api.MaxMinHealthy || d%time.Second != 0 {
+					return invalid
 				}
 				change.MinHealthySeconds = new(int(d / time.Second))
 			}
@@ -151,8 +159,8 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 	return c
 }
 
-// warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has
-// been set, so a failure to check is not the command's failure.
+// warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. It ignores an error
+// in listing the nodes, because the budget has already been set and the command has succeeded.
 func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, label string) {
 	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	if err != nil {

@@ -113,9 +113,11 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 	return c
 }
 
-// confirmPatching sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
+// confirmPatching asks the user for confirmation if change would start recurring patches, and then sets
+// change.Confirm. Any other change of the schedule needs no prompt.
 func confirmPatching(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
 	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
+	// The control plane refuses an unconfirmed change that starts patching, and describes the patch in its error.
 	err := cmdutil.ValidateRequest(c.Context(), request)
 	patch := api.RecurringPatchOf(err)
 	if patch == nil {

@@ -46,7 +46,8 @@ To see what a command would do, run it with --dry-run.`,
 // maxLaterSteps limits the steps that "rollout plan" prints after the first without -o wide.
 const maxLaterSteps = 4
 
-// printSteps prints the steps of a preview. Only -o wide shows their changes to the blueprint.
+// printSteps prints the planner's next step and the later steps of a preview. With -o wide, it also prints
+// how each step changes the blueprint.
 func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	a.PrintPlanReport(w, d.Report)
 	if a.Output == "wide" {
@@ -74,8 +75,8 @@ func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	}
 }
 
-// printLastPlan prints the result of the last planning run, the blockers that it
-// reported and the preview does not, and any delivery failures.
+// printLastPlan prints the result of the last planning run, those of its waits and refusals that the preview
+// does not repeat, and any failures to deliver declarations. title returns the name to show for a node ID.
 func printLastPlan(a *cmdutil.App, w io.Writer, d api.PlanPreview, title func(string) string) {
 	if l := d.Last; l != nil {
 		result := "no changes"
@@ -86,7 +87,10 @@ func printLastPlan(a *cmdutil.App, w io.Writer, d api.PlanPreview, title func(st
 			result += " (seed " + display.Clean(l.Seed) + ")"
 		}
 		fmt.Fprintf(w, "Last plan %s: %s\n", a.RelativeTime(&l.At), result)
-		a.PrintPlanReport(w, api.PlanReport{Waits: explain.LinesExcept(l.Report.Waits, d.Report.Waits), Refused: explain.LinesExcept(l.Report.Refused, d.Report.Refused)})
+		a.PrintPlanReport(w, api.PlanReport{
+			Waits:   explain.LinesExcept(l.Report.Waits, d.Report.Waits),
+			Refused: explain.LinesExcept(l.Report.Refused, d.Report.Refused),
+		})
 	}
 	for _, u := range d.DeliveryFailures {
 		a.Warn(w, "node %s: %s", title(u.NodeID), explain.DeliveryFailure(u))

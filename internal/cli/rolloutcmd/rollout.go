@@ -94,60 +94,81 @@ use its ID.`,
 		Annotations: trait.Set(trait.Async | trait.ReadOnly),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ctx, ref := c.Context(), args[0]
-			var failure error
+			var waitErr error // returned only after the rollout's details have been printed
 			if a.Flags.Wait {
 				done, err := waitForRef(ctx, a, f, ref)
 				if err != nil {
 					return err
 				}
-				if failure = a.WaitUntil(ctx, done); ctx.Err() != nil {
-					return failure
+				waitErr = a.WaitUntil(ctx, done)
+				if ctx.Err() != nil {
+					return waitErr
 				}
 			}
 			d, err := f.Rollout(ctx, ref)
 			if err != nil {
-				return cmp.Or(failure, err)
+				return cmp.Or(waitErr, err)
 			}
 			if err := a.PrintResult(d, func(w io.Writer) { printRolloutDetail(ctx, a, w, f, d) }); err != nil {
 				return err
 			}
-			return cmp.Or(failure, rolloutFailure(d.Rollout), checkNotRolledBack(ctx, f, ref, d.Rollout))
+			if waitErr != nil {
+				return waitErr
+			}
+			if err := rolloutFailure(d.Rollout); err != nil {
+				return err
+			}
+			return checkNotRolledBack(ctx, f, ref, d.Rollout)
 		}),
 	}
 }
 
-// checkNotRolledBack returns an error if ref names a module, and r, its latest rollout,
-// takes back the module's last change without an operator's acknowledgment.
+// checkNotRolledBack returns an error if the argument ref is a module's name, and that module's latest
+// rollout r is a rollback that no operator has acknowledged. The error describes the rollout that failed.
 func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
 	if ref != r.Module || r.RollbackOf == "" || r.Acknowledged {
 		return nil
 	}
 	undone, err := f.Rollout(ctx, r.RollbackOf)
-	return cmp.Or(err, rolloutFailure(undone.Rollout))
+	if err != nil {
+		return err
+	}
+	return rolloutFailure(undone.Rollout)
 }
 
 // waitForRef returns the condition that the rollout named by ref has succeeded. For a
 // module, that is the rollout of its desired version, which may not have started yet.
 func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (cmdutil.Condition, error) {
 	modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
+	if err != nil {
+		return nil, err
+	}
 	i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired })
 	if i < 0 {
-		return WaitForRollout(a, f, &api.Rollout{ID: ref}), err
+		return WaitForRollout(a, f, &api.Rollout{ID: ref}), nil
 	}
 	rolledOut := WaitForModules(a, f, map[string]int64{ref: modules[i].Version})
 	return func(ctx context.Context) (string, error) {
-		if pending, err := rolledOut(ctx); pending != "" || err != nil {
-			return pending, err
+		pending, err := rolledOut(ctx)
+		if err != nil {
+			return "", err
+		}
+		if pending != "" {
+			return pending, nil
 		}
 		d, err := f.Rollout(ctx, ref)
-		return "", cmp.Or(err, checkNotRolledBack(ctx, f, ref, d.Rollout))
-	}, err
+		if err != nil {
+			return "", err
+		}
+		return "", checkNotRolledBack(ctx, f, ref, d.Rollout)
+	}, nil
 }
 
 func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet, d api.RolloutDetail) {
 	undoes := d.RollbackOf
 	if undoes != "" {
-		if failed, err := f.Rollout(ctx, undoes); err == nil { // it may have been pruned
+		// The failed rollout may have been deleted for its age. Then only its ID is shown.
+		if failed, err := f.Rollout(ctx, undoes); err == nil {
 			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), explain.RolloutChange(failed.Rollout), failed.Reason)
 		}
 	}
@@ -174,7 +195,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	}
 }
 
-// printRolloutPlacements prints the placements that need attention first.
+// printRolloutPlacements prints a rollout's placements, starting with those that need attention.
 func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacement) {
 	rows := cmdutil.Rows(display.RolloutPlacements(all), func(p api.RolloutPlacement) []any {
 		return []any{p.Name, p.Node, p.Version, p.Progress, cmdutil.Plain(p.Reason)}
@@ -262,7 +283,8 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 				if err != nil {
 					return err
 				}
-				ref = cmp.Or(d.ID, ref) // the answer must not apply to a later rollout
+				// Use the ID from here on. A module's name could select a newer rollout than the confirmed one.
+				ref = cmp.Or(d.ID, ref)
 				change := cmdutil.Change{Action: "resume the " + d.Title()}
 				if req.Force {
 					change.Action = "force the " + d.Title()
@@ -314,7 +336,7 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 			if err != nil {
 				return err
 			}
-			ref := cmp.Or(d.ID, args[0]) // one that has not started has no ID
+			ref := cmp.Or(d.ID, args[0]) // a rollout that has not started yet has no ID
 			action := "undo the " + d.Title()
 			if d.Kind == api.RolloutModule {
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
@@ -360,7 +382,7 @@ func completeRollouts(ctx context.Context, f cmdutil.Fleet, _ cmdutil.Completion
 	}), err
 }
 
-// printRebootNodes prints the nodes of a reboot rollout, those that need attention first.
+// printRebootNodes prints the nodes of a reboot rollout, starting with those that need attention.
 func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 	rows := cmdutil.Rows(display.RebootNodes(all), func(n api.RolloutNode) []any {
 		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
@@ -368,7 +390,8 @@ func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
 }
 
-// printPatch prints the nodes of a patch rollout, those that need attention first, and the versions that it has fixed.
+// printPatch prints the nodes of a patch rollout, starting with those that need attention. It then prints
+// the package versions that the rollout has pinned, for each set of package sources.
 func printPatch(a *cmdutil.App, w io.Writer, d api.RolloutDetail) {
 	rows := cmdutil.Rows(display.RebootNodes(d.Nodes), func(n api.RolloutNode) []any {
 		return []any{n.Title, n.Step, cmdutil.Plain(cmp.Or(n.Reason, explain.PatchOutcome(n)))}

@@ -20,7 +20,8 @@ import (
 // planner is paused, if a step needs an operator, or if a module that needs no rollout is
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdutil.Condition {
-	left, started := maps.Clone(versions), map[string]bool{}
+	left := maps.Clone(versions) // the modules that are still being waited for
+	started := map[string]bool{} // the modules whose rollout has been seen
 	return func(ctx context.Context) (string, error) {
 		if len(left) == 0 {
 			return "", nil
@@ -29,9 +30,12 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 		if err != nil {
 			return "", err
 		}
-		first := ""
+		firstPending := ""
 		for _, name := range slices.Sorted(maps.Keys(left)) {
-			if !slices.ContainsFunc(modules, func(v api.ModuleVersion) bool { return v.Name == name && v.Version == left[name] && v.Desired }) {
+			isStillDesired := slices.ContainsFunc(modules, func(v api.ModuleVersion) bool {
+				return v.Name == name && v.Version == left[name] && v.Desired
+			})
+			if !isStillDesired {
 				if err := checkReplacedVersion(ctx, f, name, left[name], started[name]); err != nil {
 					return "", err
 				}
@@ -45,9 +49,9 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 			if pending == "" {
 				delete(left, name)
 			}
-			first = cmp.Or(first, pending)
+			firstPending = cmp.Or(firstPending, pending)
 		}
-		return first, nil
+		return firstPending, nil
 	}
 }
 
@@ -66,19 +70,20 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 }
 
 // checkReplacedVersion returns the error for a version that is no longer desired, or nil
-// if its rollout completed first. Unless that rollout was seen to start, a completed one
-// may be from an earlier time that the version was desired.
+// if its rollout completed first. started says whether the caller has seen that rollout. If it has not,
+// a completed rollout does not count, because it may date from an earlier deployment of the same version.
 func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
 	}
-	switch i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); {
-	case i < 0:
-	case all[i].State == api.RolloutRolledBack:
-		return rolloutFailure(all[i])
-	case all[i].State == api.RolloutCompleted && started:
-		return nil
+	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); i >= 0 {
+		if all[i].State == api.RolloutRolledBack {
+			return rolloutFailure(all[i])
+		}
+		if all[i].State == api.RolloutCompleted && started {
+			return nil
+		}
 	}
 	return cmdutil.WithHint(fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show "+name)
 }
@@ -90,13 +95,17 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return "", err
 	}
-	// A rollout that was abandoned belongs to an earlier attempt at this version, or has
-	// changed the desired version since the caller read it.
-	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
+	hasRollout := err == nil && d.To.Version == version
+	// An abandoned rollout is ignored. Either it was an earlier attempt at this version, or the desired
+	// version has changed since the caller read it, which the caller's next poll will notice.
+	isAbandoned := d.State == api.RolloutRolledBack || d.State == api.RolloutSuperseded
+	if hasRollout && !isAbandoned {
 		started[name] = started[name] || d.ID != ""
 		cmdutil.NoteExit(ctx, work.RolloutExit(&d.Rollout))
 		return checkRollout(a, d)
 	}
+
+	// The rollout has not started. Fail if the planner will not start it without an operator.
 	plan, err := f.Plan(ctx)
 	if err != nil {
 		return "", err
@@ -130,7 +139,8 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		if steps := currentSteps(d); len(steps) > 0 {
 			pending += "; " + api.JoinNames(steps)
 		}
-		// Between turns, the counts can stay the same for days, as outside a maintenance window.
+		// While no node is being rebooted, the progress can stand still for days, for example outside a
+		// maintenance window. Tell the user what the next node is waiting for.
 		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })
 		if reason := nextTurnWait(d); !inTurn && reason != "" {
 			pending += "; " + reason
@@ -144,8 +154,9 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	return checkCompletedRollout(a, d)
 }
 
-// nextTurnWait returns why the next turn of a reboot rollout does not begin, or "". The rollout's waits
-// also cover the placements on its nodes, which may wait for something else.
+// nextTurnWait returns why a reboot rollout does not begin with its next node, or "" if it knows no reason.
+// d.Waits also has lines about placements on the rollout's nodes. Those may be unrelated to the rollout,
+// so they are used only as a last resort.
 func nextTurnWait(d api.RolloutDetail) string {
 	if d.Kind != api.RolloutReboot {
 		return ""
@@ -166,7 +177,8 @@ func nextTurnWait(d api.RolloutDetail) string {
 	return ""
 }
 
-// currentSteps says what each node or placement does whose turn it is.
+// currentSteps returns a phrase such as "web-1 is starting" for each node or placement that the rollout
+// is working on now.
 func currentSteps(d api.RolloutDetail) (steps []string) {
 	for _, n := range d.Nodes {
 		if n.Step.InFlight() || n.Step == api.RebootPreparing {
@@ -174,28 +186,33 @@ func currentSteps(d api.RolloutDetail) (steps []string) {
 		}
 	}
 	for _, p := range d.Placements {
-		if p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying {
+		if isBeingUpdated(p) {
 			steps = append(steps, fmt.Sprintf("%s is %s", p.Name, p.Progress))
 		}
 	}
 	return steps
 }
 
-// blockingNeed returns what a person must do for a rollout that has nothing else to do, or nil.
+func isBeingUpdated(p api.RolloutPlacement) bool {
+	return p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying
+}
+
+// blockingNeed returns an error that describes the problem an operator must resolve before the rollout can
+// continue. It returns nil if there is no such problem, or if the rollout still has other work to do.
 func blockingNeed(d api.RolloutDetail) (need error) {
-	isBusy := func(p api.RolloutPlacement) bool {
-		return p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying
-	}
-	if len(d.Next) > 0 || slices.ContainsFunc(d.Placements, isBusy) {
+	if len(d.Next) > 0 || slices.ContainsFunc(d.Placements, isBeingUpdated) {
 		return nil
 	}
 	for _, l := range d.Waits {
 		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.ID == l.Node && n.Step.InFlight() })
 		if d.Kind == api.RolloutReboot && !inTurn && l.Attention == api.AttentionDataWaiting {
-			continue // another request waits for that, since the node is not being drained yet
+			// The rollout has not begun to drain this node, so this wait for the node's data belongs to
+			// some other request, and does not block the rollout.
+			continue
 		}
 		switch l.Attention {
-		case api.AttentionFenceWaiting: // the agent may reconnect, or a BMC may report that the machine is off
+		case api.AttentionFenceWaiting:
+			// This wait can end by itself, if the agent reconnects or a BMC reports that the machine is off.
 			return cmdutil.MayPass("another node: "+l.Text, errors.New(l.Text))
 		case api.AttentionDataWaiting, api.AttentionApplyFailed:
 			need = cmp.Or(need, errors.New(l.Text))
@@ -205,12 +222,14 @@ func blockingNeed(d api.RolloutDetail) (need error) {
 }
 
 // checkCompletedRollout checks that the placements of a completed rollout are healthy
-// now.
+// now. A placement that is stopped, or deferred because its node is disconnected or drained, causes only a
+// warning, unless every placement is deferred.
 func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err error) {
 	var deferred, stopped []api.RolloutPlacement
 	for _, p := range d.Placements {
 		switch p.Progress {
 		case api.ProgressVerified:
+			continue
 		case api.ProgressStopped:
 			stopped = append(stopped, p)
 		case api.ProgressDeferred:
@@ -225,7 +244,9 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 		return pending, nil
 	}
 	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
-		p := deferred[0] // its node may be rebooting, or reconnecting after a restore
+		// No placement could be verified. Fail only if that lasts, because the nodes may just be rebooting,
+		// or reconnecting after the control plane was restored.
+		p := deferred[0]
 		return "", cmdutil.MayPass(fmt.Sprintf("%s on %s: %s", p.Name, p.Node, p.Reason), unhealthyPlacementError(d, p))
 	}
 	for _, p := range append(deferred, stopped...) {
@@ -272,10 +293,10 @@ func rolloutFailure(r api.Rollout) error {
 // rolloutRef returns the shortest argument that selects r while it is active.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
-// checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out,
-// and fails if that is all of them.
+// checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out.
+// It returns an error if the rollout verified no node, or if a patch could not reach some of its nodes.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
-	skipped := map[string][]string{} // many nodes skip the same
+	skipped := map[string][]string{} // the nodes that skipped the same updates share one warning
 	var unrebooted []string
 	for _, n := range r.Nodes {
 		if n.Patch.DeclinedReboot != "" {
@@ -297,7 +318,8 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	if len(unrebooted) > 0 {
 		a.Warn(a.Stderr, "a reboot is still needed on %s; run muster machine reboot --selector reboot_needed=yes", api.ListSome(unrebooted))
 	}
-	if r.Patch != nil && len(r.Deferred) > 0 { // unlike a module, nothing catches up with them later
+	if r.Patch != nil && len(r.Deferred) > 0 {
+		// A node that missed a module's rollout is updated when it reconnects, but a missed patch is not retried.
 		return cmdutil.WithHint(fmt.Errorf("the %s could not reach %s", r.Title(), api.Count(len(r.Deferred), "node")), "muster rollout status "+r.ID)
 	}
 	if r.Verified == 0 {
@@ -321,9 +343,12 @@ func waitForRebootRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdu
 			return WaitForRollout(a, f, &all[i])(ctx)
 		}
 		d, err := f.Rollout(ctx, undone.ID)
-		if err == nil && d.Stopped != "" {
-			err = planningStoppedError(d.Stopped)
+		if err != nil {
+			return "", err
 		}
-		return "the rollback to start", err
+		if d.Stopped != "" {
+			return "", planningStoppedError(d.Stopped)
+		}
+		return "the rollback to start", nil
 	}
 }

@@ -52,7 +52,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with
   muster secret provider add app --replace`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			n.Name = args[0]
-			if err := completeProviderRequest(c, f, &n); err != nil {
+			if err := prepareProviderRequest(c, f, &n); err != nil {
 				return err
 			}
 			var err error
@@ -81,9 +81,9 @@ link-local and cloud metadata addresses are refused unless musterd runs with
 	return c
 }
 
-// completeProviderRequest gives a replacement the provider's kind, and validates n before the
-// operator types a URL.
-func completeProviderRequest(c *cobra.Command, f cmdutil.Fleet, n *api.AddProviderRequest) error {
+// prepareProviderRequest validates n, so that a mistake is reported before the operator types the URL.
+// With --replace and without --kind, it first copies the kind from the existing provider.
+func prepareProviderRequest(c *cobra.Command, f cmdutil.Fleet, n *api.AddProviderRequest) error {
 	if n.Replace && !c.Flags().Changed("kind") {
 		all, err := f.Providers(c.Context())
 		if err != nil {

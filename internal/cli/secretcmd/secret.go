@@ -52,7 +52,7 @@ contain lowercase letters, digits and underscores.`,
 			if err := api.ValidateSecretName(args[0]); err != nil {
 				return err
 			}
-			// The impact comes before the prompt for the value.
+			// Show the impact before prompting for the value. The dry run therefore uses a placeholder value.
 			change := cmdutil.Change{Action: "set secret " + args[0], Request: func(ctx context.Context) error {
 				return cmdutil.ErrorOf(f.SetSecret(ctx, args[0], api.SecretValue{Value: "dry run"}))
 			}}
@@ -64,7 +64,8 @@ contain lowercase letters, digits and underscores.`,
 				return fmt.Errorf("cannot read value: %w", err)
 			}
 			v := api.SecretValue{Value: text}
-			if err := v.Validate(args[0]); err != nil { // Validate before sending: JSON encoding would corrupt invalid UTF-8.
+			// Validate before sending, because JSON encoding would silently replace invalid UTF-8.
+			if err := v.Validate(args[0]); err != nil {
 				return err
 			}
 			s, err := f.SetSecret(c.Context(), args[0], v)
@@ -72,9 +73,11 @@ contain lowercase letters, digits and underscores.`,
 				return err
 			}
 			return a.PrintResult(s, func(w io.Writer) {
-				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", display.Clean(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n",
+					display.Clean(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
 				if len(s.Modules) > 0 && s.Version > 1 {
-					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n", display.Clean(strings.Join(s.Modules, ", ")))
+					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n",
+						display.Clean(strings.Join(s.Modules, ", ")))
 				}
 				if s.Exposed != nil && !s.Exposed.Changed {
 					a.Warn(w, "this value of %s %s", display.Clean(s.Name), display.Clean(s.Exposed.String()))
@@ -112,10 +115,14 @@ func secretLs(a *cmdutil.App) *cobra.Command {
 // allSecrets returns every secret with all the nodes that reference it.
 func allSecrets(ctx context.Context, f api.SecretService) ([]api.Secret, error) {
 	all, err := api.All(ctx, f.Secrets, api.SecretFilter{})
+	if err != nil {
+		return nil, err
+	}
 	for i, s := range all {
 		if !s.MoreNodes {
 			continue
 		}
+		// The list has truncated this secret's nodes. A query by name returns all of them.
 		page, err := f.Secrets(ctx, api.SecretFilter{Name: s.Name})
 		if err != nil {
 			return nil, err
@@ -124,7 +131,7 @@ func allSecrets(ctx context.Context, f api.SecretService) ([]api.Secret, error) 
 			all[i] = page.Items[0]
 		}
 	}
-	return all, err
+	return all, nil
 }
 
 func secretRm(a *cmdutil.App) *cobra.Command {

@@ -49,7 +49,8 @@ down. It never overwrites a file.`,
 			defer a.BeginStage("running the checks")()
 			if bundle {
 				return writeSupportBundle(c.Context(), a, args)
-			} else if len(args) > 0 {
+			}
+			if len(args) > 0 {
 				return cmdutil.Usagef("%s: unexpected argument %q; FILE needs --bundle", c.CommandPath(), args[0])
 			}
 			e, err := examine(c.Context(), a)
@@ -70,7 +71,8 @@ down. It never overwrites a file.`,
 type examination struct {
 	api.Diagnosis
 	server *api.Version // nil if no address answered
-	// stopped is the code of the problem that kept the control plane's own checks from running.
+	// stopped is the code of the problem that kept the control plane's own checks from running, or empty
+	// if they ran.
 	stopped api.Code
 }
 
@@ -94,9 +96,10 @@ func (e *examination) verdict() error {
 // ctx ends.
 func examine(ctx context.Context, a *cmdutil.App) (*examination, error) {
 	conn, err := a.ResolveConnection()
-	var expired error
-	if api.IsCode(err, api.CodeUnauthenticated) { // the connection can still be checked
-		expired = err
+	var loginErr error
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		// There is no usable login. The connection checks need none, so go on without credentials.
+		loginErr = err
 		conn, err = a.ResolveConnectionFor(true)
 	}
 	if err != nil {
@@ -106,18 +109,22 @@ func examine(ctx context.Context, a *cmdutil.App) (*examination, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	e := new(examination)
 	if i := slices.IndexFunc(probes, func(p addressProbe) bool { return p.version != nil }); i < 0 {
 		e.stopped = api.CodeUnavailable
 	} else {
 		e.server = probes[i].version
 		e.checkThisComputer(probes[i].skew)
-		var d api.Diagnosis
-		if err = expired; err == nil {
-			d, err = diagnose(ctx, a, conn, probes)
+		if loginErr != nil {
+			addServerChecks(a, e, api.Diagnosis{}, loginErr)
+		} else {
+			d, err := diagnose(ctx, a, conn, probes)
+			addServerChecks(a, e, d, err)
 		}
-		addServerChecks(a, e, d, err)
 	}
+
+	// The connection checks are listed first, but added last because diagnose may have revised them.
 	for i, p := range probes {
 		e.Checks = slices.Insert(e.Checks, i, p.check)
 	}
@@ -135,25 +142,29 @@ func (e *examination) checkThisComputer(skew time.Duration) {
 	if e.server.Capability == api.Capability {
 		e.add("version", api.CheckOK, fmt.Sprintf("muster %s, musterd %s", api.Build, e.server.Version), "")
 	} else {
-		e.add("version", api.CheckWarning, fmt.Sprintf("muster %s has capability %d, and musterd %s has %d", api.Build, api.Capability, e.server.Version, e.server.Capability),
-			"upgrade the older of the two")
+		message := fmt.Sprintf("muster %s has capability %d, and musterd %s has %d",
+			api.Build, api.Capability, e.server.Version, e.server.Capability)
+		e.add("version", api.CheckWarning, message, "upgrade the older of the two")
 	}
 }
 
-// diagnose returns the control plane's own checks, and revises probes with what it knows.
+// diagnose returns the results of the control plane's own checks. It also downgrades a failed probe to a
+// warning if the control plane reports that the replica at that address was stopped or removed.
 func diagnose(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection, probes []addressProbe) (api.Diagnosis, error) {
 	f, err := a.ConnectTo(ctx, conn)
 	if err != nil {
 		return api.Diagnosis{}, err
 	}
 	d, err := f.Diagnose(ctx)
-	if err == nil {
-		excuseStoppedReplicas(ctx, f, conn, probes)
+	if err != nil {
+		return d, err
 	}
-	return d, err
+	downgradeStoppedReplicas(ctx, f, conn, probes)
+	return d, nil
 }
 
-// addServerChecks adds the control plane's own checks, or err as the reason why it ran none.
+// addServerChecks adds the control plane's own checks in d to e. If err is not nil, it instead adds one
+// failed check that explains why those checks could not run.
 func addServerChecks(a *cmdutil.App, e *examination, d api.Diagnosis, err error) {
 	switch cmdutil.ExitCode(err) {
 	case cmdutil.ExitOK:
@@ -180,7 +191,8 @@ func printChecks(a *cmdutil.App, w io.Writer, checks []api.DoctorCheck) {
 		status := a.Colorize(cmdutil.StyleOf(display.SeverityOf(c.Status)), fmt.Sprintf("%-7s", c.Status))
 		fmt.Fprintf(w, "%s  %-*s  %s\n", status, width, display.Clean(c.Name), display.Clean(c.Message))
 		if c.Next != "" {
-			fmt.Fprintf(w, "%*s  next: %s\n", width+9, "", display.Clean(c.Next))
+			indent := len("warning  ") + width // the next step is aligned with the message
+			fmt.Fprintf(w, "%*s  next: %s\n", indent, "", display.Clean(c.Next))
 		}
 	}
 }

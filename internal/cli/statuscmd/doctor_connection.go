@@ -56,10 +56,11 @@ func probeAddresses(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection
 	return probes, nil
 }
 
+// probeAddress checks that a ready control plane answers at address, to which f is connected.
 func probeAddress(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, address string) (p addressProbe) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	var connected atomic.Bool
+	var connected atomic.Bool // a TCP connection was established
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		TLSHandshakeStart: func() { connected.Store(true) },
 		GotConn:           func(httptrace.GotConnInfo) { connected.Store(true) },
@@ -70,6 +71,10 @@ func probeAddress(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, address 
 		p.check = api.DoctorCheck{Name: "connection", Status: api.CheckFailed, Message: host + ": " + message, Next: next}
 		return p
 	}
+	failNotMuster := func() addressProbe {
+		return fail("the server is not a muster control plane", "check the host and port in --url or MUSTER_URL")
+	}
+
 	v, err := f.Version(ctx)
 	if u := new(client.Unreachable); errors.As(err, &u) {
 		p.absent = !connected.Load()
@@ -78,9 +83,13 @@ func probeAddress(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, address 
 	if api.IsCode(err, api.CodeUnavailable) || api.IsCode(err, api.CodeTooMany) {
 		return fail("the server is unavailable: "+describeFailure(err), "check musterd, and the load balancer if there is one")
 	}
-	if err != nil || v.Capability == 0 {
-		return fail("the server is not a muster control plane", "check the host and port in --url or MUSTER_URL")
+	if err != nil {
+		return failNotMuster()
 	}
+	if v.Capability == 0 { // another kind of server answered with JSON
+		return failNotMuster()
+	}
+
 	p.version = &v
 	if v.Time != nil {
 		p.skew = api.ClockSkew(a.Now(), *v.Time)
@@ -92,9 +101,9 @@ func probeAddress(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, address 
 	return p
 }
 
-// excuseStoppedReplicas turns the failure of an address into a warning if its replica was shut
-// down cleanly, or is no longer advertised. Without the list of replicas, the failures stand.
-func excuseStoppedReplicas(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Connection, probes []addressProbe) {
+// downgradeStoppedReplicas turns the failed probe of an address into a warning if its replica was shut
+// down cleanly, or is no longer advertised. If the replicas cannot be listed, it changes nothing.
+func downgradeStoppedReplicas(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Connection, probes []addressProbe) {
 	if !slices.ContainsFunc(probes, func(p addressProbe) bool { return p.absent }) {
 		return
 	}
@@ -102,12 +111,15 @@ func excuseStoppedReplicas(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Co
 	if err != nil {
 		return
 	}
-	stopped := map[string]bool{} // replicas behind a load balancer share an address
+	// Replicas behind a load balancer share an address, which counts as stopped only if all of them are.
+	stopped := map[string]bool{}
 	for _, r := range replicas {
-		others, shared := stopped[r.URL]
-		stopped[r.URL] = r.Status == api.ReplicaStopped && (others || !shared)
+		if soFar, seen := stopped[r.URL]; !seen || soFar {
+			stopped[r.URL] = r.Status == api.ReplicaStopped
+		}
 	}
-	known, err := conn.Addresses() // as updated by the response
+	// Read the saved addresses again, because the client has updated them from the control plane's responses.
+	known, err := conn.Addresses()
 	if err != nil {
 		return
 	}
@@ -117,8 +129,10 @@ func excuseStoppedReplicas(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Co
 		}
 		switch {
 		case !p.absent:
+			continue
 		case stopped[p.address]:
-			warn("the musterd replica was stopped", "start it again, or remove it from the configured addresses; muster forgets a learned one after a day")
+			warn("the musterd replica was stopped",
+				"start it again, or remove it from the configured addresses; muster forgets a learned one after a day")
 		case !slices.Contains(known.All(), p.address):
 			warn("no musterd replica has this address any more", "run muster doctor again; the address is now forgotten")
 		}
@@ -154,9 +168,11 @@ func explainUnreachable(err error, connected bool, now time.Time) (message, next
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "the server accepts connections, but does not answer", "check whether musterd is frozen or overloaded, and the path's MTU"
 	}
-	return "the connection was established, but failed: " + err.Error(), "check the musterd log; behind a load balancer, check its backends and its PROXY protocol setting"
+	return "the connection was established, but failed: " + err.Error(),
+		"check the musterd log; behind a load balancer, check its backends and its PROXY protocol setting"
 }
 
+// explainCertificate describes why the server's certificate was rejected, and the remedy.
 func explainCertificate(e *tls.CertificateVerificationError, now time.Time) (message, next string) {
 	chain := e.UnverifiedCertificates
 	var invalid x509.CertificateInvalidError
@@ -168,12 +184,15 @@ func explainCertificate(e *tls.CertificateVerificationError, now time.Time) (mes
 		}
 		return "the server's certificate is only for " + strings.Join(names, ", "), "use one of these names, or start musterd with --name"
 	case errors.As(e.Err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Sprintf("the server's certificate is valid from %s to %s, but this computer's clock reads %s (UTC)",
-				invalid.Cert.NotBefore.UTC().Format(time.DateTime), invalid.Cert.NotAfter.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime)),
-			"synchronize this computer and the control plane's host with NTP"
+		message = fmt.Sprintf("the server's certificate is valid from %s to %s, but this computer's clock reads %s (UTC)",
+			invalid.Cert.NotBefore.UTC().Format(time.DateTime),
+			invalid.Cert.NotAfter.UTC().Format(time.DateTime),
+			now.UTC().Format(time.DateTime))
+		return message, "synchronize this computer and the control plane's host with NTP"
 	case errors.As(e.Err, new(x509.UnknownAuthorityError)):
 		return fmt.Sprintf("the server's CA is not the trusted one; its chain ends in sha256:%x", sha256.Sum256(chain[len(chain)-1].Raw)),
-			`run "musterd ca" on the control plane's host, and pass the fingerprint that it prints to muster auth login --fingerprint; if it differs from this one, another server answers here`
+			`run "musterd ca" on the control plane's host, and pass the fingerprint that it prints to muster auth login --fingerprint; ` +
+				"if it differs from this one, another server answers here"
 	}
 	return "the server's certificate is invalid: " + e.Err.Error(), "check that the address leads to musterd, and not to a proxy that terminates TLS"
 }

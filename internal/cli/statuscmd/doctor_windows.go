@@ -2,5 +2,5 @@ package statuscmd
 
 import "golang.org/x/sys/windows"
 
-// Windows never returns syscall.ECONNREFUSED.
+// Windows reports a refused connection with this Winsock error, and never with syscall.ECONNREFUSED.
 const errConnectionRefused = windows.WSAECONNREFUSED

@@ -1,5 +1,5 @@
-// Package statuscmd implements the commands that report on the fleet and the control plane: status,
-// doctor and support-bundle.
+// Package statuscmd implements the commands that report on the fleet and the control plane: status
+// and doctor with its support bundle.
 package statuscmd
 
 import (
@@ -48,7 +48,8 @@ The exit code is 0 whenever the status could be read. A read-only key is enough.
 
 func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 	booters := formatStateCounts(s.Booters)
-	if len(s.Booters) == 0 && a.IsLimited(ctx) { // they are hidden, not missing
+	if len(s.Booters) == 0 && a.IsLimited(ctx) {
+		// Booters are hidden from an operator who is limited by a selector, so a count of 0 would mislead.
 		booters = ""
 	}
 	a.PrintFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes),
@@ -66,8 +67,8 @@ func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.Fl
 	printOmitted(w, total-len(s.Attention))
 }
 
-// printInProgress lists the running setups and the progressing rollouts. Other rollouts need
-// attention.
+// printInProgress lists the running setups and the progressing rollouts. A rollout that is not advancing
+// is listed under "Needs attention" instead.
 func printInProgress(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 	total := s.InstallTotal + s.RolloutTotals[string(api.RolloutProgressing)]
 	if total == 0 {

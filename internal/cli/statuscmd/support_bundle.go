@@ -45,11 +45,11 @@ func writeSupportBundle(ctx context.Context, a *cmdutil.App, args []string) erro
 		"wrote %s; it has no secrets, but it names your hosts, addresses and operators", path)
 }
 
-// A supportBundle is an archive in the making. Its exported fields are its manifest.
+// A supportBundle collects the files of a support archive. Its exported fields are written to manifest.json.
 type supportBundle struct {
 	CreatedAt time.Time         `json:"created_at"`
 	Files     []string          `json:"files"`
-	Missing   map[string]string `json:"missing"` // the reason, by file name
+	Missing   map[string]string `json:"missing"` // why each missing file was left out, by file name
 
 	contents [][]byte // in the order of Files
 }
@@ -64,17 +64,23 @@ func (b *supportBundle) add(name string, v any) error {
 		}
 		content = text.Bytes()
 	}
-	b.Files, b.contents = append(b.Files, name), append(b.contents, content)
+	b.Files = append(b.Files, name)
+	b.contents = append(b.contents, content)
 	return nil
 }
 
+// collectBundle runs the checks of "muster doctor", and reads each of bundleParts. A part that cannot be
+// read is recorded as missing, and is not an error.
 func collectBundle(ctx context.Context, a *cmdutil.App, now time.Time) (*supportBundle, error) {
 	e, err := examine(ctx, a)
 	if err != nil {
 		return nil, err
 	}
 	b := &supportBundle{CreatedAt: now, Missing: map[string]string{}}
-	versions := map[string]any{"muster": api.Version{Version: api.Build, Capability: api.Capability}, "platform": runtime.GOOS + "/" + runtime.GOARCH}
+	versions := map[string]any{
+		"muster":   api.Version{Version: api.Build, Capability: api.Capability},
+		"platform": runtime.GOOS + "/" + runtime.GOARCH,
+	}
 	if e.server != nil {
 		versions["musterd"] = api.Version{Version: e.server.Version, Capability: e.server.Capability, Time: e.server.Time}
 	}
@@ -82,11 +88,17 @@ func collectBundle(ctx context.Context, a *cmdutil.App, now time.Time) (*support
 		return nil, err
 	}
 	for _, part := range bundleParts {
-		if e.stopped != "" { // each call would only time out or be refused again
+		if e.stopped != "" {
+			// The control plane is unreachable or refuses the credentials, so this call would fail too.
 			b.Missing[part.file] = "see the failed checks in doctor.json"
-		} else if v, err := part.read(ctx, a.Client); err != nil {
+			continue
+		}
+		v, err := part.read(ctx, a.Client)
+		if err != nil {
 			b.Missing[part.file] = describeFailure(err)
-		} else if err := b.add(part.file, v); err != nil {
+			continue
+		}
+		if err := b.add(part.file, v); err != nil {
 			return nil, err
 		}
 	}
@@ -107,7 +119,8 @@ func (b *supportBundle) save(path string) (err error) {
 	compressed := gzip.NewWriter(f)
 	archive := tar.NewWriter(compressed)
 	for i, name := range b.Files {
-		if err := archive.WriteHeader(&tar.Header{Name: "muster-support/" + name, Mode: 0o600, Size: int64(len(b.contents[i])), ModTime: b.CreatedAt}); err != nil {
+		header := &tar.Header{Name: "muster-support/" + name, Mode: 0o600, Size: int64(len(b.contents[i])), ModTime: b.CreatedAt}
+		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
 		if _, err := archive.Write(b.contents[i]); err != nil {
@@ -118,7 +131,8 @@ func (b *supportBundle) save(path string) (err error) {
 }
 
 // bundleParts is the allowlist of a support bundle. A field that is added to the API stays out
-// until it is listed here. Never list free text, or an error that may quote another program.
+// until it is listed here. Never list a field with free text, or with an error message that may quote
+// another program, because either can contain a secret.
 var bundleParts = []bundlePart{
 	selectFields("status.json", readBundleStatus, `as_of planned_at machines.* nodes.* disks.* placements.* placement_health.* booters.*
 		modules.*.desired modules.*.updated modules.*.healthy modules.*.minimum modules.*.rollout
@@ -126,13 +140,15 @@ var bundleParts = []bundlePart{
 		attention.kind attention.severity attention.object.kind attention.object.id attention.message
 		installs.machine installs.started_at installs.percent`),
 	selectFields("replicas.json", fromFleet(cmdutil.Fleet.Replicas), `id host url status answering version started_at last_seen clock_offset_ms`),
-	selectFields("booters.json", fromFleet(cmdutil.Fleet.Booters), `booter version address seq staged counters.* proxy bus_sessions stopped last_seen clock_skew_seconds
+	selectFields("booters.json", fromFleet(cmdutil.Fleet.Booters), `booter version address seq staged counters.*
+		proxy bus_sessions stopped last_seen clock_skew_seconds
 		other_servers.address other_servers.same other_servers.differs loops.mac loops.count`),
 	selectFields("config/boot-policy.json", fromFleet(cmdutil.Fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll burn_in_seconds
 		enrollment_pi.name enrollment_pi.digest rescue_pi.name rescue_pi.digest networks.name networks.prefix networks.start networks.end
 		networks.gateway networks.resolvers networks.interface networks.giaddrs networks.lease_seconds`),
 	selectFields("config/budget.json", fromFleet(cmdutil.Fleet.Budget), `domain limit max_faulty max_unavailable min_healthy_seconds`),
-	selectFields("config/images.json", readBundleImages, `name digest kind added_at variants.arch variants.files.role variants.files.digest variants.files.size`),
+	selectFields("config/images.json", readBundleImages, `name digest kind added_at
+		variants.arch variants.files.role variants.files.digest variants.files.size`),
 	selectFields("config/modules.json", readBundleModules, `module version desired added_at`),
 	selectFields("config/providers.json", fromFleet(cmdutil.Fleet.Providers), `name kind added_at`),
 	selectFields("config/webhooks.json", fromFleet(cmdutil.Fleet.Webhooks), `name kinds pending failed consecutive_failures delivered_at`),
@@ -143,7 +159,7 @@ var bundleParts = []bundlePart{
 	selectFields("nodes.json", readBundleNodes, `node_id hostname server_uuid policy state held created_at last_seen
 		link.linked link.last_linked link.version link.capability link.current_generation link.image.name link.clock_skew_seconds`),
 	selectFields("audit.json", readBundleAudit, `seq at actor action subject detail.*`),
-	// Labels of metrics have fixed values, except for the names of modules.
+	// The metrics need no filtering: their labels have fixed values, apart from the names of modules.
 	{file: "metrics.txt", read: func(ctx context.Context, f cmdutil.Fleet) (any, error) { return f.Metrics(ctx) }},
 }
 
@@ -172,14 +188,16 @@ func selectFields[T any](file string, read func(context.Context, cmdutil.Fleet) 
 		var generic any
 		in := json.NewDecoder(bytes.NewReader(text))
 		in.UseNumber()
-		err = in.Decode(&generic)
-		return keepFields(generic, p.fields), err
+		if err := in.Decode(&generic); err != nil {
+			return nil, err
+		}
+		return keepFields(generic, p.fields), nil
 	}
 	return p
 }
 
-// keepFields returns the parts of a decoded JSON value that paths lead to, or nil. The empty path
-// selects a scalar, never a whole object.
+// keepFields returns a copy of the decoded JSON value v with only the fields at the given dotted paths.
+// A path selects only scalars. If it ends at an object, none of that object's fields are kept.
 func keepFields(v any, paths []string) any {
 	switch v := v.(type) {
 	case []any:
@@ -191,9 +209,10 @@ func keepFields(v any, paths []string) any {
 	case map[string]any:
 		kept := map[string]any{}
 		for name, value := range v {
-			var below []string
+			var below []string // the remainders of the paths that start with this field
 			for _, path := range paths {
-				if first, rest, _ := strings.Cut(path, "."); path != "" && (first == name || first == "*") {
+				first, rest, _ := strings.Cut(path, ".")
+				if path != "" && (first == name || first == "*") {
 					below = append(below, rest)
 				}
 			}
@@ -203,12 +222,13 @@ func keepFields(v any, paths []string) any {
 		}
 		return kept
 	}
-	if slices.Contains(paths, "") {
+	if slices.Contains(paths, "") { // a path ends at this scalar
 		return v
 	}
 	return nil
 }
 
+// fromFleet adapts a method expression, such as cmdutil.Fleet.Replicas, to the argument order of selectFields.
 func fromFleet[T any](method func(cmdutil.Fleet, context.Context) (T, error)) func(context.Context, cmdutil.Fleet) (T, error) {
 	return func(ctx context.Context, f cmdutil.Fleet) (T, error) { return method(f, ctx) }
 }
@@ -225,13 +245,16 @@ func readBundleNodes(ctx context.Context, f cmdutil.Fleet) ([]api.Node, error) {
 	return api.All(ctx, f.Nodes, api.NodeFilter{})
 }
 
-// plainAttention lists the kinds of attention items whose messages quote only names and numbers.
+// plainAttention lists the kinds of status item whose messages are safe for a support bundle, because they
+// contain only names and numbers.
 var plainAttention = []api.AttentionKind{
-	api.AttentionBelowMinimum, api.AttentionDiskMissing, api.AttentionDiskFailing, api.AttentionBooterDown, api.AttentionNodeDisconnected, api.AttentionBootLoop,
-	api.AttentionNoEnrollmentImage, api.AttentionClockStepped, api.AttentionClockSkew, api.AttentionClockImplausible, api.AttentionBehind,
+	api.AttentionBelowMinimum, api.AttentionDiskMissing, api.AttentionDiskFailing, api.AttentionBooterDown,
+	api.AttentionNodeDisconnected, api.AttentionBootLoop, api.AttentionNoEnrollmentImage,
+	api.AttentionClockStepped, api.AttentionClockSkew, api.AttentionClockImplausible, api.AttentionBehind,
 	api.AttentionStorageFull, api.AttentionStorageLow,
 }
 
+// readBundleStatus returns the fleet's status without the messages that could contain a secret.
 func readBundleStatus(ctx context.Context, f cmdutil.Fleet) (api.FleetStatus, error) {
 	s, err := f.FleetStatus(ctx, api.StatusFilter{All: true})
 	for i, item := range s.Attention {
@@ -248,39 +271,52 @@ func readBundleRollouts(ctx context.Context, f cmdutil.Fleet) ([]api.Rollout, er
 }
 
 func readBundleMachines(ctx context.Context, f cmdutil.Fleet) (all []api.MachineView, err error) {
-	for filter := (api.MachineViewFilter{Limit: 1000}); ; {
+	filter := api.MachineViewFilter{Limit: 1000}
+	for {
 		page, err := f.MachineViews(ctx, filter)
-		if all, filter.After = append(all, page.Items...), page.Next; err != nil || page.Next == "" {
-			return all, err
+		if err != nil {
+			return nil, err
 		}
+		all = append(all, page.Items...)
+		if page.Next == "" {
+			return all, nil
+		}
+		filter.After = page.Next
 	}
 }
 
 // stateName matches the name of a lifecycle state.
 var stateName = regexp.MustCompile(`^[a-z_]{1,32}$`)
 
-// readBundleAudit returns the newest audit entries, oldest first. Of their details it keeps
-// numbers, flags, and the states of a transition.
+// readBundleAudit returns the newest audit entries, oldest first. To keep secrets out, it drops
+// all of an entry's details except numbers, booleans, and the "from" and "to" states of a transition.
 func readBundleAudit(ctx context.Context, f cmdutil.Fleet) ([]api.AuditEntry, error) {
 	page, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{Limit: 1000}, NewestFirst: true})
+	if err != nil {
+		return nil, err
+	}
 	slices.Reverse(page.Items)
 	for i := range page.Items {
 		e := &page.Items[i]
-		if e.Actor == (api.Caller{}).String() && !api.IsRefusalSubject(e.Subject) { // the rest may be a password that was typed as a name
+		isAnonymous := e.Actor == (api.Caller{}).String()
+		if isAnonymous && !api.IsRefusalSubject(e.Subject) {
+			// Keep only the subject's type. After a failed login, the name in the subject may be a
+			// password that was typed into the wrong field.
 			e.Subject, _, _ = strings.Cut(e.Subject, "/")
 		}
 		var detail map[string]any
-		_ = json.Unmarshal(e.Detail, &detail) // anything but an object is dropped
+		_ = json.Unmarshal(e.Detail, &detail) // a detail that is not a JSON object is dropped
 		maps.DeleteFunc(detail, func(name string, value any) bool {
 			switch value := value.(type) {
 			case float64, bool:
 				return false
 			case string:
-				return name != "from" && name != "to" || !stateName.MatchString(value)
+				isState := (name == "from" || name == "to") && stateName.MatchString(value)
+				return !isState
 			}
 			return true
 		})
-		e.Detail, _ = json.Marshal(detail) // it was decoded from JSON
+		e.Detail, _ = json.Marshal(detail) // this cannot fail, because detail was decoded from JSON
 	}
-	return page.Items, err
+	return page.Items, nil
 }

@@ -1,4 +1,4 @@
-// Package webhookcmd implements the command webhook.
+// Package webhookcmd implements "muster webhook".
 package webhookcmd
 
 import (
@@ -6,7 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strconv"
+	"math"
 	"strings"
 	"time"
 
@@ -51,7 +51,8 @@ metadata addresses are refused unless musterd runs with --webhook-allow.`,
 		},
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
-			if r.Name, r.URL = args[0], args[1]; r.URL == "-" {
+			r.Name, r.URL = args[0], args[1]
+			if r.URL == "-" {
 				if r.URL, err = a.ReadSecretValue(c.Context(), "the URL", ""); err != nil {
 					return fmt.Errorf("cannot read the URL: %w", err)
 				}
@@ -60,8 +61,10 @@ metadata addresses are refused unless musterd runs with --webhook-allow.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintSecret(w, w.Secret, fmt.Sprintf("webhook %s added for %s; the signing secret will not be shown again", w.Name, display.Clean(w.Receiver)),
-				fmt.Sprintf("webhook %s was added, but its secret could not be written", w.Name), "the secret is lost; remove the webhook and add it again: muster webhook rm "+w.Name)
+			return a.PrintSecret(w, w.Secret,
+				fmt.Sprintf("webhook %s added for %s; the signing secret will not be shown again", w.Name, display.Clean(w.Receiver)),
+				fmt.Sprintf("webhook %s was added, but its secret could not be written", w.Name),
+				"the secret is lost; remove the webhook and add it again: muster webhook rm "+w.Name)
 		}),
 	}
 	c.Flags().StringSliceVar(&r.Kinds, "kind", nil, "send only events of this kind or kind prefix (repeatable; default: all events)")
@@ -96,7 +99,8 @@ func formatWebhookKinds(w api.Webhook) string {
 	return cmp.Or(display.Clean(strings.Join(w.Kinds, ",")), "all")
 }
 
-// formatPendingDeliveries marks the count of a full queue, behind which more events may wait.
+// formatPendingDeliveries returns the number of queued deliveries. It appends "+" if the queue is full,
+// because more events may then be waiting to be queued.
 func formatPendingDeliveries(w api.Webhook) string {
 	if w.Pending >= api.WebhookQueueLimit {
 		return fmt.Sprint(w.Pending, "+")
@@ -115,8 +119,8 @@ func printWebhook(a *cmdutil.App, w io.Writer, h api.Webhook) {
 }
 
 func parseDeliveryNumber(text string) (int64, error) {
-	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || n < 1 {
+	n, err := cmdutil.ParseInt(text, 1, math.MaxInt64)
+	if err != nil {
 		return 0, cmdutil.Usagef("%q is not a delivery number; see muster webhook deliveries", text)
 	}
 	return n, nil
@@ -187,7 +191,6 @@ among the webhook's latest 10,000.`,
 			if err != nil {
 				return err
 			}
-			all := page.Items
 			if page.Next != "" {
 				defer fmt.Fprintf(a.Stderr, "older deliveries are not shown; use --before %s\n", display.Clean(page.Next))
 			}
@@ -199,7 +202,7 @@ among the webhook's latest 10,000.`,
 						status, duration, formatNextAttempt(a, d), d.Error}
 				},
 				Empty: "no deliveries found",
-			}.Print(a, all)
+			}.Print(a, page.Items)
 		}),
 	}
 	cmdutil.NumberVar(c.Flags(), &filter.Limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of deliveries")
@@ -246,7 +249,8 @@ attempt fails, the command exits with 1 and the delivery is retried like a new o
 	}
 }
 
-// attemptTimeout covers an attempt that is under way, the pause after its failure, and the first attempt of a new delivery.
+// attemptTimeout is how long the CLI waits for the first attempt of a new delivery. It allows for an earlier
+// delivery that is still being attempted, for the backoff if that attempt fails, and for the new attempt.
 const attemptTimeout = 2 * time.Minute
 
 // reportAttempt waits for the first attempt of a queued delivery and prints the result. It
@@ -274,10 +278,13 @@ func reportAttempt(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, name st
 			fmt.Fprintf(w, "webhook %s accepted delivery %d with status %d in %dms\n", name, d.Number, d.Status, d.Duration)
 		}
 	})
-	if err == nil && d.State != api.DeliveryDelivered {
+	if err != nil {
+		return err
+	}
+	if d.State != api.DeliveryDelivered {
 		return cmdutil.WithHint(fmt.Errorf("delivery %d to webhook %s failed: %s", d.Number, name, display.Clean(d.Error)), hint)
 	}
-	return err
+	return nil
 }
 
 func webhookRm(a *cmdutil.App) *cobra.Command {
