@@ -23,30 +23,33 @@ func versionCmd(a *cmdutil.App) *cobra.Command {
 				Client string       `json:"client"`
 				Server *api.Version `json:"server,omitempty"`
 			}{Client: api.Build}
-			var asked error
+			// The client's version is printed even if the server cannot be asked.
+			var serverErr error
 			if !client {
-				conn, err := a.ResolveConnection()
-				if err == nil {
-					v.Server, err = serverVersion(a, c, conn)
-				}
-				asked = err
+				v.Server, serverErr = serverVersion(a, c)
 			}
 			if err := a.PrintResult(v, func(w io.Writer) {
 				fmt.Fprintf(w, "muster  %s (capability %d)\n", v.Client, api.Capability)
 				if v.Server != nil {
-					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n", display.Clean(v.Server.Version), v.Server.Capability, display.Clean(v.Server.URL))
+					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n",
+						display.Clean(v.Server.Version), v.Server.Capability, display.Clean(v.Server.URL))
 				}
 			}); err != nil {
 				return err
 			}
-			return asked
+			return serverErr
 		},
 	}
 	c.Flags().BoolVar(&client, "client", false, "show only the client version")
 	return c
 }
 
-func serverVersion(a *cmdutil.App, c *cobra.Command, conn cmdutil.Connection) (*api.Version, error) {
+// serverVersion asks the control plane for its version, which needs no login.
+func serverVersion(a *cmdutil.App, c *cobra.Command) (*api.Version, error) {
+	conn, err := a.ResolveConnection()
+	if err != nil {
+		return nil, err
+	}
 	f, err := a.Dial(conn)
 	if err != nil {
 		return nil, err

@@ -20,8 +20,8 @@ func booterCmd(a *cmdutil.App) *cobra.Command {
 		booterLs(a), booterToken(a), booterSet(a), booterRm(a)), completeBooters, "BOOTER")
 }
 
-// printBooterFindings prints the other DHCP servers and the boot loops that a booter
-// has detected.
+// printBooterFindings prints any problem with a booter's clock, and the other DHCP servers and
+// the boot loops that the booter has detected.
 func printBooterFindings(a *cmdutil.App, w io.Writer, b api.BooterStatus) {
 	if problem := b.ClockProblem(); problem != "" {
 		a.Warn(w, "%s: %s", b.Booter, problem)
@@ -29,16 +29,19 @@ func printBooterFindings(a *cmdutil.App, w io.Writer, b api.BooterStatus) {
 	for _, s := range b.OtherServers {
 		switch {
 		case s.Differs == 0:
-			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n", display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Same))
+			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n",
+				display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Same))
 		case b.Proxy:
-			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n", display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Differs))
+			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n",
+				display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Differs))
 		default:
-			did := "offered " + display.Clean(s.Offered) + " to " + display.Clean(s.MAC)
+			lastReply := "offered " + display.Clean(s.Offered) + " to " + display.Clean(s.MAC)
 			if s.Offered == "" {
-				did = "refused " + display.Clean(s.MAC) + " its address"
+				lastReply = "refused " + display.Clean(s.MAC) + " its address"
 			}
-			a.Warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); disable that server, or run the booter with --proxy",
-				b.Booter, s.Address, api.Times(s.Differs), a.RelativeTime(&s.LastSeen), did)
+			a.Warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); "+
+				"disable that server, or run the booter with --proxy",
+				b.Booter, s.Address, api.Times(s.Differs), a.RelativeTime(&s.LastSeen), lastReply)
 		}
 	}
 	for _, l := range b.Loops {
@@ -140,21 +143,21 @@ Requires an admin login.`,
 			if i < 0 {
 				return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster boot booter ls\" lists them", args[0])
 			}
-			n := api.BooterNetworks{Networks: all[i].Networks}
+			request := api.BooterNetworks{Networks: all[i].Networks}
 			for _, name := range remove {
 				if !slices.Contains(all[i].Networks, name) {
 					return api.Problemf(api.CodeNotFound, "booter %s has no network %s; \"muster boot booter ls\" shows its networks", args[0], name)
 				}
 			}
-			kept := slices.DeleteFunc(n.Networks, func(name string) bool { return slices.Contains(remove, name) })
+			kept := slices.DeleteFunc(request.Networks, func(name string) bool { return slices.Contains(remove, name) })
 			err = withNetworks(c.Context(), a, f, add, func(names []string) error {
-				n.Networks = slices.Compact(slices.Sorted(slices.Values(append(kept, names...))))
-				return f.SetBooterNetworks(c.Context(), args[0], n)
+				request.Networks = slices.Compact(slices.Sorted(slices.Values(append(kept, names...))))
+				return f.SetBooterNetworks(c.Context(), args[0], request)
 			})
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(n, "booter %s serves %s", args[0], api.JoinList(n.Networks))
+			return a.PrintResultf(request, "booter %s serves %s", args[0], api.JoinList(request.Networks))
 		}),
 	}
 	c.Flags().StringArrayVar(&add, "network", nil, networkFlagUsage)

@@ -1,6 +1,7 @@
 package bootcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -28,7 +29,8 @@ func explainCapture(ctx context.Context, a *cmdutil.App, o explainFlags) error {
 	return incompleteCaptureError(w)
 }
 
-// replayCapture re-evaluates the requests in a packet capture.
+// replayCapture evaluates the requests in a packet capture against the current boot policy, and
+// prints how muster's responses would differ from the captured responses.
 func replayCapture(ctx context.Context, a *cmdutil.App, o explainFlags) error {
 	w, err := readCapture(ctx, a, o)
 	if err != nil {
@@ -49,8 +51,8 @@ func incompleteCaptureError(w explain.Wire) error {
 	return fmt.Errorf("the capture is incomplete: %s; the missing part may be relevant", w.Incomplete)
 }
 
-// readCapture reads a capture and evaluates it against the control plane's records and
-// policy.
+// readCapture reads the capture that --pcap names, and evaluates its requests against the control
+// plane's boot records and boot policy. With --offline it uses the default policy and no records.
 func readCapture(ctx context.Context, a *cmdutil.App, o explainFlags) (explain.Wire, error) {
 	in, err := a.Open(o.pcap)
 	if err != nil {
@@ -62,96 +64,97 @@ func readCapture(ctx context.Context, a *cmdutil.App, o explainFlags) (explain.W
 		return explain.Wire{}, cmdutil.WithHint(err, "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng")
 	}
 	if o.offline {
-		none := explain.Site{Now: a.Now(), Policy: api.DefaultBootPolicy(), Servers: captureServers(file)}
-		if err := o.quirks.preview(&none.Policy); err != nil {
+		site := explain.Site{Now: a.Now(), Policy: api.DefaultBootPolicy(), Servers: captureServers(file)}
+		if err := o.quirks.preview(&site.Policy); err != nil {
 			return explain.Wire{}, err
 		}
-		return explain.ReadWire(file, func(string) explain.Site { return none }), nil
+		return explain.ReadWire(file, func(string) explain.Site { return site }), nil
 	}
 	f, err := a.Connect(ctx)
 	if err != nil {
 		return explain.Wire{}, err
 	}
-	k, err := loadBootConfig(ctx, a, f, o.quirks)
+	config, err := loadBootConfig(ctx, a, f, o.quirks)
 	if err != nil {
 		return explain.Wire{}, err
 	}
+
+	// The callback cannot return an error, so the first failure to fetch a record is kept for later.
+	var firstErr error
 	sites := map[string]explain.Site{}
-	w := explain.ReadWire(file, func(mac string) explain.Site {
-		s, ok := sites[mac]
-		if !ok {
-			r, e := f.BootRecord(ctx, mac)
-			if e != nil && err == nil {
-				err = e
-			}
-			s = k.siteFor(r)
-			sites[mac] = s
+	wire := explain.ReadWire(file, func(mac string) explain.Site {
+		if _, cached := sites[mac]; !cached {
+			record, err := f.BootRecord(ctx, mac)
+			firstErr = cmp.Or(firstErr, err)
+			sites[mac] = config.siteFor(record)
 		}
-		return s
+		return sites[mac]
 	})
-	return w, err
+	return wire, firstErr
 }
 
-// captureServers returns the DHCP servers in a capture. Offline there is no way to tell
-// which are booters, so requests to any of them are evaluated.
+// captureServers returns the addresses of all DHCP servers in a capture. Without the control plane
+// there is no way to tell which servers are booters, so the caller treats every server as a booter.
 func captureServers(f capture.File) []netip.Addr {
-	none := explain.ReadWire(f, func(string) explain.Site { return explain.Site{} })
-	var as []netip.Addr
-	for _, s := range none.Servers {
-		if at, err := netip.ParseAddr(s.Address); err == nil {
-			as = append(as, at)
+	wire := explain.ReadWire(f, func(string) explain.Site { return explain.Site{} })
+	var addresses []netip.Addr
+	for _, s := range wire.Servers {
+		if address, err := netip.ParseAddr(s.Address); err == nil {
+			addresses = append(addresses, address)
 		}
 	}
-	return as
+	return addresses
 }
 
 // bootConfig is a snapshot of the control plane data that boot decisions depend on.
 type bootConfig struct {
 	a       *cmdutil.App
 	policy  api.BootPolicy
-	images  map[string]*api.Image
+	images  map[string]*api.Image // by digest; nil if the control plane does not have the image
 	booters []api.BooterStatus
 }
 
+// loadBootConfig fetches the boot policy, the booters, and the images that the booters have
+// downloaded. It applies quirks to its own copy of the policy only.
 func loadBootConfig(ctx context.Context, a *cmdutil.App, f api.Fleet, quirks quirkFlags) (*bootConfig, error) {
-	k := &bootConfig{a: a, images: map[string]*api.Image{}}
+	c := &bootConfig{a: a, images: map[string]*api.Image{}}
 	var err error
-	if k.policy, err = f.BootPolicy(ctx); err != nil {
+	if c.policy, err = f.BootPolicy(ctx); err != nil {
 		return nil, err
 	}
-	if err := quirks.preview(&k.policy); err != nil {
+	if err := quirks.preview(&c.policy); err != nil {
 		return nil, err
 	}
-	if k.booters, err = f.Booters(ctx); err != nil {
+	if c.booters, err = f.Booters(ctx); err != nil {
 		return nil, err
 	}
-	for _, b := range k.booters {
+	for _, b := range c.booters {
 		for _, digest := range b.Staged {
-			if _, ok := k.images[digest]; ok {
+			if _, ok := c.images[digest]; ok {
 				continue
 			}
-			i, err := f.Image(ctx, digest)
+			image, err := f.Image(ctx, digest)
 			switch {
 			case api.IsCode(err, api.CodeNotFound):
-				k.images[digest] = nil
+				c.images[digest] = nil
 			case err != nil:
 				return nil, err
 			default:
-				k.images[digest] = &i
+				c.images[digest] = &image
 			}
 		}
 	}
-	return k, nil
+	return c, nil
 }
 
 // siteFor returns the inputs to boot.Decide for r, as seen by a booter that has
 // downloaded every image.
-func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
-	s := explain.Site{Now: k.a.Now(), Policy: k.policy, Image: func(digest string) *api.Image { return k.images[digest] }}
+func (c *bootConfig) siteFor(r api.BootRecord) explain.Site {
+	s := explain.Site{Now: c.a.Now(), Policy: c.policy, Image: func(digest string) *api.Image { return c.images[digest] }}
 	if !r.Synthesized {
 		s.Record = &r
 	}
-	for _, b := range k.booters {
+	for _, b := range c.booters {
 		s.Servers = append(s.Servers, explain.Addresses(&b)...)
 		s.Signed = s.Signed || b.SignedLoaders
 	}
@@ -159,15 +162,15 @@ func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 }
 
 // forBooter restricts s to the address and downloaded images of one booter.
-func (k *bootConfig) forBooter(s explain.Site, name string) explain.Site {
-	for _, b := range k.booters {
+func (c *bootConfig) forBooter(s explain.Site, name string) explain.Site {
+	for _, b := range c.booters {
 		if b.Booter != name {
 			continue
 		}
 		staged := b.Staged
 		s.Image = func(digest string) *api.Image {
 			if slices.Contains(staged, digest) {
-				return k.images[digest]
+				return c.images[digest]
 			}
 			return nil
 		}
@@ -178,6 +181,8 @@ func (k *bootConfig) forBooter(s explain.Site, name string) explain.Site {
 	return s
 }
 
+// printCapture prints the boot attempts in a capture, followed by the DHCP servers that answered,
+// the frames that could not be decoded, and warnings.
 func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 	if len(x.Attempts) == 0 {
 		fmt.Fprintf(w, "no network boot traffic in %s: no DHCP, TFTP or HTTP\n", api.Count(x.Frames, "frame"))
@@ -211,20 +216,19 @@ func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 	}
 }
 
-func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
-	head := string(a.Colorize(cmdutil.Bold, t.MAC))
-	if t.Firmware != nil {
-		head += "  " + display.Clean(string(t.Firmware.Stage)) + ", " + display.Clean(t.Firmware.Name)
-		if t.Firmware.UUID != "" {
-			head += "\n                   UUID " + display.Clean(t.Firmware.UUID)
+// printBootAttempt prints the captured packets of one NIC, each request with muster's decision on it.
+func printBootAttempt(a *cmdutil.App, w io.Writer, attempt explain.Attempt) {
+	head := string(a.Colorize(cmdutil.Bold, attempt.MAC))
+	if firmware := attempt.Firmware; firmware != nil {
+		head += "  " + display.Clean(string(firmware.Stage)) + ", " + display.Clean(firmware.Name)
+		if firmware.UUID != "" {
+			head += "\n                   UUID " + display.Clean(firmware.UUID)
 		}
 	}
 	fmt.Fprintln(w, head)
-	for _, l := range t.Lines {
-		who := "client"
-		if l.Server != "" {
-			who = l.Server
-		}
+
+	for _, l := range attempt.Lines {
+		sender := cmp.Or(l.Server, "client")
 		text := l.Via + " " + display.Clean(l.Text)
 		if l.Times > 1 {
 			text += fmt.Sprintf(" ×%d", l.Times)
@@ -232,21 +236,23 @@ func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
 		if len(l.VLANs) > 0 {
 			text += fmt.Sprintf(" (VLAN %s)", strings.Trim(fmt.Sprint(l.VLANs), "[]"))
 		}
-		start := fmt.Sprintf("%5d  %s  %-10s  ", l.Frame, l.At.Format(time.TimeOnly+".000"), who)
+		start := fmt.Sprintf("%5d  %s  %-10s  ", l.Frame, l.At.Format(time.TimeOnly+".000"), sender)
 		indent := strings.Repeat(" ", len(start))
 		fmt.Fprintln(w, start+wrapText(text, len(start), indent))
 		if l.Verdict != nil {
-			v := explain.SummarizeVerdict(*l.Verdict)
+			decision := explain.SummarizeVerdict(*l.Verdict)
 			if l.Verdict.Quirk != "" {
-				v += ", quirk " + l.Verdict.Quirk
+				decision += ", quirk " + l.Verdict.Quirk
 			}
-			fmt.Fprintln(w, indent+colorizeLines(a, answerStyle(*l.Verdict), wrapText("muster: "+display.Clean(v), len(start), indent+"  ")))
+			wrapped := wrapText("muster: "+display.Clean(decision), len(start), indent+"  ")
+			fmt.Fprintln(w, indent+colorizeLines(a, answerStyle(*l.Verdict), wrapped))
 		}
 	}
-	if v := t.Verdict; v != nil && !v.Serve {
+
+	if v := attempt.Verdict; v != nil && !v.Serve {
 		fmt.Fprintln(w, "  "+wrapText("muster would not answer its last request: "+display.Clean(v.Message), 2, "  "))
 	}
-	if v := t.Admitted; v != nil && v.Serve {
+	if v := attempt.Admitted; v != nil && v.Serve {
 		fmt.Fprintln(w, "  "+wrapText("once the boot policy admits it, muster "+display.Clean(describeIfAdmitted(*v)), 2, "  "))
 	} else if v != nil {
 		fmt.Fprintln(w, "  "+wrapText("even if the boot policy admitted it, muster would not answer its first request: "+display.Clean(v.Message), 2, "  "))
@@ -254,7 +260,7 @@ func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
 }
 
 // describeIfAdmitted describes the response that a machine would get if the boot policy
-// admitted it, omitting the made-up address.
+// admitted it. It omits the address and the image "any", which the evaluation made up as stand-ins.
 func describeIfAdmitted(v api.BootVerdict) string {
 	v.Address = ""
 	if v.Image != nil && v.Image.Name == "any" {

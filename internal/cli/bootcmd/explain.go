@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
+// explainFlags holds the flags of "boot explain" and "boot replay".
 type explainFlags struct {
 	pcap    string
 	offline bool
@@ -125,9 +126,15 @@ func (o *explainFlags) validateArgs(c *cobra.Command, args []string) error {
 const explainInterval = 2 * time.Second
 
 // followBoot prints each new boot request with its response, and the diagnosis whenever
-// it changes.
+// it changes, until ctx is canceled.
 func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) error {
-	lastVerdict, printed := "", map[string]int{}
+	// A step is printed again when its request is repeated, or when it gets its outcome.
+	type progress struct {
+		count      int
+		hasOutcome bool
+	}
+	printed := map[string]progress{}
+	lastVerdict := ""
 	for first := true; ; first = false {
 		x, err := f.ExplainBoot(ctx, mac)
 		if ctx.Err() != nil {
@@ -138,8 +145,8 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 		}
 		verdict := string(x.Verdict) + " " + x.Cause
 		if a.Structured() {
-			if now := fmt.Sprint(verdict, x.LastRequest); now != lastVerdict {
-				lastVerdict = now
+			if current := fmt.Sprint(verdict, x.LastRequest); current != lastVerdict {
+				lastVerdict = current
 				if err := a.WriteStreamItem(a.Stdout, x); err != nil {
 					return err
 				}
@@ -151,14 +158,11 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 			}
 			for _, s := range x.Steps {
 				key := fmt.Sprint(s.Booter, s.First.UnixNano(), s.Via, s.Request)
-				mark := s.Count
-				if s.Outcome != "" {
-					mark = -s.Count
-				}
-				if printed[key] != mark && !first {
+				current := progress{s.Count, s.Outcome != ""}
+				if printed[key] != current && !first {
 					fmt.Fprintln(a.Stdout, display.Clean(fmt.Sprintf("%s  %s  %s  %s", stepCells(s)...)))
 				}
-				printed[key] = mark
+				printed[key] = current
 			}
 			if verdict != lastVerdict {
 				lastVerdict = verdict
@@ -172,7 +176,8 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 	}
 }
 
-// replayRequests re-evaluates the requests that booters have recorded for a NIC.
+// replayRequests evaluates the requests that booters have recorded for a NIC against the current
+// boot policy, with quirks applied. ref is any name of the NIC that find.NIC accepts.
 func replayRequests(ctx context.Context, a *cmdutil.App, ref string, quirks quirkFlags) ([]explain.Change, error) {
 	f, err := a.Connect(ctx)
 	if err != nil {
@@ -186,10 +191,10 @@ func replayRequests(ctx context.Context, a *cmdutil.App, ref string, quirks quir
 	if err != nil {
 		return nil, err
 	}
-	k, err := loadBootConfig(ctx, a, f, quirks)
+	config, err := loadBootConfig(ctx, a, f, quirks)
 	if err != nil {
 		return nil, err
 	}
-	site := k.siteFor(x.Record)
-	return explain.Replay(mac, x.Steps, func(s *api.ExplainedStep) explain.Site { return k.forBooter(site, s.Booter) }), nil
+	site := config.siteFor(x.Record)
+	return explain.Replay(mac, x.Steps, func(s *api.ExplainedStep) explain.Site { return config.forBooter(site, s.Booter) }), nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,15 +16,15 @@ import (
 
 const lineWidth = 78
 
-// wrapText wraps text at lineWidth. The first line starts at column first, and later
-// lines are prefixed with indent.
-func wrapText(text string, first int, indent string) string {
+// wrapText wraps text at lineWidth. startColumn is the column at which the caller prints the
+// first line. Later lines are prefixed with indent.
+func wrapText(text string, startColumn int, indent string) string {
 	var b strings.Builder
-	col := first
+	col := startColumn
 	for i, word := range strings.Fields(text) {
 		n := len([]rune(word))
 		switch {
-		case i == 0:
+		case i == 0: // The first word needs no separator.
 		case col+1+n > lineWidth:
 			b.WriteString("\n" + indent)
 			col = len(indent)
@@ -52,7 +53,8 @@ func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
 	if x.Cause != "" {
 		head += ": " + strings.ReplaceAll(x.Cause, "_", " ")
 	}
-	fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Bold, x.MAC), a.Colorize(cmp.Or(cmdutil.StyleOf(display.SeverityOf(x.Verdict)), cmdutil.Red), head))
+	style := cmp.Or(cmdutil.StyleOf(display.SeverityOf(x.Verdict)), cmdutil.Red)
+	fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Bold, x.MAC), a.Colorize(style, head))
 	fmt.Fprintf(w, "%s\n\n", wrapText(display.Clean(x.Summary), 0, ""))
 	printWrappedFields(a, w, explainFields(a, x)...)
 	if len(x.Steps) > 0 {
@@ -67,18 +69,18 @@ func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
 		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Bold, "Suggested actions"))
 	}
 	for i, v := range x.Advice {
-		no := fmt.Sprintf("%2d. ", i+1)
-		fmt.Fprintf(w, "%s%s\n", no, wrapText(display.Clean(v.Text), len(no), "    "))
+		number := fmt.Sprintf("%2d. ", i+1)
+		fmt.Fprintf(w, "%s%s\n", number, wrapText(display.Clean(v.Text), len(number), "    "))
 		if v.Command != "" {
 			fmt.Fprintf(w, "      %s\n", a.Colorize(cmdutil.Cyan, v.Command))
 		}
 	}
 }
 
-// explainFields returns the name and value pairs of a boot explanation.
+// explainFields returns the fields of a boot explanation, as alternating names and values.
 func explainFields(a *cmdutil.App, x api.BootExplanation) []string {
-	fs := []string{}
-	add := func(name, value string) { fs = append(fs, name, value) }
+	var fields []string
+	add := func(name, value string) { fields = append(fields, name, value) }
 	if x.Since != nil {
 		since := a.RelativeTime(x.Since)
 		if x.LastRequest != nil {
@@ -89,14 +91,14 @@ func explainFields(a *cmdutil.App, x api.BootExplanation) []string {
 	if f := x.Firmware; f != nil {
 		add("request", explain.DescribeRequest(f))
 		add("uuid", f.UUID)
-		by := ""
+		source := ""
 		if f.Giaddr != "" {
-			by = "relay " + f.Giaddr
+			source = "relay " + f.Giaddr
 		}
 		if f.Circuit != "" {
-			by += " circuit " + f.Circuit
+			source += " circuit " + f.Circuit
 		}
-		add("source", strings.TrimSpace(by))
+		add("source", strings.TrimSpace(source))
 	}
 	add("record", formatRecordSummary(x.Record))
 	add("note", x.Record.Note)
@@ -115,7 +117,7 @@ func explainFields(a *cmdutil.App, x api.BootExplanation) []string {
 	for _, b := range x.Booters {
 		add("booter", formatBooterSummary(a, b))
 	}
-	return fs
+	return fields
 }
 
 func formatRecordSummary(r api.BootRecord) string {
@@ -166,18 +168,20 @@ func formatBooterSummary(a *cmdutil.App, b api.ExplainedBooter) string {
 	return s
 }
 
-// printWrappedFields is like PrintFields, but wraps long values.
+// printWrappedFields prints alternating names and values in two aligned columns. Like
+// App.PrintFields it omits empty values, but it also wraps long values.
 func printWrappedFields(a *cmdutil.App, w io.Writer, pairs ...string) {
 	width := 0
-	for i := 0; i < len(pairs); i += 2 {
-		if pairs[i+1] != "" {
-			width = max(width, len(pairs[i]))
+	for pair := range slices.Chunk(pairs, 2) {
+		if name, value := pair[0], pair[1]; value != "" {
+			width = max(width, len(name))
 		}
 	}
 	indent := strings.Repeat(" ", width+2)
-	for i := 0; i < len(pairs); i += 2 {
-		if pairs[i+1] != "" {
-			fmt.Fprintf(w, "%s%s  %s\n", a.Colorize(cmdutil.Dim, pairs[i]), strings.Repeat(" ", width-len(pairs[i])), wrapText(display.Clean(pairs[i+1]), width+2, indent))
+	for pair := range slices.Chunk(pairs, 2) {
+		if name, value := pair[0], pair[1]; value != "" {
+			padding := strings.Repeat(" ", width-len(name))
+			fmt.Fprintf(w, "%s%s  %s\n", a.Colorize(cmdutil.Dim, name), padding, wrapText(display.Clean(value), len(indent), indent))
 		}
 	}
 }
@@ -187,7 +191,8 @@ func printBootSteps(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
 	printRequestTable(a, w, "BOOTER", cmdutil.Rows(steps, stepCells))
 }
 
-// printOtherRequests is like printBootSteps, but names each request's source.
+// printOtherRequests prints the requests for a NIC's boot files that came from other addresses.
+// Each row shows the source address in place of the booter.
 func printOtherRequests(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
 	printRequestTable(a, w, "FROM", cmdutil.Rows(steps, func(s api.ExplainedStep) []any {
 		from, _, _ := strings.Cut(s.Source, ":")
@@ -197,22 +202,25 @@ func printOtherRequests(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) 
 	}))
 }
 
+// printRequestTable prints a table of boot requests. It wraps the last column of each row that is
+// longer than lineWidth.
 func printRequestTable(a *cmdutil.App, w io.Writer, secondColumn string, rows [][]any) {
 	var b strings.Builder
 	a.PrintTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", "RESPONSE"}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
-	at := strings.Index(lines[0], "RESPONSE")
-	for _, l := range lines {
-		r := []rune(l)
-		if len(r) <= lineWidth || at < 0 || at > len(r) {
-			fmt.Fprintln(w, l)
+	column := strings.Index(lines[0], "RESPONSE")
+	for _, line := range lines {
+		runes := []rune(line)
+		if len(runes) <= lineWidth || column < 0 || column > len(runes) {
+			fmt.Fprintln(w, line)
 			continue
 		}
-		rest := string(r[at:])
-		fmt.Fprintln(w, string(r[:at])+wrapText(rest, at, strings.Repeat(" ", at)))
+		request, response := string(runes[:column]), string(runes[column:])
+		fmt.Fprintln(w, request+wrapText(response, column, strings.Repeat(" ", column)))
 	}
 }
 
+// stepCells returns the table row of a boot request: its time, booter, request and response.
 func stepCells(s api.ExplainedStep) []any {
 	asked := s.Via + " " + s.Request
 	if s.Count > 1 {
@@ -221,30 +229,39 @@ func stepCells(s api.ExplainedStep) []any {
 	return []any{s.At.UTC().Format(time.TimeOnly), s.Booter, asked, explain.StepResult(s, display.Size)}
 }
 
-func printReplayChanges(a *cmdutil.App, w io.Writer, cs []explain.Change) {
-	if len(cs) == 0 {
+// printReplayChanges prints each replayed request with its earlier and its present response, under
+// the MAC address of its NIC. It ends with a count of the responses that differ.
+func printReplayChanges(a *cmdutil.App, w io.Writer, changes []explain.Change) {
+	if len(changes) == 0 {
 		fmt.Fprintln(a.Stderr, "nothing to replay: no request is stored")
 		return
 	}
+	const (
+		indent    = "            " // below the request, which follows its time
+		wasLabel  = indent + "was:  "
+		nowLabel  = indent + "now:  "
+		sameLabel = indent + "unchanged: "
+	)
+	responseIndent := strings.Repeat(" ", len(wasLabel))
 	mac, changed := "", 0
-	for _, c := range cs {
+	for _, c := range changes {
 		if c.MAC != mac {
 			mac = c.MAC
 			fmt.Fprintln(w, a.Colorize(cmdutil.Bold, mac))
 		}
 		asked := c.At.UTC().Format(time.TimeOnly) + "  " + c.Via + " " + display.Clean(c.Asked)
-		fmt.Fprintf(w, "  %s\n", wrapText(asked, 2, "            "))
+		fmt.Fprintf(w, "  %s\n", wrapText(asked, 2, indent))
 		if !c.Changed && c.Then != nil {
-			fmt.Fprintf(w, "            unchanged: %s\n", wrapText(display.Clean(c.Now), 23, "            "))
+			fmt.Fprintln(w, sameLabel+wrapText(display.Clean(c.Now), len(sameLabel), indent))
 			continue
 		}
-		fmt.Fprintf(w, "            was:  %s\n", wrapText(display.Clean(c.Was), 18, "                  "))
-		now := wrapText(display.Clean(c.Now), 18, "                  ")
+		fmt.Fprintln(w, wasLabel+wrapText(display.Clean(c.Was), len(wasLabel), responseIndent))
+		now := wrapText(display.Clean(c.Now), len(nowLabel), responseIndent)
 		if c.Changed {
 			changed++
 			now = colorizeLines(a, cmdutil.Yellow, now)
 		}
-		fmt.Fprintf(w, "            now:  %s\n", now)
+		fmt.Fprintln(w, nowLabel+now)
 	}
-	fmt.Fprintf(a.Stderr, "%d of %s would be answered differently now\n", changed, api.Count(len(cs), "request"))
+	fmt.Fprintf(a.Stderr, "%d of %s would be answered differently now\n", changed, api.Count(len(changes), "request"))
 }

@@ -14,39 +14,47 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// DefaultNetwork returns a network with a name and a range for an IPv4 prefix of at most 30 bits. The range
-// is .100 to .199 of a /24, and the same part of any other, because sites number their own hosts from either end.
+// DefaultNetwork returns a network with a default name and DHCP range for an IPv4 prefix of at most
+// 30 bits. The range is .100 to .199 of a /24, and the same fraction of a prefix of any other size.
+// It lies in the middle because sites number their own hosts from either end.
 func DefaultNetwork(prefix netip.Prefix) api.AdminNetwork {
-	base, size := prefix.Masked().Addr(), uint64(1)<<(32-prefix.Bits())
-	nth := func(offset uint64) string {
+	base := prefix.Masked().Addr()
+	size := uint64(1) << (32 - prefix.Bits())
+	addressAt := func(offset uint64) string {
 		number := binary.BigEndian.Uint32(base.AsSlice()) + uint32(offset)
 		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, number))).String()
 	}
 	return api.AdminNetwork{
-		Name: "net-" + strings.ReplaceAll(base.String(), ".", "-"), Prefix: prefix.Masked().String(),
-		Start: nth(size * 100 / 256), End: nth(size*200/256 - 1),
+		Name:   "net-" + strings.ReplaceAll(base.String(), ".", "-"),
+		Prefix: prefix.Masked().String(),
+		Start:  addressAt(size * 100 / 256),
+		End:    addressAt(size*200/256 - 1),
 	}
 }
 
-// parseNewNetwork is parseNetwork with the defaults of DefaultNetwork.
+// parseNewNetwork parses the settings in a --network flag, of which only prefix= is required. A
+// missing name or range is taken from DefaultNetwork.
 func parseNewNetwork(s string) (api.AdminNetwork, error) {
 	n, err := parseNetwork(s)
 	if err != nil {
 		return n, err
 	}
-	prefix, err := netip.ParsePrefix(n.Prefix)
-	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 || prefix != prefix.Masked() {
+	prefix, _ := netip.ParsePrefix(n.Prefix) // Malformed text gives the zero Prefix, which is not IPv4.
+	isIPv4Network := prefix.Addr().Is4() && prefix == prefix.Masked()
+	if !isIPv4Network || prefix.Bits() < 8 || prefix.Bits() > 30 {
 		return n, cmdutil.Usagef("--network needs prefix= with an IPv4 network from /8 to /30, such as 10.78.0.0/24")
 	}
-	d := DefaultNetwork(prefix)
-	if n.Name = cmp.Or(n.Name, d.Name); n.Start == "" && n.End == "" {
-		n.Start, n.End = d.Start, d.End
+	defaults := DefaultNetwork(prefix)
+	n.Name = cmp.Or(n.Name, defaults.Name)
+	if n.Start == "" && n.End == "" {
+		n.Start, n.End = defaults.Start, defaults.End
 	}
 	return n, nil
 }
 
-// withNetworks calls use with the names of the networks in the values of a --network flag. First it adds
-// to the boot policy those that are given by their settings.
+// withNetworks calls use with the names of the networks in the values of a --network flag. A value
+// is either a comma-separated list of names, or the key=value settings of a new network. New
+// networks are added to the boot policy before use is called.
 func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values []string, use func(names []string) error) error {
 	var names []string
 	var added []api.AdminNetwork
@@ -62,7 +70,8 @@ func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values [
 		names, added = append(names, n.Name), append(added, n)
 	}
 	if len(added) > 0 {
-		// Changing the policy needs less permission than use does, and must not be all that happens.
+		// Only an admin may give networks to a booter, but other roles may change the policy. Check the
+		// role first, so that the command does not change the policy and then fail.
 		me, err := f.CurrentOperator(ctx)
 		if err != nil {
 			return err
@@ -79,12 +88,14 @@ func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values [
 	return use(names)
 }
 
-// addNetwork adds n to the boot policy unless it is there. It changes no existing network.
+// addNetwork adds n to the boot policy, unless the policy already has an identical network. It
+// returns an error if the policy has the same prefix with other settings.
 func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.AdminNetwork) error {
 	var isNew bool
 	_, err := EditPolicy(ctx, f, func(p *api.BootPolicy) (bool, error) {
 		i := slices.IndexFunc(p.Networks, func(other api.AdminNetwork) bool { return other.Prefix == n.Prefix })
-		if isNew = i < 0; isNew {
+		isNew = i < 0
+		if isNew {
 			p.Networks = append(p.Networks, n)
 		} else if !reflect.DeepEqual(p.Networks[i], n) {
 			return false, cmdutil.WithHint(api.Problemf(api.CodeConflict, "the boot policy has %s already, with other settings", n.Prefix),
@@ -92,8 +103,11 @@ func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Admi
 		}
 		return isNew, nil
 	})
-	if err != nil || !isNew {
+	if err != nil {
 		return err
+	}
+	if !isNew {
+		return nil
 	}
 	fmt.Fprintf(a.Stderr, "added network %s to the boot policy; its machines get %s to %s\n", n.Name, n.Start, n.End)
 	if n.Gateway == "" || len(n.Resolvers) == 0 {

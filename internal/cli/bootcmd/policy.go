@@ -50,6 +50,10 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 	if !p.AutoEnroll {
 		admit = "none automatically"
 	}
+	newDisks := ""
+	if p.AdoptDisks == api.AdoptAuto {
+		newDisks = "adopted automatically if empty"
+	}
 	burnIn := ""
 	if p.BurnInSeconds > 0 {
 		burnIn = display.ExactDuration(time.Duration(p.BurnInSeconds)*time.Second) + " for each machine that awaits setup"
@@ -59,7 +63,7 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 		"answers only PXE", cmdutil.YesNo(p.AnswerOnlyPXE),
 		"enrollment image", cmdutil.OrDash(cmdutil.OrZero(p.EnrollmentImage).Name),
 		"rescue image", cmdutil.OrDash(cmdutil.OrZero(p.RescueImage).Name),
-		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
+		"new disks", newDisks,
 		"burn-in", burnIn,
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
@@ -105,21 +109,25 @@ func formatAllowEntry(e api.AllowEntry) string {
 }
 
 // policySettingFlags lists the flags of "boot policy set" that change one setting.
-var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks", "burn-in"}
+var policySettingFlags = []string{
+	"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all",
+	"network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks", "burn-in",
+}
 
 type policyFlags struct {
-	autoEnroll, onlyPXE    bool
-	enrollmentPI, rescuePI string
-	allow                  []string
-	allowAll               bool
-	networks               []string
-	rmNetworks             []string
-	quirks                 quirkFlags
-	nodeConfig             []string
-	sshKeys, rmSSHKeys     []string
-	adoptDisks             api.DiskAdoption
-	burnIn                 cmdutil.OptionalDuration
-	file                   string
+	autoEnroll, onlyPXE bool
+	enrollmentImage     string
+	rescueImage         string
+	allow               []string
+	allowAll            bool
+	networks            []string
+	rmNetworks          []string
+	quirks              quirkFlags
+	nodeConfig          []string
+	sshKeys, rmSSHKeys  []string
+	adoptDisks          api.DiskAdoption
+	burnIn              cmdutil.OptionalDuration
+	file                string
 }
 
 func policySet(a *cmdutil.App) *cobra.Command {
@@ -171,8 +179,8 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f := c.Flags()
 	f.BoolVar(&o.autoEnroll, "auto-enroll", true, "enroll unknown machines automatically")
 	f.BoolVar(&o.onlyPXE, "answer-only-pxe", true, "ignore DHCP clients that are not network booting")
-	f.StringVar(&o.enrollmentPI, "enrollment-image", "", `image that enrolling machines boot; "" clears it`)
-	f.StringVar(&o.rescuePI, "rescue-image", "", `image for rescue mode; "" clears it`)
+	f.StringVar(&o.enrollmentImage, "enrollment-image", "", `image that enrolling machines boot; "" clears it`)
+	f.StringVar(&o.rescueImage, "rescue-image", "", `image for rescue mode; "" clears it`)
 	f.StringArrayVar(&o.allow, "allow", nil, "allow tag:SERVICETAG or mac:PREFIX (repeatable); replaces the allowlist")
 	f.BoolVar(&o.allowAll, "allow-all", false, "clear the allowlist and admit every machine")
 	f.StringArrayVar(&o.networks, "network", nil, "add or replace a network: name=…,prefix=…,range=FIRST-LAST,… (repeatable)")
@@ -192,18 +200,22 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 }
 
 // EditPolicy applies edit to the current boot policy, and stores the result if edit reports a change.
-// If another change came between, it calls edit again with the newer policy.
+// If someone else changed the policy in the meantime, it calls edit again with the newer policy.
 func EditPolicy(ctx context.Context, f cmdutil.Fleet, edit func(*api.BootPolicy) (changed bool, err error)) (api.BootPolicy, error) {
 	var p api.BootPolicy
 	err := api.RetryIfStale(func() (err error) {
 		if p, err = f.BootPolicy(ctx); err != nil {
 			return err
 		}
-		read := p.Seq
-		if changed, err := edit(&p); err != nil || !changed {
+		seq := p.Seq
+		changed, err := edit(&p)
+		if err != nil {
 			return err
 		}
-		p.Seq = api.ExpectSeq(read)
+		if !changed {
+			return nil
+		}
+		p.Seq = api.ExpectSeq(seq)
 		p, err = f.SetBootPolicy(ctx, p)
 		return err
 	})
@@ -219,13 +231,16 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 		if p, err = readPolicy(a, o.file); err != nil {
 			return p, err
 		}
-		if p, err = f.SetBootPolicy(c.Context(), p); api.IsStale(err) {
+		p, err = f.SetBootPolicy(c.Context(), p)
+		if api.IsStale(err) {
 			err = cmdutil.WithHint(err, "to replace the policy whatever has changed, remove seq from the file")
 		}
 		return p, err
 	}
+
+	// Read the keys first, because EditPolicy may retry and standard input can be read only once.
 	var added []string
-	for _, path := range o.sshKeys { // standard input can be read only once
+	for _, path := range o.sshKeys {
 		keys, err := a.ReadSSHKeys(path)
 		if err != nil {
 			return p, err
@@ -233,15 +248,16 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 		added = append(added, keys...)
 	}
 	return EditPolicy(c.Context(), f, func(p *api.BootPolicy) (_ bool, err error) {
-		if err = o.apply(c, p); err == nil {
-			p.SSHKeys, err = o.editSSHKeys(p.SSHKeys, added)
+		if err := o.apply(c, p); err != nil {
+			return false, err
 		}
+		p.SSHKeys, err = o.editSSHKeys(p.SSHKeys, added)
 		return true, err
 	})
 }
 
-// editSSHKeys applies --rm-ssh-key, and then adds keys. Adding a key again updates its
-// comment.
+// editSSHKeys returns keys without the keys that --rm-ssh-key names, followed by added. An added
+// key replaces an existing key with the same fingerprint, which updates that key's comment.
 func (o *policyFlags) editSSHKeys(keys, added []string) ([]string, error) {
 	remove := func(name string) (found bool) {
 		count := len(keys)
@@ -264,6 +280,7 @@ func (o *policyFlags) editSSHKeys(keys, added []string) ([]string, error) {
 	return keys, nil
 }
 
+// validateFileOnly returns an error if --file is combined with a flag that changes one setting.
 func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
 	for _, n := range policySettingFlags {
 		if c.Flags().Changed(n) {
@@ -273,6 +290,7 @@ func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
 	return nil
 }
 
+// apply changes the settings of p whose flags were given, except for the SSH keys.
 func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	set := c.Flags().Changed
 	if !slices.ContainsFunc(policySettingFlags, set) {
@@ -291,10 +309,10 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		p.BurnInSeconds = int(o.burnIn.DurationFlag)
 	}
 	if set("enrollment-image") {
-		p.EnrollmentImage = imageRef(o.enrollmentPI)
+		p.EnrollmentImage = imageRef(o.enrollmentImage)
 	}
 	if set("rescue-image") {
-		p.RescueImage = imageRef(o.rescuePI)
+		p.RescueImage = imageRef(o.rescueImage)
 	}
 	if o.allowAll {
 		p.Allow = []api.AllowEntry{}
@@ -317,7 +335,8 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		if p.NodeConfig == nil {
 			p.NodeConfig = map[string]string{}
 		}
-		if p.NodeConfig[key] = value; value == "" {
+		p.NodeConfig[key] = value
+		if value == "" {
 			delete(p.NodeConfig, key)
 		}
 	}
@@ -364,6 +383,8 @@ func parseAllow(s string) (api.AllowEntry, error) {
 	return api.AllowEntry{}, cmdutil.Usagef("invalid --allow %q: expected tag:SERVICETAG or mac:PREFIX", s)
 }
 
+// parseNetwork parses the comma-separated key=value settings of a --network flag. It does not
+// check that the required settings are present.
 func parseNetwork(s string) (api.AdminNetwork, error) {
 	var n api.AdminNetwork
 	for _, part := range strings.Split(s, ",") {
@@ -377,7 +398,8 @@ func parseNetwork(s string) (api.AdminNetwork, error) {
 		case "prefix":
 			n.Prefix = value
 		case "range":
-			if n.Start, n.End, ok = strings.Cut(value, "-"); !ok {
+			n.Start, n.End, ok = strings.Cut(value, "-")
+			if !ok {
 				return n, cmdutil.Usagef("--network: range=%s is not FIRST-LAST", value)
 			}
 		case "gateway":
@@ -410,12 +432,14 @@ func readPolicy(a *cmdutil.App, path string) (api.BootPolicy, error) {
 	if err != nil {
 		return p, err
 	}
-	if b, err = resource.ToJSON(b); errors.Is(err, resource.ErrNotObject) {
-		err = errors.New("a policy must be an object")
-	} else if err == nil {
-		err = strictjson.Unmarshal(b, &p)
+	b, err = resource.ToJSON(b)
+	if errors.Is(err, resource.ErrNotObject) {
+		return p, fmt.Errorf("%s: a policy must be an object", path)
 	}
 	if err != nil {
+		return p, fmt.Errorf("%s: %v", path, err)
+	}
+	if err := strictjson.Unmarshal(b, &p); err != nil {
 		return p, fmt.Errorf("%s: %v", path, err)
 	}
 	return p, nil

@@ -42,20 +42,28 @@ func (o *quirkFlags) apply(p *api.BootPolicy) error {
 	return nil
 }
 
-// warnIfUnrestricted warns of each new quirk that has an effect on every client, because it
-// can keep the whole fleet from booting.
+// warnIfUnrestricted warns about each --quirk that has an effect but no match condition. Such a
+// quirk applies to every client, and can keep the whole fleet from booting.
 func (o *quirkFlags) warnIfUnrestricted(a *cmdutil.App) {
 	for _, s := range o.set {
-		if q, err := boot.ParseQuirk(s); err == nil && reflect.ValueOf(q.Match).IsZero() && !reflect.ValueOf(q.Effect).IsZero() {
+		q, err := boot.ParseQuirk(s)
+		if err != nil {
+			continue // apply reports a malformed quirk.
+		}
+		if reflect.ValueOf(q.Match).IsZero() && !reflect.ValueOf(q.Effect).IsZero() {
 			a.Warn(a.Stderr, "quirk %s applies to every machine; to limit it, set it again with mac= or vendor-class=", q.Name)
 		}
 	}
 }
 
-// preview applies the flags to a policy that is not stored, and so validates it here.
+// preview applies the flags to a local copy of the policy. The control plane never sees that copy,
+// so preview validates the quirks itself.
 func (o *quirkFlags) preview(p *api.BootPolicy) error {
-	if err := o.apply(p); err != nil || len(o.set) == 0 {
+	if err := o.apply(p); err != nil {
 		return err
+	}
+	if len(o.set) == 0 {
+		return nil // No quirk was added.
 	}
 	return boot.CheckQuirks(p.Quirks)
 }

@@ -83,7 +83,8 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// BootMode returns a boot record's mode, with the time that is left of a rescue.
+// BootMode returns the label for a boot record's mode. In rescue mode the label includes the time
+// until that mode expires. Otherwise it is "erase" if the machine boots to be erased.
 func BootMode(a *cmdutil.App, r api.BootRecord) display.Label {
 	l := display.State(r.Mode)
 	if r.Mode != api.RescueMode && r.Erase {
@@ -163,6 +164,7 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			forOneNIC := slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname", "uuid"}, c.Flags().Changed)
+			// A machine's name stands for any of its NICs only if the change applies to all of them.
 			mac, err := find.ResolveNIC(c.Context(), f, args[0], !forOneNIC)
 			if err != nil {
 				return err
@@ -174,15 +176,17 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 					return err
 				}
 				change, err := o.buildChange(c, was)
-				if err == nil {
-					r, err = f.SetBootRecord(c.Context(), mac, change)
+				if err != nil {
+					return err
 				}
+				r, err = f.SetBootRecord(c.Context(), mac, change)
 				return err
 			}); err != nil {
 				return err
 			}
 			if o.image != "" && r.State == api.Enrolled && !a.Structured() {
-				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster machine reboot MACHINE --image %s\n", display.Clean(o.image))
+				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; "+
+					"to drain, upgrade and verify a node, use: muster machine reboot MACHINE --image %s\n", display.Clean(o.image))
 			}
 			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
 		}),
@@ -201,6 +205,9 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	return a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNICs, ""), "NIC")
 }
 
+// buildChange returns the change that the given flags ask for. A change replaces the networking as
+// a whole, so the settings without a flag are copied from was, the current record. The change then
+// carries that record's Seq, so that it fails if the record has changed since it was read.
 func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
 	set := c.Flags().Changed
 	var b api.BootChange
@@ -211,8 +218,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		if o.mode != api.RescueMode {
 			return b, cmdutil.Usagef("--for requires --mode rescue")
 		}
-		s := int(o.rescueFor)
-		b.RescueFor = &s
+		b.RescueFor = new(int(o.rescueFor))
 	}
 	if set("image") {
 		b.AssignedImage = &o.image
@@ -220,7 +226,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 	if set("kernel-arg") {
 		b.KernelArgs = new(slices.DeleteFunc(append([]string{}, o.args...), func(arg string) bool { return arg == "" }))
 	}
-	if set("address") || set("gateway") || set("resolver") || set("hostname") {
+	if slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname"}, set) {
 		n := cmdutil.OrZero(was.Networking)
 		if set("address") {
 			n.Address = o.address
@@ -301,7 +307,8 @@ func printBootState(a *cmdutil.App, r api.BootRecord) error {
 
 var bootRecordFinder = cmdutil.Finder{BySelector: bootRecordTargets}
 
-// bootRecordTargets lists the boot records that match selector, by the names of their machines.
+// bootRecordTargets returns the boot records that match selector. Each target is named after its
+// machine, or else by its IP or MAC address.
 func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
 	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{Selector: selector})
 	if err != nil {

@@ -3,6 +3,7 @@
 package cmdutil
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,19 +21,20 @@ type App struct {
 	ContextFlag              string
 	Flags                    sharedFlags
 	Output                   string // one of outputFormats
+
 	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
 	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
 	titles      map[string]string      // cache of node display names, by ID
 	Client      Fleet                  // cached by Connect
-	isOperator  bool                   // Client has an operator's token, not an API key
+	isOperator  bool                   // whether Client uses an operator's token rather than an API key
 	completions map[completionKey]cobra.CompletionFunc
 	stages      *stageReporter
 	helpErr     error // set when help was requested for an unknown command
 }
 
-// Configure completes the tree below root: it adds the global flags, and the flags that each
-// command's traits call for.
+// Configure prepares the tree of commands below root for Execute. It adds the global flags, and
+// gives each command the flags that its traits (see package trait) call for.
 func (a *App) Configure(root *cobra.Command) {
 	root.SetIn(a.Stdin)
 	root.SetErr(a.Stderr)
@@ -58,8 +60,10 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 	a.Stdout = out
 	root.SetOut(out)
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
+		// Completions are registered only when the shell asks for them, because that visits every
+		// flag, and Cobra never frees a registered function.
 		a.completeCommonWords(root)
-		a.registerCompletions(root) // visits every flag, and Cobra never frees what is registered
+		a.registerCompletions(root)
 	}
 	root.SetArgs(args)
 	started := false
@@ -80,20 +84,19 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 		return nil
 	}
 	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil {
+	switch {
+	case err != nil:
+		// The error is reported below.
+	case a.helpErr != nil:
 		err = a.helpErr
-	}
-	if err == nil && out.err != nil { // The command succeeded, but its output was lost.
+	case out.err != nil: // The command succeeded, but its output was lost.
 		err = fmt.Errorf("cannot write output: %w", out.err)
-	}
-	if err == nil {
+	default:
 		return ExitOK
 	}
 	if !started { // Cobra rejected the flags, arguments or command name.
 		a.lastCommand = cmd.CommandPath()
-		if format := requestedFormat(args); format != "" { // Parsing may have stopped before it reached --output.
-			a.Output = format
-		}
+		a.Output = cmp.Or(requestedFormat(args), a.Output) // Parsing may have stopped before --output.
 		if !errors.As(err, new(*UsageError)) {
 			err = Usagef("%s", strings.TrimSpace(err.Error()))
 		}
@@ -124,6 +127,7 @@ func requestedFormat(args []string) string {
 // rejectUnknownHelp makes help for an unknown command an error. Cobra would print the
 // parent's help, which looks like an answer.
 func (a *App) rejectUnknownHelp(root *cobra.Command) {
+	// Handle "muster GROUP UNKNOWN --help". A help function cannot fail, so Execute reports helpErr.
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
 		if rest := c.Flags().Args(); IsGroup(c) && len(rest) > 0 {
@@ -132,20 +136,22 @@ func (a *App) rejectUnknownHelp(root *cobra.Command) {
 		}
 		help(c, args)
 	})
+
+	// Handle "muster help GROUP UNKNOWN".
 	root.InitDefaultHelpCmd()
 	for _, c := range root.Commands() {
 		if c.Name() == "help" {
 			c.Run, c.Example = nil, "  muster help machine expunge"
 			c.RunE = func(c *cobra.Command, args []string) error {
-				about, rest, err := c.Root().Find(args)
+				topic, rest, err := c.Root().Find(args)
 				switch {
 				case err != nil:
 					return err
-				case IsGroup(about) && len(rest) > 0:
-					return about.Args(about, rest)
+				case IsGroup(topic) && len(rest) > 0:
+					return topic.Args(topic, rest)
 				}
-				about.InitDefaultHelpFlag()
-				return about.Help()
+				topic.InitDefaultHelpFlag()
+				return topic.Help()
 			}
 		}
 	}

@@ -17,7 +17,8 @@ func Group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	return c
 }
 
-// IsGroup reports whether c only contains subcommands. "muster dev" has one, but also runs itself.
+// IsGroup reports whether c only contains subcommands, and does nothing itself. Having subcommands
+// is not enough: "muster dev" has a subcommand, but can also be run without it.
 func IsGroup(c *cobra.Command) bool {
 	return c.HasSubCommands() && (c.Annotations["group"] != "" || c.Name() == "completion")
 }
@@ -42,14 +43,15 @@ func requireSubcommand(c *cobra.Command) {
 		return Usagef("unknown command %q for %q; available commands: %s", args[0], c.CommandPath(), strings.Join(SubcommandNames(c), ", "))
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		if !c.HasParent() && !slices.Contains([]string{"json", "yaml"}, c.Flag("output").Value.String()) { // A bare "muster" prints the help.
+		// A bare "muster" prints the help, unless a script expects JSON or YAML.
+		if !c.HasParent() && !slices.Contains([]string{"json", "yaml"}, c.Flag("output").Value.String()) {
 			return c.Help()
 		}
 		return Usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(SubcommandNames(c), ", "))
 	}
 }
 
-// removalWords are the words of other tools for removing something.
+// removalWords are the verbs that users of other tools may type to remove something.
 var removalWords = []string{"rm", "delete", "remove", "destroy", "decommission"}
 
 // hasRemovalCommand reports whether c or a command below it is in "muster help removal".
@@ -57,8 +59,9 @@ func hasRemovalCommand(c *cobra.Command) bool {
 	return trait.Has(c, trait.Removal) || slices.ContainsFunc(c.Commands(), hasRemovalCommand)
 }
 
-// suggestions returns the commands that a user may have meant by word after c: those that declare it, a few
-// with that name in a subgroup, or else those with a similar name.
+// suggestions returns the commands that a user may have meant by typing word, an unknown subcommand
+// of c. It prefers up to three commands that declare word with SuggestEverywhere, or that have this
+// name in a subgroup of c. If there are none, it returns c's subcommands with a similar name.
 func suggestions(c *cobra.Command, word string) (found []string) {
 	found = suggestedFor(c.Root(), c, word)
 	for _, group := range c.Commands() {
@@ -70,7 +73,8 @@ func suggestions(c *cobra.Command, word string) (found []string) {
 	if len(found) > 0 {
 		return found[:min(len(found), 3)]
 	}
-	c.SuggestionsMinimumDistance = min(2, len(word)-1) // any two-letter words are two edits apart
+	// Allow fewer edits for a short word, because two edits turn any two-letter word into any other.
+	c.SuggestionsMinimumDistance = min(2, len(word)-1)
 	return slices.Compact(c.SuggestionsFor(word))
 }
 
@@ -107,8 +111,9 @@ func AddSections(parent *cobra.Command, sections ...Section) *cobra.Command {
 	return parent
 }
 
-// addSubcommands adds commands to parent, and suggests them to users who type the
-// verbs of other tools. A command without Args takes the arguments of its usage line.
+// addSubcommands adds commands to parent, and makes Cobra suggest them to users who type the verbs
+// of other tools, such as "list" for "ls". If a command has no Args, its arguments are validated
+// against its usage line.
 func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 	for _, c := range commands {
 		if c.Args == nil {
@@ -124,7 +129,8 @@ func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 	parent.AddCommand(commands...)
 }
 
-// ExactArgs validates the number of arguments and names the missing ones.
+// ExactArgs returns a validator that requires one argument for each placeholder in want. Its error
+// names the placeholders that are missing.
 func ExactArgs(want ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		switch {
@@ -138,19 +144,20 @@ func ExactArgs(want ...string) cobra.PositionalArgs {
 }
 
 // usageArgs validates the number of arguments against c's usage line, in which brackets mark an
-// optional argument and three dots one that may be repeated.
+// optional argument, and "..." marks an argument that may be repeated.
 func usageArgs(c *cobra.Command, args []string) error {
 	use, _, _ := strings.Cut(c.Use, " --")
 	required, optional, _ := strings.Cut(use, " [")
-	want := strings.Fields(strings.ReplaceAll(required, "...", ""))[1:]
-	most := len(want) + len(strings.Fields(optional))
+	want := strings.Fields(strings.ReplaceAll(required, "...", ""))[1:] // without the command's name
+	maxArgs := len(want) + len(strings.Fields(optional))
 	if strings.Contains(use, "...") {
-		most = len(args)
+		maxArgs = len(args)
 	}
 	if len(args) < len(want) {
 		return ExactArgs(want...)(c, args)
-	} else if len(args) > most {
-		return Usagef("%s: unexpected argument %q", c.CommandPath(), args[most])
+	}
+	if len(args) > maxArgs {
+		return Usagef("%s: unexpected argument %q", c.CommandPath(), args[maxArgs])
 	}
 	return nil
 }

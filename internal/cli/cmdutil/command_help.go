@@ -7,38 +7,43 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// RareSection is the title of the last section of a help, which has the commands that most operators never need.
+// RareSection is the title of the last section in a command's help. That section lists the
+// subcommands that most operators never need.
 const RareSection = "Rarely Needed"
 
-// Rare returns the section RareSection.
+// Rare returns the help section that lists commands as rarely needed.
 func Rare(commands ...*cobra.Command) Section { return NewSection(RareSection, commands...) }
 
-// WithRare puts the subcommands of a Group under the heading of everyday commands, adds rare ones, and returns it.
+// WithRare moves the existing subcommands of group under the heading "Everyday", adds the commands
+// in rare under the heading RareSection, and returns group.
 func WithRare(group *cobra.Command, rare ...*cobra.Command) *cobra.Command {
 	everyday := slices.Clone(group.Commands())
 	group.RemoveCommand(everyday...)
 	return AddSections(group, NewSection("Everyday", everyday...), Rare(rare...))
 }
 
-const keywords = "keywords"
+// keywordsAnnotation is the key of the annotation in which SuggestEverywhere stores its words.
+const keywordsAnnotation = "keywords"
 
-// SuggestEverywhere suggests c to a user who types one of the words as an unknown command, at any level. It returns c.
+// SuggestEverywhere suggests c to a user who types one of the words as an unknown command, at any
+// level of the command tree. It returns c.
 func SuggestEverywhere(c *cobra.Command, words ...string) *cobra.Command {
 	if c.Annotations == nil {
 		c.Annotations = map[string]string{}
 	}
-	c.Annotations[keywords] = strings.Join(words, " ")
+	c.Annotations[keywordsAnnotation] = strings.Join(words, " ")
 	return c
 }
 
-// suggestedFor returns the commands below parent that SuggestEverywhere has declared for word, as they are
-// typed after the group at. One that is elsewhere has its whole path.
-func suggestedFor(parent, at *cobra.Command, word string) (found []string) {
+// suggestedFor returns the paths of the commands below parent that SuggestEverywhere has declared
+// for word. current is the group after which the user typed word. The path of a command below
+// current is relative to current, and any other path is complete.
+func suggestedFor(parent, current *cobra.Command, word string) (found []string) {
 	for _, c := range parent.Commands() {
-		if c != at && slices.Contains(strings.Fields(c.Annotations[keywords]), word) {
-			found = append(found, strings.TrimPrefix(c.CommandPath(), at.CommandPath()+" "))
+		if c != current && slices.Contains(strings.Fields(c.Annotations[keywordsAnnotation]), word) {
+			found = append(found, strings.TrimPrefix(c.CommandPath(), current.CommandPath()+" "))
 		}
-		found = append(found, suggestedFor(c, at, word)...)
+		found = append(found, suggestedFor(c, current, word)...)
 	}
 	return found
 }

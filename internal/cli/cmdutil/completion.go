@@ -21,17 +21,19 @@ var CompletionTimeout = 2 * time.Second
 
 // A Completer returns the candidates for an argument or flag. Each is a word,
 // optionally followed by a tab and a description.
-type Completer func(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error)
+type Completer func(ctx context.Context, f Fleet, request CompletionRequest) ([]string, error)
 
 // A CompletionRequest describes the command line before the word being completed.
 type CompletionRequest struct {
-	Verb     string // the name of the command, which may stand for a lifecycle verb
-	Args     []string
-	ReadOnly bool // the command only displays data, and so also accepts objects that have ended
+	Verb string   // the name of the command, such as "drain"; see AllowedStates
+	Args []string // the arguments that are already typed
+	// ReadOnly is set if the command only displays data, and so also accepts decommissioned objects.
+	ReadOnly bool
 }
 
-// AllowedStates returns the states in which the request's verb is allowed. It returns nil if any
-// state will do.
+// AllowedStates returns the states of an object in which the lifecycle table allows the command
+// being completed. on is the kind of object. It returns nil if the command is not a lifecycle
+// transition, which means that any state will do.
 func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	states := map[string]bool{}
 	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
@@ -46,7 +48,8 @@ func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	return states
 }
 
-// ForVerb returns list as if for a command with another name, or with none.
+// ForVerb returns a Completer that calls list as if the command were named verb. With an empty
+// verb, list offers objects whatever their lifecycle state.
 func ForVerb(list Completer, verb string) Completer {
 	return func(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 		return list(ctx, f, CompletionRequest{Verb: verb})
@@ -58,8 +61,9 @@ type completionKey struct {
 	word    string
 }
 
-// Complete makes list complete the given words in c and the commands below it, and returns c. A word
-// is a placeholder of the usage line, such as NAME, or a flag, such as --holder.
+// Complete registers list as the shell completion for the given words, in c and the commands below
+// it, and returns c. A word is a placeholder of the usage line, such as NAME, or a flag, such as
+// --holder.
 func (a *App) Complete(c *cobra.Command, list Completer, words ...string) *cobra.Command {
 	return a.CompleteWith(c, a.FromFleet(list), words...)
 }
@@ -78,7 +82,8 @@ func (a *App) CompleteWith(c *cobra.Command, f cobra.CompletionFunc, words ...st
 // DocumentExtensions are the extensions of the files that hold modules and declarations.
 var DocumentExtensions = []string{"yaml", "yml", "json"}
 
-// Files lets the shell complete the files with the given extensions, or else all files.
+// Files lets the shell complete the names of files with the given extensions, or of all files if no
+// extension is given.
 func Files(extensions ...string) cobra.CompletionFunc {
 	if len(extensions) == 0 {
 		return cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
@@ -86,19 +91,25 @@ func Files(extensions ...string) cobra.CompletionFunc {
 	return cobra.FixedCompletions(extensions, cobra.ShellCompDirectiveFilterFileExt)
 }
 
-// FromFleet returns a function that offers those candidates of list that start with what has been
-// typed. Errors yield no candidates, because a completion cannot display them.
+// FromFleet returns a completion function that connects to the control plane, calls list, and offers
+// the candidates that start with what has been typed. After an error it offers no candidates,
+// because a shell completion cannot display an error.
 func (a *App) FromFleet(list Completer) cobra.CompletionFunc {
 	return func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		ctx, cancel := context.WithTimeout(cmp.Or(c.Context(), context.Background()), CompletionTimeout)
 		defer cancel()
-		var words []string
 		f, err := a.Connect(ctx)
-		if err == nil {
-			words, err = list(ctx, f, CompletionRequest{c.Name(), args, trait.Of(c)&(trait.ReadOnly|trait.Watchable) != 0})
+		if err != nil {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		readOnly := trait.Has(c, trait.ReadOnly) || trait.Has(c, trait.Watchable)
+		words, err := list(ctx, f, CompletionRequest{c.Name(), args, readOnly})
+		if err != nil {
+			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		return slices.DeleteFunc(words, func(w string) bool {
-			return err != nil || !strings.HasPrefix(strings.ToLower(w), strings.ToLower(prefix)) || strings.HasPrefix(w, "\t")
+			isOnlyDescription := strings.HasPrefix(w, "\t")
+			return isOnlyDescription || !strings.HasPrefix(strings.ToLower(w), strings.ToLower(prefix))
 		}), cobra.ShellCompDirectiveNoFileComp
 	}
 }
@@ -121,22 +132,25 @@ func (a *App) registerCompletions(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.registerCompletions(sub)
 	}
-	if accepted := argPlaceholders(c); c.ValidArgsFunction == nil && len(accepted) > 0 {
+	if placeholders := argPlaceholders(c); c.ValidArgsFunction == nil && len(placeholders) > 0 {
 		c.ValidArgsFunction = func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
-			at := len(args)
-			if given := c.Flag("selector"); given != nil && given.Changed { // --selector replaces the first argument.
-				at++
+			// Find the placeholder of the argument that is being completed.
+			position := len(args)
+			if selector := c.Flag("selector"); selector != nil && selector.Changed {
+				position++ // --selector replaces the first argument.
 			}
-			if strings.HasSuffix(c.Use, "]...") { // the last two placeholders alternate
-				at = min(at, len(accepted)-2)
+			// In a usage line that ends like "KEY=VALUE [KEY-]...", the last two placeholders repeat
+			// in any order. All such arguments are completed like the first of the two.
+			if strings.HasSuffix(c.Use, "]...") {
+				position = min(position, len(placeholders)-2)
 			}
 			if strings.HasSuffix(c.Use, "MACHINE...") {
-				at = 0
+				position = 0
 			}
-			if at >= len(accepted) {
+			if position >= len(placeholders) {
 				return nil, cobra.ShellCompDirectiveNoFileComp
 			}
-			return a.completionOf(c, accepted[at])(c, args, prefix)
+			return a.completionOf(c, placeholders[position])(c, args, prefix)
 		}
 	}
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
@@ -148,8 +162,9 @@ func (a *App) registerCompletions(c *cobra.Command) {
 	})
 }
 
-// completionOf returns the completion of a word that c or its nearest parent declares. A placeholder
-// such as take|keep lists its own candidates.
+// completionOf returns the completion function for word, which is a placeholder or a flag. It uses
+// the function registered on c, or else on c's nearest ancestor. A placeholder such as take|keep
+// needs no function, because it lists its own candidates.
 func (a *App) completionOf(c *cobra.Command, word string) cobra.CompletionFunc {
 	for ; c != nil; c = c.Parent() {
 		if f := a.completions[completionKey{c, word}]; f != nil {

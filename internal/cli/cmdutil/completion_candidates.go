@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// completeCommonWords declares the completion of the placeholders and flags that mean the same in
-// most commands.
+// completeCommonWords registers the shell completions for the placeholders and flags that mean the
+// same in most commands.
 func (a *App) completeCommonWords(root *cobra.Command) {
 	a.Complete(root, CompleteNodes, "--node")
 	a.Complete(root, CompleteMachines, "MACHINE")
@@ -34,9 +34,9 @@ func (a *App) completeCommonWords(root *cobra.Command) {
 
 // CompleteMachines completes the UUIDs, hostnames and serial numbers of the machines
 // that the command accepts.
-func CompleteMachines(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
+func CompleteMachines(ctx context.Context, f Fleet, request CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
-	accepted := now.AllowedStates(lifecycle.Registrations)
+	accepted := request.AllowedStates(lifecycle.Registrations)
 	return MachineCandidates(all, func(r api.Registration) bool { return accepted == nil || accepted[string(r.State)] }), err
 }
 
@@ -51,25 +51,29 @@ func MachineCandidates(all []api.Registration, accept func(api.Registration) boo
 	return words
 }
 
-// AliasCandidates returns a candidate for each name that is a single word, described by
-// what.
-func AliasCandidates(what string, names ...string) (words []string) {
+// AliasCandidates returns a completion candidate for each name that is a single word. All the
+// candidates have the given description.
+func AliasCandidates(description string, names ...string) (words []string) {
 	for _, w := range names {
 		if IsShellWord(w) {
-			words = append(words, display.Clean(w)+"\t"+what)
+			words = append(words, display.Clean(w)+"\t"+description)
 		}
 	}
 	return words
 }
 
-// CompleteNodes completes the nodes that the command accepts. Hostnames and serial
-// numbers refer to a machine's newest node.
-func CompleteNodes(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
+// CompleteNodes completes the IDs, hostnames and serial numbers of the nodes that the command
+// accepts. A decommissioned node is offered only by its ID, because a hostname or serial number
+// refers to the machine's newest node.
+func CompleteNodes(ctx context.Context, f Fleet, request CompletionRequest) ([]string, error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
-	accepted := now.AllowedStates(lifecycle.Nodes)
+	accepted := request.AllowedStates(lifecycle.Nodes)
 	var words []string
 	for _, n := range ns {
-		if n.State == api.NodeDecommissioned && !now.ReadOnly || accepted != nil && !accepted[string(n.Policy)] {
+		if n.State == api.NodeDecommissioned && !request.ReadOnly {
+			continue
+		}
+		if accepted != nil && !accepted[string(n.Policy)] {
 			continue
 		}
 		words = append(words, n.ID+"\t"+display.Clean(strings.TrimSpace(n.Hostname+" "+n.Serial)+" "+string(n.State)))
@@ -81,12 +85,15 @@ func CompleteNodes(ctx context.Context, f Fleet, now CompletionRequest) ([]strin
 }
 
 // CompleteDisks completes the IDs and serial numbers of the disks that the command accepts.
-func CompleteDisks(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
+func CompleteDisks(ctx context.Context, f Fleet, request CompletionRequest) ([]string, error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{})
-	accepted := now.AllowedStates(lifecycle.Disks)
+	accepted := request.AllowedStates(lifecycle.Disks)
 	var words []string
 	for _, d := range ds {
-		if d.State == api.DiskDecommissioned && !now.ReadOnly || accepted != nil && !accepted[string(d.Policy)] {
+		if d.State == api.DiskDecommissioned && !request.ReadOnly {
+			continue
+		}
+		if accepted != nil && !accepted[string(d.Policy)] {
 			continue
 		}
 		words = append(words, d.ID+"\t"+display.Clean(d.Disk.Describe()))
@@ -96,9 +103,9 @@ func CompleteDisks(ctx context.Context, f Fleet, now CompletionRequest) ([]strin
 }
 
 // CompleteNICs completes the MAC addresses of the boot records that the command accepts.
-func CompleteNICs(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
+func CompleteNICs(ctx context.Context, f Fleet, request CompletionRequest) ([]string, error) {
 	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
-	accepted := now.AllowedStates(lifecycle.BootRecords)
+	accepted := request.AllowedStates(lifecycle.BootRecords)
 	var words []string
 	for _, r := range rs {
 		if accepted == nil || accepted[string(r.State)] {
@@ -152,7 +159,7 @@ func CompleteNodeLabels(ctx context.Context, f Fleet, _ CompletionRequest) ([]st
 	return LabelCandidates(all, func(n api.Node) map[string]string { return n.Labels }), err
 }
 
-// LabelCandidates returns the distinct labels of all, as sorted KEY=VALUE pairs.
+// LabelCandidates returns the distinct labels of the given objects, as sorted KEY=VALUE pairs.
 func LabelCandidates[T any](all []T, labels func(T) map[string]string) []string {
 	seen := map[string]bool{}
 	for _, object := range all {

@@ -25,55 +25,63 @@ type Change struct {
 	Action string
 	// Warning is the consequence to show before the prompt. It may be empty.
 	Warning string
-	// Harmless skips the prompt of a destructive command, whose flags ask for nothing of that kind.
+	// Harmless skips the prompt of a destructive command. A command sets it if the flags that the user
+	// gave ask for nothing destructive.
 	Harmless bool
 	// Hardware is set if the user confirms by typing a serial number instead of "y".
 	Hardware *Hardware
-	// Request sends the command's request, confirming no impact, and returns its error. It is called
-	// only with a context in which the control plane discards the change.
+	// Request sends the command's request without confirming any impact, and returns its error. It is
+	// called only with a dry-run context, so it never changes anything. It may be nil.
 	Request func(ctx context.Context) error
-	// CheckFirst calls Request before the prompt, so that nobody confirms what will be refused.
-	// Disruptive commands always do.
+	// CheckFirst calls Request before the prompt, so that the user is not asked to confirm a change
+	// that the control plane will refuse. Disruptive commands always make that check.
 	CheckFirst bool
-	// Releases names the node or disk whose data --abandon-data gives up, in further requests.
+	// Releases names the node or disk on which --abandon-data gives up data. The command sends
+	// separate requests for that, and the impact preview includes those requests.
 	Releases api.ReleaseDataRequest
 	// Forced is set if Request overrides the disruption budget.
 	Forced bool
 	// HasImpact makes the dry run of a command that is not disruptive show the impact of Request.
-	// DisturbsNothing spares a disruptive one the preview, except in a dry run.
-	HasImpact, DisturbsNothing bool
-	// InTurn is set if the command finishes with each target before the next, when it waits.
+	HasImpact bool
+	// DisturbsNothing skips the impact preview of a disruptive command, except in a dry run. A command
+	// sets it if this particular change cannot affect workloads.
+	DisturbsNothing bool
+	// InTurn is set if, with --wait, the command finishes with each target before it starts on the next.
 	InTurn bool
 	// Impact is what the command knows about the impact, besides what the dry run of Request returns.
 	Impact api.ImpactPreview
-	// GivesUp asks about what the preview says a reboot would stop for good, and sets Agreed.GiveUp.
+	// GivesUp is set for a change that reboots nodes. If the preview lists services or workloads that
+	// would not come back, Confirm asks the user to accept that, and lists them in Confirmation.GiveUp.
 	GivesUp bool
 	// Details prints more about the change in a dry run, and before the prompt for a serial number.
 	// It may be nil.
 	Details func(io.Writer)
 
-	// Gated are the impacts that the control plane wants confirmed.
+	// Gated lists the impacts that the user must confirm before the control plane accepts the change.
 	Gated []api.Impact
 	// Agreed is what the user has agreed to, once Perform has asked.
 	Agreed Confirmation
 
-	requests []api.Request // what Request sends, for all targets; see record
+	// requests are the API requests that the change consists of, as captured by recordRequests.
+	requests []api.Request
 }
 
 // A Confirmation is what the user has agreed to.
 type Confirmation struct {
 	Serial  string   // the serial number or ID as typed, for API calls that check it again
 	Modules []string // the modules whose impact is accepted
-	// GiveUp is as in api.RebootRequest. It holds only what the preview has shown.
+	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot the user has
+	// accepted. It holds only the losses that the preview has shown.
 	GiveUp map[string][]string
 }
 
-// A Hardware is what a user types to confirm a change to a machine or disk.
+// A Hardware identifies the machine or disk whose serial number or ID a user must type to confirm
+// a change.
 type Hardware struct {
 	Kind   string // "machine" or "disk"
 	ID     string
 	Serial string // empty if the hardware has none
-	Title  string // how prompts name it, as in "machine web1 (UUID)"
+	Title  string // the hardware's name in prompts, as in "machine web1 (UUID)"
 	// SerialOnly rejects the ID as an answer if there is a serial number.
 	SerialOnly bool
 	// SerialName is what prompts call Serial. The default is "serial number".
@@ -92,7 +100,8 @@ func MachineIdentity(uuid, serial, hostname string) *Hardware {
 // DryRunAnswer returns the confirmation to send in a dry run, which never prompts.
 func (h *Hardware) DryRunAnswer() string { return cmp.Or(h.Serial, h.ID) }
 
-// ConfirmChange is Confirm for a command whose request carries no confirmation.
+// ConfirmChange calls Confirm, for a command that does not need to send the user's answers to the
+// control plane.
 func (a *App) ConfirmChange(c *cobra.Command, change Change) error {
 	return ErrorOf(a.Confirm(c, change))
 }
@@ -102,31 +111,40 @@ func (a *App) ConfirmChange(c *cobra.Command, change Change) error {
 // unless there is nothing to ask about or --yes was given.
 func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err error) {
 	ctx := c.Context()
-	if a.Flags.DryRun && a.Flags.Serial != "" && change.Hardware != nil { // --serial implies --yes, so this does not prompt
+	// A dry run checks --serial too. That flag requires --yes, so ConfirmSerial does not prompt.
+	if a.Flags.DryRun && a.Flags.Serial != "" && change.Hardware != nil {
 		if _, err := a.ConfirmSerial(ctx, *change.Hardware, ""); err != nil {
 			return agreed, err
 		}
 	}
-	if change.Request != nil && (a.Flags.DryRun || change.CheckFirst || trait.Has(c, trait.Disruptive)) {
+
+	// Ask the control plane whether it would accept the request. Two kinds of refusal only ask for a
+	// confirmation: for impacts, and for a recurring patch, which change.Action already describes.
+	checkFirst := a.Flags.DryRun || change.CheckFirst || trait.Has(c, trait.Disruptive)
+	if checkFirst && change.Request != nil {
 		err := ValidateRequest(ctx, change.Request)
 		if gated := api.ImpactsOf(err); len(gated) > 0 {
 			change.Gated = gated
-		} else if err != nil && api.RecurringPatchOf(err) == nil { // the change's Action describes that patch
+		} else if err != nil && api.RecurringPatchOf(err) == nil {
 			return agreed, err
 		}
 	}
+
+	// With several targets, the changes are first collected so that the user can confirm them together.
 	if s := a.Flags.Selection; s != nil && s.Collecting {
-		a.record(ctx, &change)
+		a.recordRequests(ctx, &change)
 		s.changes = append(s.changes, change)
 		return agreed, errDryRun
 	}
 	if a.Flags.DryRun {
 		return agreed, a.PrintDryRun(c, change)
 	}
+
 	err = a.showImpactAndAsk(c, change, func(preview *changePreview) (err error) {
 		if err := a.confirmSelection(ctx); err != nil {
 			return err
 		}
+		// The question about gated impacts below replaces a yes-or-no prompt, but not a serial number.
 		if len(change.Gated) == 0 || change.Hardware != nil {
 			if agreed.Serial, err = a.promptForChange(c, change); err != nil {
 				return err
@@ -135,7 +153,8 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 		if change.GivesUp && preview != nil {
 			agreed.GiveUp = preview.Impact.Losses()
 		}
-		asksForLosses := len(agreed.GiveUp) > 0 && a.Flags.Selection == nil // a selection was just confirmed
+		// Confirming a selection of several targets has already covered their losses.
+		asksForLosses := len(agreed.GiveUp) > 0 && a.Flags.Selection == nil
 		asksForOverride := change.overridesBudget(preview) && !trait.Has(c, trait.Prompting)
 		if len(change.Gated) > 0 || asksForLosses || asksForOverride {
 			agreed.Modules, err = a.confirmImpacts(ctx, change.Gated)
@@ -148,8 +167,9 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 // promptForChange asks about the change itself, if the command is destructive. It returns the serial
 // number or ID that the user supplied.
 func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
+	needsSerial := AcceptsSerial(c) && change.Hardware != nil
 	switch {
-	case !trait.Has(c, trait.Destructive), change.Harmless, a.Flags.Yes && (!AcceptsSerial(c) || change.Hardware == nil):
+	case !trait.Has(c, trait.Destructive), change.Harmless, a.Flags.Yes && !needsSerial:
 		return "", nil
 	case a.Flags.Yes && a.Flags.Serial == "":
 		return "", Usagef("--yes requires --serial to %s: %s", display.Clean(change.Action), display.Clean(change.Warning))
@@ -159,7 +179,7 @@ func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
 		}
 		return a.ConfirmSerial(c.Context(), *change.Hardware, change.Warning)
 	case a.Flags.Selection != nil:
-		return "", nil
+		return "", nil // confirmSelection has asked about all targets at once.
 	}
 	question := strings.ToUpper(change.Action[:1]) + change.Action[1:] + "? [y/N] "
 	answer, err := a.Prompt(c.Context(), change.Warning, display.Clean(question))
@@ -191,7 +211,8 @@ func (a *App) ConfirmSerial(ctx context.Context, h Hardware, warning string) (st
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", label, err)
 		}
 	}
-	if answer != want && (answer != h.ID || h.SerialOnly) {
+	isAcceptedID := answer == h.ID && !h.SerialOnly
+	if answer != want && !isAcceptedID {
 		return "", fmt.Errorf("nothing was changed: %q is not the %s of %s", display.Clean(answer), label, h.Title)
 	}
 	return answer, nil
@@ -205,7 +226,7 @@ func (a *App) Prompt(ctx context.Context, warning, question string) (string, err
 	fmt.Fprint(a.Stderr, question)
 	answer, err := ReadInterruptibly(ctx, func() (string, error) { return ReadLine(a.Stdin) })
 	if err != nil {
-		fmt.Fprintln(a.Stderr) // no answer ended the prompt's line
+		fmt.Fprintln(a.Stderr) // End the prompt's line, since the user has not pressed Enter.
 	}
 	return strings.TrimSpace(answer), err
 }
@@ -254,8 +275,9 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 	return errDryRun
 }
 
-// Perform confirms a change and makes it. send sends its request: first as a dry run, if the command
-// calls for one, and then with change.Agreed set.
+// Perform asks the user to confirm a change, and then makes the change by calling send. Before the
+// confirmation, send may also be called with a dry-run context, to validate and preview the request.
+// For the real call, change.Agreed holds what the user has agreed to.
 func Perform[T any](a *App, c *cobra.Command, change *Change, send func(context.Context) (T, error)) (result T, err error) {
 	change.Request = func(ctx context.Context) error { return ErrorOf(send(ctx)) }
 	if change.Hardware != nil {
@@ -268,7 +290,8 @@ func Perform[T any](a *App, c *cobra.Command, change *Change, send func(context.
 	return send(c.Context())
 }
 
-// Send is Perform for a request that has no result and carries no confirmation.
+// Send asks the user to confirm a change, and then calls request. It is the form of Perform for a
+// request that has no result and does not need the user's answers.
 func (a *App) Send(c *cobra.Command, change Change, request func(context.Context) error) error {
 	return ErrorOf(Perform(a, c, &change, func(ctx context.Context) (any, error) { return nil, request(ctx) }))
 }
@@ -282,9 +305,10 @@ func (a *App) Remove(c *cobra.Command, action string, request func(context.Conte
 }
 
 // OptionalReason adds a --reason flag, whose value is audited with every change that c makes. Disruptive
-// commands get it by themselves.
+// commands get the flag from addSharedFlags, and need not call OptionalReason.
 func OptionalReason(c *cobra.Command) {
-	reason, run := c.Flags().String("reason", "", "one-line reason, recorded in the audit log"), c.RunE
+	reason := c.Flags().String("reason", "", "one-line reason, recorded in the audit log")
+	run := c.RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
 		c.SetContext(api.WithReason(c.Context(), *reason))
 		return run(c, args)

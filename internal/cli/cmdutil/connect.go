@@ -24,25 +24,26 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// SavedLogin is a saved login, stored in a CLI context's file that only its owner can
-// read. The token is only ever sent to URL and to the replicas that it names.
+// A SavedLogin is the content of a CLI context's file, which only its owner can read. The token is
+// only ever sent to URL, and to the replicas that the control plane at URL lists.
 type SavedLogin struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM
 	Token     string    `json:"token"`
-	Device    string    `json:"device,omitempty"` // see api.Login
+	Device    string    `json:"device,omitempty"` // sent with the next login, as api.Login.Device
 	Operator  string    `json:"operator"`
 	Role      api.Role  `json:"role"`
 	ExpiresAt time.Time `json:"expires_at"` // by this computer's clock
 }
 
-// A localLogin is the content of a local control plane's first-login file.
+// A localLogin is the content of the first-login file, in which a control plane on this computer
+// leaves its initial admin password.
 type localLogin struct {
 	File, URL, CA      string
 	Operator, Password string
 }
 
-// LoadContext returns the login saved under name, or the zero session if there is none.
+// LoadContext returns the login saved under name, or the zero SavedLogin if there is none.
 func (a *App) LoadContext(name string) (SavedLogin, error) {
 	var s SavedLogin
 	if a.ConfigDir == "" {
@@ -80,8 +81,8 @@ func (a *App) SaveContext(name string, s SavedLogin) error {
 // uses flags, the environment, the selected context and the local control plane.
 func (a *App) ResolveConnection() (Connection, error) { return a.ResolveConnectionFor(false) }
 
-// ResolveConnectionFor implements ResolveConnection. If login is set, the selected
-// context need not exist and no credential is needed.
+// ResolveConnectionFor implements ResolveConnection. login is set if the caller is about to log in.
+// The selected context then need not exist, and no credential is needed.
 func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	name, explicit, err := a.SelectedContext()
 	if err != nil {
@@ -91,20 +92,33 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	if err != nil {
 		return Connection{}, err
 	}
+
+	// Refuse combinations of settings that could send a credential to the wrong control plane.
 	getenv := a.Getenv
+	isURLGiven := a.URLFlag != "" || getenv("MUSTER_URL") != ""
+	needsContext := explicit || name != defaultContext && !isURLGiven
 	switch {
 	case saved.URL == "" && login:
-	case saved.URL == "" && (explicit || name != defaultContext && a.URLFlag+getenv("MUSTER_URL") == ""):
+		// The login creates the context.
+	case saved.URL == "" && needsContext:
 		return Connection{}, ContextNotFound(name)
 	case a.ContextFlag != "":
-		getenv = func(string) string { return "" } // The variables may be meant for another control plane.
+		// With --context, ignore the environment, which may be meant for another control plane.
+		getenv = func(string) string { return "" }
 	case explicit && getenv("MUSTER_URL")+getenv("MUSTER_KEY") != "":
 		return Connection{}, Usagef("MUSTER_CONTEXT cannot be combined with MUSTER_URL or MUSTER_KEY: unset one, or pass --context")
-	case !login && getenv("MUSTER_KEY") != "" && a.URLFlag+getenv("MUSTER_URL") == "":
-		if all, err := a.ContextNames(); err != nil || len(all) > 1 {
-			return Connection{}, cmp.Or(err, Usagef("MUSTER_KEY is set, but it could belong to any of several contexts: set MUSTER_URL too, or unset MUSTER_KEY"))
+	case !login && getenv("MUSTER_KEY") != "" && !isURLGiven:
+		all, err := a.ContextNames()
+		if err != nil {
+			return Connection{}, err
+		}
+		if len(all) > 1 {
+			return Connection{}, Usagef("MUSTER_KEY is set, but it could belong to any of several contexts: " +
+				"set MUSTER_URL too, or unset MUSTER_KEY")
 		}
 	}
+
+	// Choose the address.
 	local, err := a.firstLogin()
 	if err != nil {
 		return Connection{}, err
@@ -117,11 +131,13 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 
 		onFailover: func(f client.Failover) { a.Warn(a.Stderr, "%s", f.String()) },
 	}
-	if a.URLFlag == "" { // --url always asks the given replica first
+	// With --url, the saved addresses of other replicas are not used, so the given replica is asked first.
+	if a.URLFlag == "" {
 		c.AddressDir = a.AddressDir()
 	}
 	if local != nil && (c.URL == "" || c.URL == local.URL) {
-		c.URL, c.CA, c.first = local.URL, []byte(local.CA), local
+		c.URL, c.CA = local.URL, []byte(local.CA)
+		c.localLogin = local
 	}
 	if c.URL == "" {
 		return c, Usagef("no control plane configured: set MUSTER_URL, pass --url https://HOST:PORT, or run muster auth login")
@@ -132,22 +148,26 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	if a.ConfigDir != "" {
 		c.CAFile = filepath.Join(a.ConfigDir, "ca", fmt.Sprintf("%.8x.json", sha256.Sum256([]byte(c.URL))))
 	}
+
+	// Choose the credential: from --key-file, from MUSTER_KEY, or else the saved token.
 	if a.keyFile != "" {
 		if c.Token, err = a.readKey(); err != nil {
 			return c, Usagef("--key-file: %v", err)
 		}
 	}
 	if !login && c.Token != "" {
-		c.Token, _ = textfile.Value([]byte(c.Token), nil) // MUSTER_KEY often comes from a file too
+		// MUSTER_KEY is often set from a file, so remove white space and any byte order mark.
+		c.Token, _ = textfile.Value([]byte(c.Token), nil)
 		if err := api.CheckKeyFormat(c.Token); err != nil {
 			return c, Usagef("%s: %v", cmp.Or(a.keyFile, "MUSTER_KEY"), err)
 		}
 	}
 	if !login && c.Token == "" && saved.URL == c.URL {
-		if c.Token = saved.Token; c.Token != "" && !saved.ExpiresAt.IsZero() && saved.ExpiresAt.Before(a.Now()) {
+		c.Token = saved.Token
+		if c.Token != "" && !saved.ExpiresAt.IsZero() && saved.ExpiresAt.Before(a.Now()) {
 			c.Token = ""
-			if c.first != nil {
-				return c, nil
+			if c.localLogin != nil {
+				return c, nil // ConnectTo logs in again with the first-login file.
 			}
 			return c, WithHint(
 				api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
@@ -155,12 +175,14 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 			)
 		}
 	}
+
+	// Choose the CA certificate.
 	switch path := cmp.Or(a.caFlag, getenv("MUSTER_CA")); {
 	case path != "":
 		if c.CA, err = textfile.From(os.ReadFile(a.Abs(path))); err != nil {
 			return c, Usagef("cannot read the CA certificate: %v", err)
 		}
-		if len(c.CA) == 0 { // it would select the system's CAs
+		if len(c.CA) == 0 { // An empty CA would make the client trust the system's CAs.
 			return c, Usagef("the CA certificate %s is empty", path)
 		}
 	case saved.URL == c.URL && saved.CA != "":
@@ -190,11 +212,12 @@ func (a *App) readKey() (string, error) {
 	return line, nil
 }
 
-// Connect returns a client that uses the configured credential. Without one, it logs in
-// to the local control plane as the first operator, which works until that password is
-// changed.
+// Connect returns a client that uses the configured credential. Without a credential, it logs in to
+// the local control plane with the initial admin password, which works until that password is changed.
 func (a *App) Connect(ctx context.Context) (Fleet, error) {
-	if a.Client != nil { // --selector and --watch connect repeatedly, and --key-file - can be read only once.
+	// Reuse the client, because --selector and --watch connect repeatedly, and a key on standard input
+	// can be read only once.
+	if a.Client != nil {
 		return a.Client, nil
 	}
 	c, err := a.ResolveConnection()
@@ -206,7 +229,7 @@ func (a *App) Connect(ctx context.Context) (Fleet, error) {
 
 // ConnectTo is Connect for settings that are already resolved.
 func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) {
-	if c.Token == "" && c.first != nil {
+	if c.Token == "" && c.localLogin != nil {
 		if c.Token, err = a.loginLocal(ctx, c); err != nil {
 			return nil, err
 		}
@@ -218,14 +241,17 @@ func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) 
 		)
 	}
 	f, err := a.Dial(c)
-	if err == nil {
-		a.Client, a.isOperator = f, !strings.HasPrefix(c.Token, api.KeyPrefix)
+	if err != nil {
+		return nil, err
 	}
-	return f, err
+	a.Client = f
+	a.isOperator = !strings.HasPrefix(c.Token, api.KeyPrefix)
+	return f, nil
 }
 
-// IsLimited reports whether the connected caller is known to be an operator with a selector. Asking
-// first keeps a refusal that the operator did not cause out of the audit log.
+// IsLimited reports whether the connected caller is known to be an operator whom a selector confines
+// to some nodes. Commands check this before they make an optional request that is forbidden to such
+// an operator, so that the audit log gets no refusal that the operator did not cause.
 func (a *App) IsLimited(ctx context.Context) bool {
 	if !a.isOperator {
 		return false
@@ -234,9 +260,11 @@ func (a *App) IsLimited(ctx context.Context) bool {
 	return err == nil && me.Selector != ""
 }
 
+// appKey is the context key of the App that runs the command.
 type appKey struct{}
 
-// IsLimited is App.IsLimited, for the command that ctx belongs to.
+// IsLimited calls App.IsLimited on the App that runs ctx's command. It returns false if ctx does not
+// belong to a command.
 func IsLimited(ctx context.Context) bool {
 	a, isCommand := ctx.Value(appKey{}).(*App)
 	return isCommand && a.IsLimited(ctx)
@@ -249,18 +277,29 @@ func (a *App) loginLocal(ctx context.Context, c Connection) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
+	t, err := f.Login(ctx, api.Login{Name: c.localLogin.Operator, Password: c.localLogin.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", WithHint(err, fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster auth login --name NAME", c.first.File))
+		return "", WithHint(err, fmt.Sprintf("the password in %s is no longer valid; "+
+			"log in with a name and password: muster auth login --name NAME", c.localLogin.File))
 	}
 	if err != nil {
 		return "", err
 	}
-	fmt.Fprintf(a.Stderr, "logged in as %s at %s using %s\n", t.Operator, c.URL, c.first.File)
-	if a.ConfigDir == "" || c.Context != defaultContext && c.SavedURL != c.URL {
+	fmt.Fprintf(a.Stderr, "logged in as %s at %s using %s\n", t.Operator, c.URL, c.localLogin.File)
+	// Do not overwrite a named context that is not for this control plane.
+	isOtherContext := c.Context != defaultContext && c.SavedURL != c.URL
+	if a.ConfigDir == "" || isOtherContext {
 		return t.Token, nil
 	}
-	return t.Token, a.SaveContext(c.Context, SavedLogin{URL: c.URL, CA: string(c.CA), Token: t.Token, Device: t.Device, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
+	return t.Token, a.SaveContext(c.Context, SavedLogin{
+		URL:       c.URL,
+		CA:        string(c.CA),
+		Token:     t.Token,
+		Device:    t.Device,
+		Operator:  t.Operator,
+		Role:      t.Role,
+		ExpiresAt: t.ExpiresAt,
+	})
 }
 
 // WithClient adapts do to a cobra RunE function that first connects to the control
@@ -281,7 +320,8 @@ func WithResolved[T any](a *App, find func(context.Context, api.Fleet, string) (
 	return WithResolvedFirst(a, find, func(c *cobra.Command, f Fleet, found T, _ []string) error { return do(c, f, found) })
 }
 
-// WithResolvedFirst is WithResolved for a command with further arguments. args includes the first.
+// WithResolvedFirst is like WithResolved, for a command with several arguments. It resolves the first
+// argument with find, and passes all arguments to do, including the first.
 func WithResolvedFirst[T any](a *App, find func(context.Context, api.Fleet, string) (T, error),
 	do func(c *cobra.Command, f Fleet, found T, args []string) error) func(*cobra.Command, []string) error {
 	return a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
@@ -307,7 +347,8 @@ func Dial(c Connection) (Fleet, error) {
 	return f, nil
 }
 
-// AddressDir returns the directory for learned addresses, or "" if there is none.
+// AddressDir returns the directory in which the CLI saves the addresses of a control plane's
+// replicas, or "" if there is no configuration directory.
 func (a *App) AddressDir() string {
 	if a.ConfigDir == "" {
 		return ""
@@ -315,28 +356,31 @@ func (a *App) AddressDir() string {
 	return filepath.Join(a.ConfigDir, "addresses")
 }
 
-// Addresses returns c.URL and the addresses that were learned from it under the same CA.
+// Addresses returns c.URL, and the addresses of other replicas that earlier commands saved for the
+// same URL and CA.
 func (c Connection) Addresses() (*client.Addresses, error) {
 	if c.AddressDir == "" || len(c.CA) == 0 {
 		return client.NewAddresses(c.URL, nil, nil)
 	}
-	// A read-only home directory is no reason to disturb every command.
+	// Ignore failures to save the addresses. With a read-only home directory, every command would warn.
 	return clientfile.OpenAddresses(c.AddressFile(), c.URL, func(error) {})
 }
 
-// AddressFile returns the path of the file with the addresses that were learned for c.
+// AddressFile returns the path of the file in which the replicas' addresses are saved for c's URL
+// and CA.
 func (c Connection) AddressFile() string {
 	sum := sha256.Sum256(append([]byte(c.URL+"\n"), c.CA...))
 	return filepath.Join(c.AddressDir, hex.EncodeToString(sum[:8])+".json")
 }
 
-// Trust returns the configured CA, or the one that has replaced it.
+// Trust returns the configured CA or, after a rotation, the saved CA that has replaced it.
 func (c Connection) Trust() client.Trust {
 	t := client.Trust{CA: c.CA, Fingerprint: c.Fingerprint}
 	if c.CAFile == "" || len(c.CA) == 0 {
 		return t
 	}
-	return clientfile.OpenCA(c.CAFile, t, func(error) {}).Trust // the configured CA keeps working
+	// Ignore failures to save a new CA, because the configured CA keeps working.
+	return clientfile.OpenCA(c.CAFile, t, func(error) {}).Trust
 }
 
 // RedirectsContext reports whether saving c would change the address of a named
@@ -360,8 +404,11 @@ func (a *App) ReadOfflineCA() ([]byte, error) {
 		return nil, err
 	}
 	saved, err := a.LoadContext(name)
-	if err == nil && saved.CA == "" {
-		err = Usagef("--ca is required: the certificate of the CA that signed the certificate of erasure")
+	if err != nil {
+		return nil, err
 	}
-	return []byte(saved.CA), err
+	if saved.CA == "" {
+		return nil, Usagef("--ca is required: the certificate of the CA that signed the certificate of erasure")
+	}
+	return []byte(saved.CA), nil
 }

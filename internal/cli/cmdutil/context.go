@@ -31,7 +31,7 @@ func validateContextName(name string) error {
 	if !validContextName.MatchString(name) {
 		return Usagef("invalid context name %.70q: use letters, digits, '.', '_' and '-'", name)
 	}
-	if !filepath.IsLocal(name + ".json") { // such as NUL or COM1 on Windows
+	if !filepath.IsLocal(name + ".json") { // Windows reserves names such as NUL and COM1.
 		return Usagef("invalid context name %q: this system reserves it for a device; choose another", name)
 	}
 	return nil
@@ -39,7 +39,8 @@ func validateContextName(name string) error {
 
 // ContextNotFound returns the error for a context that is not saved.
 func ContextNotFound(name string) error {
-	return WithHint(api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster auth context ls, or create it with muster auth login --context "+name+" --url URL")
+	return WithHint(api.Problemf(api.CodeNotFound, "context %q not found", name),
+		"list contexts with muster auth context ls, or create it with muster auth login --context "+name+" --url URL")
 }
 
 // ContextFile returns the path of the file that holds a context.
@@ -78,7 +79,8 @@ func (a *App) SetCurrentContext(name string) error {
 // SelectedContext returns the context of this invocation, and whether --context or
 // MUSTER_CONTEXT named it.
 func (a *App) SelectedContext() (name string, explicit bool, err error) {
-	if name = cmp.Or(a.ContextFlag, a.Getenv("MUSTER_CONTEXT")); name != "" {
+	name = cmp.Or(a.ContextFlag, a.Getenv("MUSTER_CONTEXT"))
+	if name != "" {
 		return name, true, validateContextName(name)
 	}
 	name, err = a.CurrentContext()
@@ -109,7 +111,7 @@ func (a *App) ContextNames() ([]string, error) {
 
 // completeContextNames completes the name of a context without contacting a control plane.
 func (a *App) completeContextNames(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
-	all, _ := a.ContextNames() // the shell is no place for an error message
+	all, _ := a.ContextNames() // A shell completion cannot display an error.
 	return all, cobra.ShellCompDirectiveNoFileComp
 }
 

@@ -13,11 +13,13 @@ import (
 type Document struct {
 	Name string
 	Text []byte
-	// Prefix is the path of the module or declaration, if Text is the output of a command.
+	// Prefix is the JSON path of the module or declaration within Text. It is set if Text is the saved
+	// output of a command, which wraps the module or declaration in another object.
 	Prefix string
 }
 
-// Unwrap returns inner, which is at the given path in d, and makes Locate look there.
+// Unwrap returns inner, which the caller has taken from the JSON path prefix in d. It sets d.Prefix,
+// so that Locate finds the lines of inner's fields. It fails if d as a whole is not strict JSON or YAML.
 func (d *Document) Unwrap(prefix string, inner json.RawMessage) ([]byte, error) {
 	converted, err := resource.ToJSON(d.Text)
 	if err == nil {
@@ -37,19 +39,23 @@ func (d Document) Locate(err error) error {
 	if len(errs) == 0 || d.Name == "" {
 		return err
 	}
-	for i := 0; d.Prefix != "" && i < len(errs); i++ {
-		errs[i].Field, errs[i].Line = strictjson.Join(d.Prefix, errs[i].Field), 0
+	if d.Prefix != "" {
+		for i := range errs {
+			errs[i].Field = strictjson.Join(d.Prefix, errs[i].Field)
+			errs[i].Line = 0 // It was a line of the inner document, not of the file.
+		}
 	}
 	return InvalidInput(d.Name, api.ErrorsInFile(d.Name, resource.Locate(d.Name, d.Text, errs).Errors))
 }
 
-// InvalidInput returns the problem that lists the errors in what, such as a file.
-func InvalidInput(what string, errs []api.FieldError) *api.Problem {
+// InvalidInput returns a CodeInvalid problem that lists errs, up to resource.MaxErrors. source names
+// the input that has the errors, such as a file.
+func InvalidInput(source string, errs []api.FieldError) *api.Problem {
 	count := api.Count(len(errs), "error")
 	if len(errs) >= resource.MaxErrors {
 		count = fmt.Sprintf("at least %d errors", resource.MaxErrors)
 	}
-	p := api.Problemf(api.CodeInvalid, "nothing was changed: %s has %s", what, count)
+	p := api.Problemf(api.CodeInvalid, "nothing was changed: %s has %s", source, count)
 	p.Errors = errs[:min(len(errs), resource.MaxErrors)]
 	return p
 }

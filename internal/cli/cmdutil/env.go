@@ -43,7 +43,8 @@ type Env struct {
 	Abs func(path string) string
 	// ReadSecret prompts for one line without echoing it.
 	ReadSecret func(prompt string) (string, error)
-	// Exec runs a program on the user's terminal. If that exits with an error, it returns an ExitStatus.
+	// Exec runs a program on the user's terminal. It returns an ExitStatus if the program exits with
+	// a code other than 0.
 	Exec func(program string, args ...string) error
 	// restoreEcho turns terminal echo back on after an interrupted prompt. It may be
 	// nil.
@@ -102,16 +103,18 @@ type Connection struct {
 	URL   string
 	Token string // API key or operator token
 	CA    []byte // PEM; nil means the system roots
-	// first is set for a local control plane that still has its first-login file, which
+	// localLogin is set for a local control plane that still has its first-login file, which
 	// holds the initial admin password.
-	first *localLogin
+	localLogin *localLogin
 	// Fingerprint identifies the CA when its certificate is not available.
 	Fingerprint string
-	// AddressDir holds the other addresses learned for URL. If it is empty, none are saved.
+	// AddressDir is the directory in which the addresses of the control plane's other replicas are
+	// saved. If it is empty, no addresses are saved.
 	AddressDir string
-	// CAFile holds the CA that replaced CA in a rotation. It is empty if nothing can be saved.
+	// CAFile is the file in which a new CA certificate is saved after the control plane has rotated its
+	// CA. It is empty if there is no configuration directory.
 	CAFile string
-	// onFailover reports a move to another address. It may be nil.
+	// onFailover is called when the client switches to another replica's address. It may be nil.
 	onFailover func(client.Failover)
 }
 
@@ -137,8 +140,8 @@ func OSEnv() Env {
 	}
 	if in := int(os.Stdin.Fd()); term.IsTerminal(in) {
 		e.Interactive = true
-		if shown, err := term.GetState(in); err == nil {
-			e.restoreEcho = func() { term.Restore(in, shown) }
+		if original, err := term.GetState(in); err == nil {
+			e.restoreEcho = func() { term.Restore(in, original) }
 		}
 	}
 	e.ReadSecret = func(prompt string) (string, error) {
@@ -154,7 +157,8 @@ func OSEnv() Env {
 	return e
 }
 
-// execOnTerminal has no context, because the program gets the terminal's interrupt itself.
+// execOnTerminal runs a program with this process's standard input and output. It takes no context,
+// because the terminal sends Ctrl-C directly to the program.
 func execOnTerminal(program string, args ...string) error {
 	cmd := exec.Command(program, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr

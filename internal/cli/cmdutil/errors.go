@@ -67,15 +67,13 @@ func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
 	}
-	if status := ExitStatus(0); errors.As(err, &status) {
+	if status, ok := errors.AsType[ExitStatus](err); ok {
 		return int(status)
 	}
-	var use *UsageError
-	if errors.As(err, &use) {
+	if errors.As(err, new(*UsageError)) {
 		return ExitUsage
 	}
-	var p *api.Problem
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		switch p.Code {
 		case api.CodeNotFound:
 			return ExitNotFound
@@ -103,7 +101,7 @@ func isUnreachable(err error) bool { return errors.As(err, new(*client.Unreachab
 // allowed actions and a hint.
 func (a *App) PrintError(err error) {
 	if errors.As(err, new(ExitStatus)) {
-		return
+		return // The program that failed has printed its own error.
 	}
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(a.Stderr, "muster: interrupted")
@@ -138,7 +136,8 @@ func (a *App) PrintError(err error) {
 	}
 }
 
-// allowedCommands returns the commands for the verbs that the API allows.
+// allowedCommands returns the CLI commands for verbs, which are the lifecycle verbs that the control
+// plane has listed as allowed in its refusal.
 func (a *App) allowedCommands(verbs []string) (commands []string) {
 	noun, _, _ := strings.Cut(strings.TrimPrefix(a.lastCommand, "muster "), " ")
 	for _, verb := range verbs {
@@ -151,9 +150,15 @@ func (a *App) allowedCommands(verbs []string) (commands []string) {
 
 // fieldFlags maps API fields to the flags that set them, where the names differ.
 var fieldFlags = map[string]string{
-	"assigned_pi": "image", "enrollment_pi": "enrollment-image", "rescue_pi": "rescue-image",
-	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for", "ssh_keys": "ssh-key",
-	"hostname": "name",
+	"assigned_pi":    "image",
+	"enrollment_pi":  "enrollment-image",
+	"rescue_pi":      "rescue-image",
+	"disk_compress":  "compression",
+	"kernel_args":    "kernel-arg",
+	"own_uuid":       "uuid",
+	"rescue_seconds": "for",
+	"ssh_keys":       "ssh-key",
+	"hostname":       "name",
 }
 
 // fieldLabel returns the name under which the user supplied an API field: a flag, or
@@ -173,7 +178,7 @@ func (a *App) printStructuredError(err error) {
 		Status int    `json:"status,omitempty"` // a local error has no HTTP status
 		Hint   string `json:"hint,omitempty"`
 	}
-	if p := new(api.Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		out.Problem, out.Status = *p, p.Status
 	} else {
 		out.Problem = *api.Problemf(api.CodeInternal, "%s", err)
@@ -186,7 +191,7 @@ func (a *App) printStructuredError(err error) {
 			out.Code, out.Title = "failed", "failed"
 		}
 	}
-	if u := new(unconfirmedError); errors.As(err, &u) {
+	if u, ok := errors.AsType[*unconfirmedError](err); ok {
 		out.Type, out.Impacts = api.TypeUnconfirmed, u.impacts
 	}
 	out.Hint = a.HintFor(err)
@@ -196,12 +201,11 @@ func (a *App) printStructuredError(err error) {
 // HintFor returns the next step to suggest after err, or "".
 func (a *App) HintFor(err error) string {
 	var h *hintError
-	var use *UsageError
 	var unreachable *client.Unreachable
 	switch {
 	case errors.As(err, &h):
 		return h.hint
-	case errors.As(err, &use) && a.lastCommand != "":
+	case errors.As(err, new(*UsageError)) && a.lastCommand != "":
 		return a.lastCommand + " --help"
 	case api.IsCode(err, api.CodeUnauthenticated):
 		return "the credentials were rejected: run muster auth login, or check MUSTER_KEY"
@@ -215,7 +219,9 @@ func (a *App) HintFor(err error) string {
 	return ""
 }
 
-// unreachableHint names the proxy variables if they apply, because a proxy's refusal does not say who gave it.
+// unreachableHint returns the hint for a control plane that did not respond at address. If the request
+// went through a proxy, the hint says so, because the proxy's error does not show that it came from a
+// proxy.
 func unreachableHint(address string) string {
 	const hint = "check MUSTER_URL and that musterd is running"
 	request, err := http.NewRequest(http.MethodGet, address, nil)
@@ -223,8 +229,8 @@ func unreachableHint(address string) string {
 		return hint
 	}
 	config := httpproxy.FromEnvironment()
-	choose := client.ExceptThisHost(func(r *http.Request) (*url.URL, error) { return config.ProxyFunc()(r.URL) })
-	if proxy, _ := choose(request); proxy == nil {
+	proxyFor := client.ExceptThisHost(func(r *http.Request) (*url.URL, error) { return config.ProxyFunc()(r.URL) })
+	if proxy, _ := proxyFor(request); proxy == nil {
 		return hint
 	}
 	return "the request went to the proxy in https_proxy; to connect directly, add " + request.URL.Hostname() + " to no_proxy; otherwise " + hint

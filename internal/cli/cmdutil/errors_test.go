@@ -74,9 +74,9 @@ func TestParseDays(t *testing.T) {
 		"1ns": 0, "999ms": 0,
 		"106752d": 0, "1000000d": 0, "99999999999d": 0, "-9223372036854775808d": 0, "99999999999999999999d": 0,
 	} {
-		got, err := parseDays(in)
+		got, err := parseDuration(in)
 		if got != want || (err == nil) != (want != 0) {
-			t.Errorf("parseDays(%q) = %v, %v; want %v", in, got, err, want)
+			t.Errorf("parseDuration(%q) = %v, %v; want %v", in, got, err, want)
 		}
 	}
 }

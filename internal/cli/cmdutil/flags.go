@@ -30,11 +30,10 @@ func NumberVar[T int | int64](f *pflag.FlagSet, to *T, name string, value, min, 
 
 // ParseInt parses a decimal integer from min to max.
 func ParseInt(s string, min, max int64) (int64, error) {
-	v, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || v < min || v > max {
-		return 0, fmt.Errorf("%q is not an integer from %d to %d", s, min, max)
+	if v, err := strconv.ParseInt(s, 10, 64); err == nil && min <= v && v <= max {
+		return v, nil
 	}
-	return v, nil
+	return 0, fmt.Errorf("%q is not an integer from %d to %d", s, min, max)
 }
 
 func (n intFlag[T]) Set(s string) error {
@@ -46,8 +45,9 @@ func (n intFlag[T]) Set(s string) error {
 func (n intFlag[T]) String() string { return fmt.Sprint(*n.to) }
 func (n intFlag[T]) Type() string   { return "int" }
 
-// A listFlag is a repeatable flag that takes comma-separated values. Unlike pflag's, it
-// keeps an empty occurrence among others, so that ValidateNonEmpty rejects it.
+// A listFlag is a repeatable flag that takes comma-separated values. pflag's StringSlice drops an
+// empty value, as in --flag a --flag "". A listFlag keeps that value, so that ValidateNonEmpty can
+// reject it.
 type listFlag struct {
 	pflag.Value
 	pflag.SliceValue
@@ -73,11 +73,11 @@ type choiceFlag[S ~string] struct {
 	allowed []S
 }
 
-// ChoiceVar defines a flag that takes one of a fixed set of values, and adds them to
-// its usage text and completion. An empty value means that the flag is unset.
-func ChoiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, of ...S) {
+// ChoiceVar defines a flag that takes one of the allowed values, and adds those values to the flag's
+// usage text and completion. value is the default, or empty if there is no default.
+func ChoiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, allowed ...S) {
 	*to = value
-	c.Flags().Var(choiceFlag[S]{to, of}, name, usage+": "+JoinOr(of))
+	c.Flags().Var(choiceFlag[S]{to, allowed}, name, usage+": "+JoinOr(allowed))
 }
 
 func (o choiceFlag[S]) Set(s string) (err error) {
@@ -90,22 +90,24 @@ func (o choiceFlag[S]) Type() string      { return "string" }
 func (o choiceFlag[S]) choices() []string { return api.Strings(o.allowed) }
 
 // parseChoice returns s if it is one of the allowed values.
-func parseChoice[S ~string](s string, of []S) (S, error) {
-	if checked, ok := any(S(s)).(interface{ CheckChoice() error }); ok { // the type knows the likely mistakes
+func parseChoice[S ~string](s string, allowed []S) (S, error) {
+	// A type with its own check can explain the likely mistakes better than a list of values does.
+	if checked, ok := any(S(s)).(interface{ CheckChoice() error }); ok {
 		return S(s), checked.CheckChoice()
 	}
-	if !slices.Contains(of, S(s)) {
-		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(of))
+	if !slices.Contains(allowed, S(s)) {
+		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(allowed))
 	}
 	return S(s), nil
 }
 
-// ChoiceArg is parseChoice for a positional argument.
-func ChoiceArg[S ~string](name, s string, of []S) (S, error) {
+// ChoiceArg returns the positional argument s if it is one of the allowed values. name is the
+// argument's placeholder, for the usage error.
+func ChoiceArg[S ~string](name, s string, allowed []S) (S, error) {
 	if strings.TrimSpace(s) == "" { // ValidateNonEmpty reports this case.
 		return "", nil
 	}
-	got, err := parseChoice(s, of)
+	got, err := parseChoice(s, allowed)
 	if err != nil {
 		return "", Usagef("%s: %v", name, err)
 	}
@@ -113,8 +115,8 @@ func ChoiceArg[S ~string](name, s string, of []S) (S, error) {
 }
 
 // JoinOr formats values as "a, b or c".
-func JoinOr[S ~string](of []S) string {
-	all := api.Strings(of)
+func JoinOr[S ~string](values []S) string {
+	all := api.Strings(values)
 	if n := len(all); n > 1 {
 		return strings.Join(all[:n-1], ", ") + " or " + all[n-1]
 	}
@@ -131,7 +133,7 @@ type DurationFlag int
 
 // Set parses a duration of at least a second, such as 30m, 12h or 90d.
 func (l *DurationFlag) Set(s string) error {
-	d, err := parseDays(s)
+	d, err := parseDuration(s)
 	*l = DurationFlag(d / time.Second)
 	return err
 }
@@ -151,7 +153,8 @@ type OptionalDuration struct{ DurationFlag }
 
 // Set parses 0, or a duration of at least a second.
 func (l *OptionalDuration) Set(s string) error {
-	if l.DurationFlag = 0; s == "0" {
+	if s == "0" {
+		l.DurationFlag = 0
 		return nil
 	}
 	return l.DurationFlag.Set(s)
@@ -182,9 +185,9 @@ func (l boundedDuration) Set(s string) error {
 	return nil
 }
 
-// parseDays is api.ParseDuration for flags. It rejects durations under a second, which the API would
-// truncate to 0, meaning no expiry.
-func parseDays(s string) (time.Duration, error) {
+// parseDuration parses a flag's duration, such as 30m or 90d. It rejects durations under a second,
+// which the API would truncate to 0, meaning no expiry.
+func parseDuration(s string) (time.Duration, error) {
 	d, err := api.ParseDuration(s)
 	switch {
 	case err != nil:
@@ -200,7 +203,8 @@ func parseDays(s string) (time.Duration, error) {
 // FlagError rewrites a flag parsing error so that it names the flag and the expected
 // value.
 func FlagError(c *cobra.Command, err error) error {
-	if args := c.Flags().Args(); IsGroup(c) && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
+	// After an unknown subcommand, report that instead. The flag may be valid for the intended command.
+	if args := c.Flags().Args(); IsGroup(c) && len(args) > 0 {
 		return c.Args(c, args)
 	}
 	var e *pflag.InvalidValueError
@@ -224,6 +228,7 @@ func AllowEmpty(c *cobra.Command, flags ...string) {
 	}
 }
 
+// emptyClears is the annotation that AllowEmpty puts on a flag.
 const emptyClears = "empty_clears"
 
 // MaxArgLen is the maximum length of an argument or flag value. No path is longer, and
@@ -251,7 +256,9 @@ func ValidateNonEmpty(c *cobra.Command, args []string) error {
 		if list, ok := f.Value.(pflag.SliceValue); ok {
 			values = list.GetSlice()
 		}
-		if _, may := f.Annotations[emptyClears]; !may && (len(values) == 0 || slices.ContainsFunc(values, blank)) {
+		_, allowsEmpty := f.Annotations[emptyClears]
+		isEmpty := len(values) == 0 || slices.ContainsFunc(values, blank)
+		if isEmpty && !allowsEmpty {
 			err = Usagef("--%s is empty: provide a value or omit the flag", f.Name)
 		}
 		if slices.ContainsFunc(values, long) {
@@ -261,18 +268,18 @@ func ValidateNonEmpty(c *cobra.Command, args []string) error {
 	return err
 }
 
-// Annotations of a flag that list other flags.
+// These are the annotations in which FlagExcludes and FlagRequires store the names of the other flags.
 const (
 	excludedFlags = "excludes"
 	requiredFlags = "requires"
 )
 
-// FlagExcludes refuses a flag together with any of the others.
+// FlagExcludes makes it a usage error to give flag together with any flag in others.
 func FlagExcludes(c *cobra.Command, flag string, others ...string) {
 	Must(c.Flags().SetAnnotation(flag, excludedFlags, others))
 }
 
-// FlagRequires refuses a flag without all of the others.
+// FlagRequires makes it a usage error to give flag without every flag in others.
 func FlagRequires(c *cobra.Command, flag string, others ...string) {
 	Must(c.Flags().SetAnnotation(flag, requiredFlags, others))
 }
@@ -285,7 +292,10 @@ func validateFlagsAreUsed(c *cobra.Command, commandLine []string) (err error) {
 	}
 	isOn := func(name string) bool {
 		f := c.Flags().Lookup(name)
-		return f != nil && f.Changed && (f.Value.Type() != "bool" || f.Value.String() == "true")
+		if f == nil || !f.Changed {
+			return false
+		}
+		return f.Value.Type() != "bool" || f.Value.String() == "true"
 	}
 	c.Flags().Visit(func(f *pflag.Flag) {
 		for _, other := range f.Annotations[excludedFlags] {
@@ -302,12 +312,19 @@ func validateFlagsAreUsed(c *cobra.Command, commandLine []string) (err error) {
 	if err != nil {
 		return err
 	}
-	again, seen := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]string{}
-	again.AddFlagSet(c.Flags())
-	_ = again.ParseAll(commandLine, func(f *pflag.Flag, value string) error { // it sets nothing
+
+	// A flag keeps only its last value, so parse the command line again to see every occurrence.
+	// ParseAll calls the function in place of setting the flag.
+	seen := map[string]string{}
+	parser := pflag.NewFlagSet("", pflag.ContinueOnError)
+	parser.AddFlagSet(c.Flags())
+	_ = parser.ParseAll(commandLine, func(f *pflag.Flag, value string) error {
 		_, isList := f.Value.(pflag.SliceValue)
-		isGlobal := c.Root().PersistentFlags().Lookup(f.Name) != nil // a shell alias may set those
-		if first, given := seen[f.Name]; given && first != value && !isList && !isGlobal {
+		isGlobal := c.Root().PersistentFlags().Lookup(f.Name) != nil
+		if isList || isGlobal {
+			return nil // A list takes many values, and a global flag may override a shell alias.
+		}
+		if previous, given := seen[f.Name]; given && previous != value {
 			err = Usagef("--%s is given twice, with different values; give it once", f.Name)
 		}
 		seen[f.Name] = value

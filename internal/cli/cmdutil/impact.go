@@ -27,15 +27,18 @@ type changePreview struct {
 	failed bool             // the control plane did not return the impact
 }
 
-// record fills in the requests that a change would send, unless they are known.
-func (a *App) record(ctx context.Context, change *Change) {
+// recordRequests sets change.requests to the API requests that the change would send, without
+// sending them. It does nothing if they are already recorded. A failure is noted in change.Impact.
+func (a *App) recordRequests(ctx context.Context, change *Change) {
 	if change.requests != nil || change.Request == nil {
 		return
 	}
 	senders := []func(context.Context) error{change.Request}
 	if change.Releases != (api.ReleaseDataRequest{}) {
 		for _, module := range a.Flags.AbandonData {
-			senders = append(senders, func(ctx context.Context) error { return ErrorOf(a.Client.ReleaseData(ctx, module, change.Releases)) })
+			senders = append(senders, func(ctx context.Context) error {
+				return ErrorOf(a.Client.ReleaseData(ctx, module, change.Releases))
+			})
 		}
 	}
 	for _, send := range senders {
@@ -47,12 +50,13 @@ func (a *App) record(ctx context.Context, change *Change) {
 	}
 }
 
-// PreviewChange returns the impact that the control plane finds in a dry run of the change's requests. If it
-// cannot be asked, the result says so: the control plane has its own checks.
+// PreviewChange returns the impact that the control plane finds in a dry run of the change's requests.
+// If the dry run fails, the result lists the impact as unchecked. That need not stop the command,
+// because the control plane checks the real request itself.
 func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 	p := new(changePreview)
 	if a.Flags.DryRun || !change.DisturbsNothing {
-		a.record(ctx, &change)
+		a.recordRequests(ctx, &change)
 	}
 	if len(change.requests) > 0 {
 		if !a.Flags.DryRun {
@@ -63,7 +67,8 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 		result, err := a.Client.DryRun(ctx, api.DryRunRequest{Requests: change.requests})
 		p.Impact, p.plan = OrZero(result.Impact), result.Plan
 		if err != nil {
-			p.Impact.Unchecked, p.failed = []string{previewFailure(err)}, true
+			p.Impact.Unchecked = []string{previewFailure(err)}
+			p.failed = true
 		}
 	}
 	p.Impact.IncludeNew(change.Gated)
@@ -72,19 +77,29 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 	return p
 }
 
+// previewFailure returns the entry of ImpactPreview.Unchecked for a preview that failed with err.
 func previewFailure(err error) string { return "the effect on placements: " + err.Error() }
 
-// overridesBudget reports whether a forced change may interrupt placements. p is nil if the
-// change was confirmed with its selection.
+// overridesBudget reports whether the change is forced and, according to its preview p, may interrupt
+// more placements than the disruption budget allows. p is nil if no preview was made, for example
+// because the user has already confirmed the change for all targets together.
 func (change Change) overridesBudget(p *changePreview) bool {
-	return p != nil && change.Forced &&
-		(p.failed || slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
-			e := i.Effect
-			return e != nil && (e.Interrupted > 0 || len(e.Kept) > 0 && e.Available < e.Minimum)
-		}))
+	if p == nil || !change.Forced {
+		return false
+	}
+	return p.failed || slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
+		e := i.Effect
+		if e == nil {
+			return false
+		}
+		// Kept placements go on running on a drained node, but no longer count as available.
+		fallsBelowMinimum := len(e.Kept) > 0 && e.Available < e.Minimum
+		return e.Interrupted > 0 || fallsBelowMinimum
+	})
 }
 
-// IsRoutine reports whether a change at most adds placements.
+// IsRoutine reports whether the previewed change is known to disturb no running workload. Such a
+// change may add placements.
 func IsRoutine(p api.ImpactPreview) bool {
 	return len(p.Nodes)+len(p.Unchecked) == 0 && !slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
 		e := i.Effect
@@ -93,17 +108,21 @@ func IsRoutine(p api.ImpactPreview) bool {
 }
 
 // showImpactAndAsk prints the impact of a disruptive command's change to standard error, and calls
-// ask. A script that wants JSON or YAML gets the impact in that format, or else in the error.
+// ask with the preview. ask gets nil if the command is not disruptive, or its targets were already
+// confirmed together. A script that wants JSON or YAML gets the impact in that format after ask has
+// succeeded, and otherwise as part of the error.
 func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*changePreview) error) error {
 	s := a.Flags.Selection
 	if !trait.Has(c, trait.Disruptive) || s != nil && s.confirmed {
 		return ask(nil)
 	}
 	p := a.PreviewChange(c.Context(), change)
-	if IsRoutine(p.Impact) && (!trait.Has(c, trait.Prompting) || change.Harmless) && s == nil {
-		return ask(p)
+	asksAnyway := s != nil || trait.Has(c, trait.Prompting) && !change.Harmless
+	if IsRoutine(p.Impact) && !asksAnyway {
+		return ask(p) // There is nothing worth printing.
 	}
-	if !a.Structured() || a.Interactive && !a.Flags.Yes {
+	isPersonAsked := a.Interactive && !a.Flags.Yes
+	if !a.Structured() || isPersonAsked {
 		a.PrintImpact(a.Stderr, p.Impact)
 		return ask(p)
 	}
@@ -113,8 +132,9 @@ func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*change
 	return a.WriteStructured(a.Stderr, map[string]api.ImpactPreview{"impact": p.Impact})
 }
 
-// ConfirmKnownImpacts shows the impact of a change that has its own kind of dry run, and asks about
-// change.Gated. It returns the modules whose impact is accepted, which in a dry run is all of them.
+// ConfirmKnownImpacts shows the impact of a change, and asks the user to accept change.Gated. Unlike
+// Confirm, it returns normally with --dry-run, so it suits a command that implements its own dry run.
+// It returns the modules whose impact is accepted, which in a dry run is all of them.
 func (a *App) ConfirmKnownImpacts(c *cobra.Command, change Change) (modules []string, err error) {
 	err = a.showImpactAndAsk(c, change, func(*changePreview) (err error) {
 		modules, err = a.confirmImpacts(c.Context(), change.Gated)
@@ -123,18 +143,21 @@ func (a *App) ConfirmKnownImpacts(c *cobra.Command, change Change) (modules []st
 	return modules, err
 }
 
-// confirmImpacts returns the modules of impacts once the user has accepted them all. Abandoning data
-// needs the module's name, typed or in --abandon-data.
+// confirmImpacts asks the user to accept all impacts, and then returns the names of their modules.
+// To abandon a module's data, the user must type the module's name or give it with --abandon-data.
 func (a *App) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules []string, err error) {
 	var withData []string
 	flags := "--yes"
 	for _, i := range impacts {
-		if modules = append(modules, i.Module); i.AbandonsData {
-			withData, flags = append(withData, i.Module), flags+" --abandon-data "+i.Module
+		modules = append(modules, i.Module)
+		if i.AbandonsData {
+			withData = append(withData, i.Module)
+			flags += " --abandon-data " + i.Module
 		}
 	}
 	switch {
 	case a.Flags.DryRun:
+		// A dry run never prompts.
 	case a.Flags.Yes:
 		for _, name := range withData {
 			if !slices.Contains(a.Flags.AbandonData, name) {
@@ -189,7 +212,7 @@ func (a *App) promptToContinue(ctx context.Context) error {
 // PrintImpact prints the table, notes and warnings of an impact preview.
 func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 	words := explain.DescribeImpact(p)
-	if len(words.Rows)+len(words.Notes) > 0 { // warnings stand on their own
+	if len(words.Rows)+len(words.Notes) > 0 { // Warnings alone need no heading.
 		fmt.Fprintln(w, "impact:")
 	}
 	if len(words.Rows) > 0 {
@@ -222,8 +245,8 @@ func (a *App) PrintNotes(notes []string) {
 	}
 }
 
-// WarnIfPlanningStopped tells the user that a stored change has no effect yet. The
-// change has been made, so a failure to check is not the command's failure.
+// WarnIfPlanningStopped warns the user if planning is paused, because the change that the command has
+// just stored then has no effect yet. It ignores a failure to check, since the change itself succeeded.
 func (a *App) WarnIfPlanningStopped(ctx context.Context, f api.BlueprintService) {
 	if t, err := f.Target(ctx); err == nil && !t.Planning {
 		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster admin blueprint enable", t.SetBy, t.Reason)

@@ -22,8 +22,8 @@ import (
 	"muster.internal/internal/proto/textfile"
 )
 
-// maxFile is the maximum size of a file or of standard input, in bytes.
-const maxFile = 16 << 20
+// maxFileSize is the maximum size of a file or of standard input, in bytes.
+const maxFileSize = 16 << 20
 
 // Open opens a file, or standard input for "-".
 func (a *App) Open(path string) (io.ReadCloser, error) {
@@ -40,11 +40,14 @@ func (a *App) ReadFile(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer in.Close()
-	b, err := textfile.ReadAll(in, maxFile)
-	if err == nil && len(b) > maxFile {
-		err = fmt.Errorf("%s is larger than %s", path, display.Size(maxFile))
+	b, err := textfile.ReadAll(in, maxFileSize)
+	if err != nil {
+		return nil, err
 	}
-	return b, err
+	if len(b) > maxFileSize {
+		return nil, fmt.Errorf("%s is larger than %s", path, display.Size(maxFileSize))
+	}
+	return b, nil
 }
 
 // ReadInput reads file, or standard input if file is "-", and returns the name to use
@@ -70,7 +73,7 @@ func (a *App) IsDir(path string) bool {
 
 // ReadSSHKeys returns the public keys in the file that --ssh-key names.
 func (a *App) ReadSSHKeys(path string) ([]string, error) {
-	// The error of ReadFile would print a key that was given in place of its file.
+	// Detect a key that was given in place of a path, because ReadFile's error would print the key.
 	if strings.Contains(path, "PRIVATE KEY") {
 		return nil, Usagef("--ssh-key: this is a private key; give the path of the matching .pub file")
 	}
@@ -81,7 +84,7 @@ func (a *App) ReadSSHKeys(path string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if bytes.Contains(file, []byte("PRIVATE KEY")) { // it must not leave this computer
+	if bytes.Contains(file, []byte("PRIVATE KEY")) { // A private key must never be sent to the server.
 		return nil, Usagef("--ssh-key: %s contains a private key; use the matching .pub file", path)
 	}
 	keys := api.ParseAuthorizedKeys(string(file))
@@ -91,10 +94,11 @@ func (a *App) ReadSSHKeys(path string) ([]string, error) {
 	return keys, nil
 }
 
-// ReadSecretValue reads a secret's value. It reads slightly past the size limit, so
-// that an oversized value is rejected instead of truncated.
+// ReadSecretValue reads the value of the named secret from file, or from standard input if file is
+// empty or "-". On a terminal it prompts for the value. A value of one line loses its line ending.
 func (a *App) ReadSecretValue(ctx context.Context, name, file string) (string, error) {
-	if file = cmp.Or(file, "-"); file == "-" && a.Interactive {
+	file = cmp.Or(file, "-")
+	if file == "-" && a.Interactive {
 		return a.PromptSecret(ctx, "Value for "+name+" (one line, hidden): ")
 	}
 	from, err := a.Open(file)
@@ -103,10 +107,16 @@ func (a *App) ReadSecretValue(ctx context.Context, name, file string) (string, e
 	}
 	defer from.Close()
 	return ReadInterruptibly(ctx, func() (string, error) {
-		b, err := io.ReadAll(io.LimitReader(from, api.MaxSecret+3))
-		// Only a single line, such as a password, is converted. Other values may be files.
-		if line := strings.TrimRight(string(textfile.Decode(b)), "\r\n"); len(b) < api.MaxSecret+3 && api.Printable(line) {
-			b = textfile.Decode(b)
+		// Read one byte more than the largest value with its line ending, so that an oversized value is
+		// rejected later instead of being truncated here.
+		const limit = api.MaxSecret + 3
+		b, err := io.ReadAll(io.LimitReader(from, limit))
+
+		// A single line, such as a password, is converted from UTF-16 and loses its byte order mark. Any
+		// other value may be a binary file, and keeps its exact bytes.
+		decoded := textfile.Decode(b)
+		if len(b) < limit && api.Printable(strings.TrimRight(string(decoded), "\r\n")) {
+			b = decoded
 		}
 		if line, rest, ended := strings.Cut(string(b), "\n"); ended && rest == "" {
 			return strings.TrimSuffix(line, "\r"), err
@@ -122,13 +132,14 @@ func (a *App) SourceReader(file string, used map[string]bool) module.SourceReade
 		return nil
 	}
 	return func(dir, name string) ([]byte, error) {
-		dir, name = filepath.Join(filepath.Dir(a.Abs(file)), filepath.FromSlash(dir)), filepath.FromSlash(name)
+		dir = filepath.Join(filepath.Dir(a.Abs(file)), filepath.FromSlash(dir))
+		name = filepath.FromSlash(name)
 		if used != nil && name != module.DirectoryFile {
 			used[filepath.Join(dir, name)] = true
 		}
 		text, err := readBelow(dir, name, module.MaxBytes+1)
-		if p := new(fs.PathError); errors.As(err, &p) {
-			err = p.Err // the caller names the file
+		if p, ok := errors.AsType[*fs.PathError](err); ok {
+			err = p.Err // Drop the path, because the caller's message names the file.
 		}
 		return text, err
 	}
@@ -141,9 +152,11 @@ func readBelow(dir, name string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer root.Close()
-	if info, err := root.Stat(name); err != nil {
+	info, err := root.Stat(name)
+	if err != nil {
 		return nil, err
-	} else if !info.Mode().IsRegular() {
+	}
+	if !info.Mode().IsRegular() {
 		return nil, errors.New("not a regular file")
 	}
 	f, err := root.Open(name)
@@ -154,14 +167,16 @@ func readBelow(dir, name string, limit int64) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, limit))
 }
 
-// ReadModule reads and validates a module without contacting the server. The document locates the
-// errors that the server finds.
+// ReadModule reads and validates a module without contacting the server. file is a file, a module's
+// directory, or "-". With the returned Document, the caller can add line numbers to the errors that
+// the server finds later.
 func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	if file != "-" && a.IsDir(file) {
 		dir := file
 		file = filepath.Join(dir, module.DirectoryFile)
 		if _, err := os.Stat(a.Abs(file)); errors.Is(err, fs.ErrNotExist) {
-			return m, d, WithHint(Usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f "+dir)
+			return m, d, WithHint(Usagef("%s is a directory without a %s", dir, module.DirectoryFile),
+				"to add every module in it: muster apply -f "+dir)
 		}
 	}
 	d.Name, d.Text, err = a.ReadInput(file, module.MaxBytes)
@@ -188,7 +203,11 @@ func unwrapModuleVersion(d *Document) ([]byte, error) {
 		Document json.RawMessage `json:"document"`
 		AddedAt  string          `json:"added_at"`
 	}
-	if converted, err := resource.ToJSON(d.Text); err == nil && json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
+	converted, err := resource.ToJSON(d.Text)
+	if err != nil {
+		return d.Text, nil // The module parser reports the syntax error.
+	}
+	if json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
 		return d.Unwrap("document", shown.Document)
 	}
 	return d.Text, nil

@@ -26,7 +26,7 @@ func parseLabelChanges(words []string) (c api.LabelChange, err error) {
 			c.Remove = append(c.Remove, bare)
 			continue
 		}
-		if had, duplicate := c.Set[key]; duplicate && had != value {
+		if previous, duplicate := c.Set[key]; duplicate && previous != value {
 			return c, Usagef("label %q has conflicting values", key)
 		}
 		c.Set[key] = value
@@ -49,8 +49,9 @@ func splitLabelArgs(args []string) (names, changes []string) {
 	return args[:n], args[n:]
 }
 
-// labelArgs validates the arguments of a label command.
-func labelArgs(what string) cobra.PositionalArgs {
+// labelArgs returns the validator for the arguments of a label command. placeholder stands for the
+// labeled object in the usage line, as MACHINE does. With --selector, every argument is a change.
+func labelArgs(placeholder string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		names, changes := splitLabelArgs(args)
 		switch selected := c.Flags().Changed("selector"); {
@@ -59,17 +60,17 @@ func labelArgs(what string) cobra.PositionalArgs {
 		case selected:
 			changes = args
 		case len(args) < 2:
-			return ExactArgs(what, "KEY=VALUE")(c, args)
+			return ExactArgs(placeholder, "KEY=VALUE")(c, args)
 		case len(names) == 0:
-			return ExactArgs(what)(c, names)
+			return ExactArgs(placeholder)(c, names)
 		}
 		return ErrorOf(parseLabelChanges(changes))
 	}
 }
 
-// A Labeler labels one kind of object.
+// A Labeler implements the label command for one kind of object, such as machines or disks.
 type Labeler[T any] struct {
-	Argument string // as in the usage line, such as MACHINE
+	Argument string // the object's placeholder in the usage line, such as MACHINE
 	Find     Finder
 	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
 	Describe func(T) string
@@ -91,14 +92,21 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 			change.Confirm = pending.Agreed.Modules
 			return l.Label(f, ctx, change)
 		})
-		for i := 0; i < len(all) && err == nil; i++ {
-			err = a.PrintResult(all[i], func(w io.Writer) { fmt.Fprintln(w, l.Describe(all[i])) })
+		if err != nil {
+			return err
 		}
-		return err
+		for _, object := range all {
+			if err := a.PrintResult(object, func(w io.Writer) { fmt.Fprintln(w, l.Describe(object)) }); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	return c
 }
 
+// parseChange finds the objects that args or --selector name, and parses the remaining arguments as
+// changes to their labels.
 func (l Labeler[T]) parseChange(a *App, c *cobra.Command, f Fleet, args []string) (change api.BulkLabelChange, err error) {
 	var ts []Target
 	if selector := c.Flag("selector").Value.String(); selector != "" {

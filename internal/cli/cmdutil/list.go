@@ -21,15 +21,16 @@ import (
 type List[T any] struct {
 	// Fetch returns the items. It can be a method expression, such as Fleet.Replicas. Only Run needs it.
 	Fetch func(Fleet, context.Context) ([]T, error)
-	// Columns are the headings. Those of Wide follow them with --output wide or csv.
+	// Columns are the headings of the table. With --output wide or csv, the headings in Wide follow.
 	Columns, Wide []string
-	// Row returns a Cell value for each of Columns and Wide.
+	// Row returns an item's value for each heading in Columns and Wide. App.Cell formats the values.
 	Row func(T) []any
-	// Name returns what --output name prints, which commands must accept. The default is the first cell.
+	// Name returns the word that --output name prints for an item. Other commands must accept that word
+	// as an argument. If Name is nil, the item's first cell is printed.
 	Name func(T) string
 	// Empty, if set, is printed to standard error in place of a table without rows.
 	Empty string
-	// Notes, if set, prints what is to be said about an item, below the table.
+	// Notes, if set, prints an item's warnings or remarks below the table.
 	Notes func(io.Writer, T)
 }
 
@@ -49,9 +50,11 @@ func (l List[T]) Print(a *App, items []T) error {
 	return a.PrintResult(NonNil(items), func(w io.Writer) { l.PrintTable(a, w, items) })
 }
 
-// PrintTable prints the table of items, also if the output format is JSON or YAML.
+// PrintTable prints items as a table, as CSV or as names, depending on --output. Unlike Print, it
+// prints a table even if the output format is JSON or YAML.
 func (l List[T]) PrintTable(a *App, w io.Writer, items []T) {
-	header, notes := slices.Concat(l.Columns, l.Wide), a.Stderr
+	header := slices.Concat(l.Columns, l.Wide)
+	notes := a.Stderr // Notes must not mix with output that a script parses.
 	switch {
 	case a.Output == "csv":
 		a.printCSV(w, header, Rows(items, l.Row))
@@ -65,7 +68,8 @@ func (l List[T]) PrintTable(a *App, w io.Writer, items []T) {
 		if a.Output != "wide" {
 			header = l.Columns
 		}
-		if a.PrintTable(w, header, Rows(items, l.Row)); !a.Flags.noHeaders {
+		a.PrintTable(w, header, Rows(items, l.Row))
+		if !a.Flags.noHeaders {
 			notes = w
 		}
 	}
@@ -83,10 +87,11 @@ func (l List[T]) name(a *App, item T) Styled {
 	return a.Cell(l.Row(item)[0])
 }
 
-// printsBareList reports whether the output format is one that only lists have.
+// printsBareList reports whether the output format is name or csv, which only list commands support.
 func (a *App) printsBareList() bool { return a.Output == "name" || a.Output == "csv" }
 
-// printCSV prints rows for a spreadsheet. Execute reports a failure to write.
+// printCSV prints rows for a spreadsheet. It ignores write errors, because App.Execute reports any
+// failure to write to standard output.
 func (a *App) printCSV(w io.Writer, header []string, rows [][]any) {
 	out := csv.NewWriter(w)
 	defer out.Flush()
@@ -104,12 +109,13 @@ func (a *App) printCSV(w io.Writer, header []string, rows [][]any) {
 
 // csvField is like Cell, with absolute times and no dash for an empty value.
 func (a *App) csvField(value any) string {
-	if t, is := value.(*time.Time); is {
+	if t, ok := value.(*time.Time); ok {
 		value = OrZero(t)
 	}
-	if t, is := value.(time.Time); is && t.IsZero() {
-		return ""
-	} else if is {
+	if t, ok := value.(time.Time); ok {
+		if t.IsZero() {
+			return ""
+		}
 		return t.UTC().Format(time.RFC3339)
 	}
 	if text := string(a.Cell(value)); text != "-" {
@@ -124,8 +130,9 @@ const (
 	maxListWatchInterval = 15 * time.Second
 )
 
-// watchPause polls a list that is expensive to produce less often. A run is also slow when it
-// meets a dropped connection, which must not leave the list stale for minutes.
+// watchPause returns how long --watch waits after a run that took the given time. The pause grows with
+// that time, so that an expensive list is polled less often. It is capped because a dropped connection
+// also makes a run slow, and must not leave the list stale for minutes.
 func watchPause(took time.Duration) time.Duration {
 	return min(max(listWatchInterval, 5*took), maxListWatchInterval)
 }
@@ -143,28 +150,33 @@ func (a *App) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Co
 		}
 		ctx := c.Context()
 		redraw := a.Terminal && !a.Structured()
-		var previous []byte
-		for unreachable := false; ; {
+		var previous []byte // the fingerprint of the last list; nil until a run has succeeded
+		wasUnreachable := false
+		for {
 			start := time.Now()
 			out, notes, err := a.captureOutput(func() error { return run(c, args) })
 			switch {
 			case ctx.Err() != nil:
 				return nil // an interrupt is the normal way to end a watch
-			case err != nil && (previous == nil || !IsTransient(err)):
-				return err
-			case err != nil && !unreachable:
-				fmt.Fprintf(a.Stderr, "cannot reach the control plane; retrying (%v)\n", err)
-			case err == nil:
-				data := a.watchFingerprint(out)
-				if redraw || !bytes.Equal(data, previous) {
-					if _, err := a.Stdout.Write(append([]byte(a.watchSeparator(redraw, previous == nil)), out...)); err != nil {
+			case err != nil:
+				if previous == nil || !IsTransient(err) {
+					return err
+				}
+				if !wasUnreachable {
+					fmt.Fprintf(a.Stderr, "cannot reach the control plane; retrying (%v)\n", err)
+				}
+			default:
+				fingerprint := a.watchFingerprint(out)
+				if redraw || !bytes.Equal(fingerprint, previous) {
+					separator := a.watchSeparator(redraw, previous == nil)
+					if _, err := a.Stdout.Write(append([]byte(separator), out...)); err != nil {
 						return err
 					}
 					fmt.Fprintf(a.Stderr, "%s", notes)
 				}
-				previous = data
+				previous = fingerprint
 			}
-			unreachable = err != nil
+			wasUnreachable = err != nil
 			if ctxtime.Sleep(ctx, watchPause(time.Since(start))) != nil {
 				return nil
 			}
@@ -190,7 +202,8 @@ func (a *App) captureOutput(run func() error) (stdout, stderr []byte, err error)
 	var out, notes bytes.Buffer
 	realOut, realErr := a.Stdout, a.Stderr
 	defer func() { a.Stdout, a.Stderr = realOut, realErr }()
-	a.Stdout, a.Stderr, a.titles = &out, &notes, nil
+	a.Stdout, a.Stderr = &out, &notes
+	a.titles = nil // Nodes may have been renamed since the previous run of a watch.
 	err = run()
 	return out.Bytes(), notes.Bytes(), err
 }
@@ -202,12 +215,13 @@ var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now|\d{4}-\d\d-\d\dT
 // requests, update.
 var heartbeatFields = regexp.MustCompile(`(?m)^([ -]*"?(?:last_seen|last_linked|last_used|refreshed_at)"?): .*$`)
 
-// watchFingerprint returns the part of a list's output whose change is worth printing.
+// watchFingerprint returns a list's output without the ages and timestamps that change all the time,
+// so that --watch can tell whether the list has really changed. It never returns nil.
 func (a *App) watchFingerprint(out []byte) []byte {
 	if a.Structured() {
 		out = heartbeatFields.ReplaceAll(out, []byte("$1"))
 	} else {
 		out = bytes.Join(bytes.Fields(relativeTimes.ReplaceAll(out, nil)), []byte(" "))
 	}
-	return append([]byte{}, out...) // never nil, even for an empty list
+	return append([]byte{}, out...)
 }

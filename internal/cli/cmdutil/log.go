@@ -56,7 +56,7 @@ func (f *sinceFlag) Set(s string) (err error) {
 	if f.at, err = time.Parse(time.RFC3339, s); err == nil {
 		return nil
 	}
-	if f.age, err = parseDays(s); err != nil {
+	if f.age, err = parseDuration(s); err != nil {
 		return fmt.Errorf("%q is neither a duration such as 30m or 2d, nor a time such as 2026-03-01T12:00:00Z", s)
 	}
 	return nil
@@ -77,8 +77,9 @@ func keyOfLogLine(l api.LogLine) logLineKey {
 	return logLineKey{l.Time.UnixNano(), l.Source, l.Message}
 }
 
-// resumingLogs makes a stream continue after its last line when its connection is lost. Several
-// lines can have the same time, so it resumes at that time and omits those already delivered.
+// resumingLogs wraps read so that a log stream reconnects when its connection is lost. Several lines
+// can have the same time, so the stream resumes at the time of its last line, and omits the lines that
+// it has already delivered.
 func resumingLogs(warn func(string), read logReader) logReader {
 	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
 		resumeAt, err := firstNewLogTime(ctx, read, id, q)
@@ -86,7 +87,7 @@ func resumingLogs(warn func(string), read logReader) logReader {
 			return err
 		}
 		started := false
-		var newest []api.LogLine // the delivered lines that a query since q.Since returns again
+		var newest []api.LogLine // the delivered lines that the server will send again after a reconnect
 		for failures := 0; ; failures++ {
 			repeats := map[logLineKey]int{}
 			for _, l := range newest {
@@ -103,7 +104,8 @@ func resumingLogs(warn func(string), read logReader) logReader {
 					if l.Time.After(q.Since) {
 						newest = slices.DeleteFunc(newest, func(old api.LogLine) bool { return old.Time.Before(l.Time) })
 					}
-					fresh, newest = append(fresh, l), append(newest, l)
+					fresh = append(fresh, l)
+					newest = append(newest, l)
 					q.Since, q.Tail = l.Time, api.MaxLogTail
 				}
 				b.Lines = fresh
@@ -125,8 +127,9 @@ func resumingLogs(warn func(string), read logReader) logReader {
 	}
 }
 
-// firstNewLogTime returns the time at which the lines of a query without past lines begin.
-// It asks for the last line, because the node's clock may differ from this machine's.
+// firstNewLogTime returns the time from which to resume q if the stream breaks before any line has
+// arrived. If q wants only new lines, that is just after the last existing line. It asks the node for
+// that line instead of using the current time, because the node's clock may differ from this computer's.
 func firstNewLogTime(ctx context.Context, read logReader, id string, q api.LogQuery) (time.Time, error) {
 	first := q.Since
 	if q.Tail != api.NoLogTail {
@@ -160,12 +163,13 @@ func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptio
 // A logRequest is the query that the flags ask for.
 type logRequest struct {
 	api.LogQuery
-	wantsAll bool // of the lines since a time
+	wantsAll bool // --since was given without --tail, so the user wants every line since that time
 }
 
 func (a *App) newLogRequest(c *cobra.Command, o LogOptions) logRequest {
 	q := o.Query
-	if q.Since = o.since.at; o.since.age > 0 {
+	q.Since = o.since.at
+	if o.since.age > 0 {
 		q.Since = a.Now().Add(-o.since.age)
 	}
 	wantsAll := !q.Since.IsZero() && !c.Flags().Changed("tail")
@@ -183,14 +187,15 @@ type logOutput struct {
 	warn  func(string)
 }
 
-// run reads one log to its end. isEmpty means that no line matches.
+// run reads the log of the node or placement id into out, until the log ends or, with --follow, until
+// ctx is canceled. isEmpty reports that no line matches the query.
 func (q logRequest) run(ctx context.Context, read logReader, id string, out logOutput) (isEmpty bool, err error) {
 	if q.Follow {
 		read = resumingLogs(out.warn, read)
 	}
-	count, older := 0, false
+	count, omitsOlder := 0, false
 	err = read(ctx, id, q.LogQuery, func(b api.LogBatch) error {
-		older = older || b.Older
+		omitsOlder = omitsOlder || b.Older
 		if b.Older && q.wantsAll && q.Follow {
 			out.warn("older lines were omitted, because the log exceeds the size limit")
 		}
@@ -205,18 +210,20 @@ func (q logRequest) run(ctx context.Context, read logReader, id string, out logO
 		return false, nil // An interrupt is the normal way to stop following.
 	case err != nil:
 		return false, err
-	case older && (q.wantsAll || count < q.Tail):
+	case omitsOlder && (q.wantsAll || count < q.Tail):
 		out.warn("showing only the last " + api.Count(count, "line") + ", because the log exceeds the size limit")
 	}
-	return count == 0 && !older, nil
+	return count == 0 && !omitsOlder, nil
 }
 
-// A logEntry is a sanitized line. In the log of a module, it names its placement.
+// A logEntry is a log line that has been sanitized for a terminal. Placement is set only in the merged
+// log of a module.
 type logEntry struct {
 	Placement string `json:"placement,omitempty"`
 	api.LogLine
 }
 
+// withPlacement sanitizes lines, and marks each with the name of its placement, which may be empty.
 func withPlacement(name string, lines []api.LogLine) (entries []logEntry) {
 	for _, l := range lines {
 		entries = append(entries, logEntry{name, l.Sanitized()})
@@ -245,7 +252,8 @@ func (a *App) printLogLines(entries []logEntry) (err error) {
 // formatLogEntry formats a sanitized line. Continuation lines are indented, so that a
 // message cannot imitate another entry.
 func (a *App) formatLogEntry(l api.LogLine) string {
-	message := Styled(strings.ReplaceAll(l.Message, "\n", "\n    ")) // it keeps its tabs and line breaks
+	// Do not use Plain or Colorize here, because they would replace the message's tabs and line breaks.
+	message := Styled(strings.ReplaceAll(l.Message, "\n", "\n    "))
 	message = a.applyStyle(StyleOf(display.LogPriority(l.Priority)), message)
 	if l.Truncated {
 		message += a.Colorize(Dim, " [truncated]")
@@ -255,11 +263,11 @@ func (a *App) formatLogEntry(l api.LogLine) string {
 
 // PrintLogExcerpt prints the last log lines of a failed resource or an unhealthy
 // placement, if there are any.
-func PrintLogExcerpt(w io.Writer, of string, lines []string) {
+func PrintLogExcerpt(w io.Writer, name string, lines []string) {
 	if len(lines) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\nlast log lines of %s:\n", display.Clean(of))
+	fmt.Fprintf(w, "\nlast log lines of %s:\n", display.Clean(name))
 	for _, line := range lines {
 		fmt.Fprintf(w, "  %s\n", display.Clean(line))
 	}

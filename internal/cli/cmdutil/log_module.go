@@ -13,30 +13,32 @@ import (
 	"muster.internal/api"
 )
 
-// concurrentLogs is how many logs are read at once without --follow. It stays below the limit for one node,
-// which may have a placement on each disk.
-const concurrentLogs = 3
+// maxConcurrentLogs is how many logs are read at once without --follow. It stays below the number of
+// log streams that one node allows, because a module may have a placement on each disk of a node.
+const maxConcurrentLogs = 3
 
-// StreamModuleLogs is StreamLogs for the placements of a module. Their lines are merged by time, or printed as
-// they arrive with --follow. A placement that cannot be read is reported, and fails the command only at the end.
+// StreamModuleLogs prints the logs of all the given placements of a module. The lines are merged by
+// time or, with --follow, printed as they arrive. If a placement's log cannot be read, the other logs
+// are still printed, and the command fails at the end.
 func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, all []api.PlacementRecord, o LogOptions) error {
 	ctx, cancel := context.WithCancel(c.Context())
 	defer cancel()
 	m := &moduleLog{App: a, request: a.newLogRequest(c, o), cancel: cancel, failed: map[string]error{}}
-	turns := make(chan struct{}, concurrentLogs)
+	slots := make(chan struct{}, maxConcurrentLogs)
 	if m.request.Follow {
 		if len(all) > api.MaxLogStreams {
-			return WithHint(Usagef("cannot follow the %d placements of module %s: at most %d logs can be open at once", len(all), module, api.MaxLogStreams),
-				"omit --follow, or name one of those that muster module placements "+module+" lists")
+			err := Usagef("cannot follow the %d placements of module %s: at most %d logs can be open at once",
+				len(all), module, api.MaxLogStreams)
+			return WithHint(err, "omit --follow, or name one of those that muster module placements "+module+" lists")
 		}
-		turns = make(chan struct{}, len(all))
+		slots = make(chan struct{}, len(all))
 	}
 	var readers sync.WaitGroup
 	for _, p := range all {
-		turns <- struct{}{}
+		slots <- struct{}{}
 		readers.Go(func() {
 			m.read(ctx, read, p)
-			<-turns
+			<-slots
 		})
 	}
 	readers.Wait()
@@ -46,15 +48,18 @@ func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, 
 	if err := ctx.Err(); err != nil && !m.request.Follow {
 		return err
 	}
+
 	slices.SortStableFunc(m.entries, func(x, y logEntry) int {
 		return cmp.Or(x.Time.Compare(y.Time), cmp.Compare(x.Placement, y.Placement))
 	})
 	if err := a.printLogLines(m.entries); err != nil {
 		return err
 	}
+
 	failed := slices.Sorted(maps.Keys(m.failed))
 	switch {
-	case len(failed) == len(all): // one cause stands for all, and decides the exit code
+	case len(failed) == len(all):
+		// Every log has failed. Return only the first error, which also decides the exit code.
 		a.Warn(a.Stderr, "no placement of module %s can be read", module)
 		return m.failed[failed[0]]
 	case len(failed) > 0:
@@ -77,13 +82,14 @@ type moduleLog struct {
 	request logRequest
 	cancel  context.CancelFunc // ends all readers
 
-	mu       sync.Mutex       // guards the output and the following
-	entries  []logEntry       // not printed yet
-	failed   map[string]error // by the names of placements
-	empty    int
+	mu       sync.Mutex       // guards the output and the fields below
+	entries  []logEntry       // the lines that are waiting to be sorted and printed
+	failed   map[string]error // the errors of reading, by placement name
+	empty    int              // the number of logs without a matching line
 	writeErr error
 }
 
+// read adds the log of one placement to m, and records whether that log failed or was empty.
 func (m *moduleLog) read(ctx context.Context, read logReader, p api.PlacementRecord) {
 	name := cmp.Or(p.Name, p.ID)
 	warn := func(text string) {
@@ -96,7 +102,8 @@ func (m *moduleLog) read(ctx context.Context, read logReader, p api.PlacementRec
 	if ctx.Err() != nil {
 		return
 	}
-	if err != nil && m.request.Follow { // the others may never end
+	// With --follow, report the failure now, because the other placements' logs may never end.
+	if err != nil && m.request.Follow {
 		warn(err.Error())
 	}
 	m.mu.Lock()
@@ -109,6 +116,8 @@ func (m *moduleLog) read(ctx context.Context, read logReader, p api.PlacementRec
 	}
 }
 
+// add prints entries at once with --follow, and otherwise keeps them to be sorted. A failure to print
+// cancels all readers.
 func (m *moduleLog) add(entries []logEntry) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -26,9 +26,9 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 		}
 		filter := api.NodeFilter{Name: id}
 		if len(a.titles) == maxTitleLookups {
-			filter.Name = ""
+			filter.Name = "" // Fetch all nodes at once.
 		}
-		a.titles[id] = id
+		a.titles[id] = id // This stays if the lookup fails or finds nothing.
 		ns, _ := api.All(ctx, f.Nodes, filter)
 		for _, n := range ns {
 			a.titles[n.ID] = n.Name()
@@ -37,7 +37,8 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 	return display.Clean(a.titles[id])
 }
 
-// ListedNodeTitle returns the name of a node in a list item, or else its short ID.
+// ListedNodeTitle returns name, or the node's short ID if name is empty. It is for list items that
+// carry their node's name, and so need no lookup with NodeTitle.
 func ListedNodeTitle(id, name string) string { return display.Clean(cmp.Or(name, api.ShortID(id))) }
 
 // MachineRef returns how a message names a machine: by its serial number, which is printed on the

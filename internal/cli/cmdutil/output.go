@@ -26,13 +26,13 @@ type errWriter struct {
 
 func (o *errWriter) Write(b []byte) (int, error) {
 	n, err := o.w.Write(b)
-	if err != nil && o.err == nil {
+	if o.err == nil {
 		o.err = err
 	}
 	return n, err
 }
 
-// PrintResult prints v as JSON if requested, and otherwise calls printText.
+// PrintResult prints v as JSON or YAML if --output asks for that, and otherwise calls printText.
 func (a *App) PrintResult(v any, printText func(w io.Writer)) error {
 	if a.Structured() {
 		return a.WriteStructured(a.Stdout, v)
@@ -57,8 +57,11 @@ func Show[T any](a *App, printText func(*App, io.Writer, T)) func(T, error) erro
 }
 
 // CallAndShow returns the RunE of a command that makes one call without arguments, and prints the result.
-func CallAndShow[T any](a *App, call func(Fleet, context.Context) (T, error), printText func(*App, io.Writer, T)) func(*cobra.Command, []string) error {
-	return a.WithClient(func(c *cobra.Command, f Fleet, _ []string) error { return Show(a, printText)(call(f, c.Context())) })
+func CallAndShow[T any](a *App, call func(Fleet, context.Context) (T, error),
+	printText func(*App, io.Writer, T)) func(*cobra.Command, []string) error {
+	return a.WithClient(func(c *cobra.Command, f Fleet, _ []string) error {
+		return Show(a, printText)(call(f, c.Context()))
+	})
 }
 
 // WriteJSON writes v as indented JSON.
@@ -122,16 +125,17 @@ func YesNo(b bool) string {
 	return "no"
 }
 
-// PrintSecret prints a one-time secret by itself on stdout, and about on stderr. If the
-// secret cannot be written, it returns the error lost with the hint redo.
-func (a *App) PrintSecret(v any, secret, about, lost, redo string) error {
-	var unwritten error
+// PrintSecret prints a one-time secret by itself on stdout, and its description on stderr. With JSON or
+// YAML output it prints v instead. If the secret cannot be written, the error begins with lostMessage
+// and has the hint lostHint.
+func (a *App) PrintSecret(v any, secret, description, lostMessage, lostHint string) error {
+	var writeErr error
 	err := a.PrintResult(v, func(w io.Writer) {
-		fmt.Fprintln(a.Stderr, about)
-		_, unwritten = fmt.Fprintln(w, secret)
+		fmt.Fprintln(a.Stderr, description)
+		_, writeErr = fmt.Fprintln(w, secret)
 	})
-	if err = errors.Join(err, unwritten); err != nil {
-		return WithHint(fmt.Errorf("%s: %w", lost, err), redo)
+	if err = errors.Join(err, writeErr); err != nil {
+		return WithHint(fmt.Errorf("%s: %w", lostMessage, err), lostHint)
 	}
 	return nil
 }

@@ -13,22 +13,30 @@ import (
 // PrintPlanReport prints a plan that has not been applied yet.
 func (a *App) PrintPlanReport(w io.Writer, r api.PlanReport) { a.PrintPlanLines(w, r, "planned") }
 
-// MaxRows limits the lines of one kind that describe a plan or a rollout without -o wide.
+// MaxRows is how many lines of each kind are printed for a plan or a rollout, unless -o wide is given.
 const MaxRows = 20
 
-// PrintPlanLines prints the planner's report, blockers first. steps is the label for its changes.
-// Of a long report, it leaves out only lines that need no operator.
-func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, steps string) {
-	for _, part := range []struct {
+// PrintPlanLines prints the planner's report, blockers first. doneLabel is the label for the report's
+// changes, such as "planned". Long sections are cut at MaxRows, but refusals and lines that need an
+// operator's attention are always printed.
+func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, doneLabel string) {
+	parts := []struct {
 		title   string
 		style   Style
 		lines   []api.PlanLine
 		showAll bool
-	}{{"refused", Red, r.Refused, true}, {"waiting", Yellow, r.Waits, false}, {steps, Green, r.Done, false}, {"note", Dim, r.Notes, false}} {
+	}{
+		{"refused", Red, r.Refused, true},
+		{"waiting", Yellow, r.Waits, false},
+		{doneLabel, Green, r.Done, false},
+		{"note", Dim, r.Notes, false},
+	}
+	for _, part := range parts {
 		title := fmt.Sprintf("%s%s", a.Colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)))
+		showAll := part.showAll || a.Output == "wide"
 		hidden := 0
 		for i, l := range part.lines {
-			if i >= MaxRows && a.Output != "wide" && !part.showAll && l.Attention == "" {
+			if i >= MaxRows && !showAll && l.Attention == "" {
 				hidden++
 				continue
 			}
@@ -73,7 +81,7 @@ func PrintExplanation(a *App, w io.Writer, x api.Explanation) {
 	if len(x.SuggestedActions) > 0 {
 		fmt.Fprintln(w, "\nSuggested actions:")
 	}
-	for _, way := range x.SuggestedActions {
-		fmt.Fprintf(w, "  %s\n      %s\n", display.Clean(way.Command), display.Clean(way.Effect))
+	for _, action := range x.SuggestedActions {
+		fmt.Fprintf(w, "  %s\n      %s\n", display.Clean(action.Command), display.Clean(action.Effect))
 	}
 }

@@ -11,7 +11,7 @@ import (
 // flags, and fails when it is run.
 func LinuxOnly(c *cobra.Command) *cobra.Command { return LinuxOnlyOn(runtime.GOOS, c) }
 
-// LinuxOnlyOn is LinuxOnly as on the system goos.
+// LinuxOnlyOn implements LinuxOnly for the operating system goos, so that tests can choose the system.
 func LinuxOnlyOn(goos string, c *cobra.Command) *cobra.Command {
 	if goos == "linux" {
 		return c

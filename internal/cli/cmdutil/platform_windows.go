@@ -7,7 +7,7 @@ import (
 )
 
 // enableEscapeSequences asks the console to interpret ANSI escape sequences, and reports
-// whether it does. By default it prints them as text.
+// whether it does. By default, a Windows console prints the sequences as text.
 func enableEscapeSequences(console *os.File) bool {
 	var mode uint32
 	h := windows.Handle(console.Fd())

@@ -14,12 +14,13 @@ type ProgressBar struct {
 	app      *App
 	endStage func()
 
-	mu   sync.Mutex // net/http reads a request's body in another goroutine
+	mu   sync.Mutex // needed because net/http reads an upload, and so calls Show, in another goroutine
 	step string
-	mark int64 // what was shown last: a percentage, or a size if the total is unknown
+	mark int64 // the progress that was shown last, in the units that Show describes
 }
 
-// NewProgressBar begins a stage, and returns a bar that has shown nothing yet. Finish ends the stage.
+// NewProgressBar calls App.BeginStage with stage, and returns a bar that has shown nothing yet. The
+// caller must call Finish, which ends the stage.
 func NewProgressBar(a *App, stage string) *ProgressBar {
 	return &ProgressBar{app: a, endStage: a.BeginStage(stage)}
 }
@@ -29,7 +30,11 @@ func (b *ProgressBar) Show(step string, done, total int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	const width = 30
-	mark, text := done>>23, display.Size(done)
+
+	// Progress is printed only when mark changes. mark is a percentage or, if the total is unknown, a
+	// number of 8 MiB units. Without a terminal, it changes 25 times less often.
+	const sizeUnit = 8 << 20
+	mark, text := done/sizeUnit, display.Size(done)
 	if total > 0 {
 		mark = min(100*done/total, 100)
 		text = fmt.Sprintf("%3d%% of %s", mark, display.Size(total))
@@ -41,6 +46,7 @@ func (b *ProgressBar) Show(step string, done, total int64) {
 	if step == b.step && mark == b.mark {
 		return
 	}
+
 	if step != b.step {
 		b.endLine()
 	}

@@ -1,6 +1,7 @@
 package cmdutil
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,12 +28,12 @@ type targetLister func(ctx context.Context, f Fleet, selector string) ([]Target,
 
 // A Finder finds the targets of a command.
 type Finder struct {
-	ByName     func(ctx context.Context, f Fleet, name string) (Target, error) // nil if it takes one name only
-	BySelector targetLister                                                    // nil if it has no --selector
+	ByName     func(ctx context.Context, f Fleet, name string) (Target, error) // nil if the command takes one name only
+	BySelector targetLister                                                    // nil if the command has no --selector
 }
 
-// Named returns the distinct targets that have these names. A mistyped name fails all of them, so that
-// nothing is changed.
+// Named returns the distinct targets that have these names. It fails if any name is not found, so
+// that the command changes nothing after a typo.
 func (find Finder) Named(ctx context.Context, f Fleet, names []string) (ts []Target, err error) {
 	for _, name := range names {
 		t, err := find.ByName(ctx, f, name)
@@ -51,28 +52,34 @@ func SelectorVar(c *cobra.Command, to *string, purpose string) {
 	c.Flags().StringVarP(to, "selector", "l", "", purpose+" by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)")
 }
 
-// WithTargets makes a command that acts on one object run once for each of several: for the matches of
-// --selector or, if its usage line has what with three dots, for the names in that place. A command that asks
-// for a serial number still asks for each object. If what names two arguments, a target's ID holds both,
-// separated by a space. own lists the flags whose value cannot be shared by several objects.
-func (a *App) WithTargets(c *cobra.Command, what string, find Finder, own ...string) *cobra.Command {
-	one, check := c.RunE, c.Args
-	if check == nil {
-		check = usageArgs
+// WithTargets wraps a command that acts on one object, so that it runs once for each of several
+// targets. The targets are the matches of --selector or, if the usage line has "..." after the
+// placeholder, the objects that the user names there. A command that asks for a serial number still
+// asks for each object.
+//
+// placeholder stands for the object in the usage line, as MACHINE does. If it has two words, such as
+// "MACHINE DISK", a target's ID holds both arguments, separated by a space. singleTargetFlags lists
+// the flags whose value cannot be shared by several objects.
+func (a *App) WithTargets(c *cobra.Command, placeholder string, find Finder, singleTargetFlags ...string) *cobra.Command {
+	runOne, checkArgs := c.RunE, c.Args
+	if checkArgs == nil {
+		checkArgs = usageArgs
 	}
 	var selector string
 	if find.BySelector != nil {
-		SelectorVar(c, &selector, "instead of "+what+": select")
+		SelectorVar(c, &selector, "instead of "+placeholder+": select")
 	}
+	// countNames returns how many arguments name targets, or 0 if the command takes only one name.
 	countNames := func(args []string) int {
-		if _, following, takesSeveral := strings.Cut(c.Use, " "+what+"..."); takesSeveral {
+		if _, following, takesSeveral := strings.Cut(c.Use, " "+placeholder+"..."); takesSeveral {
 			return len(args) - len(strings.Fields(following))
 		}
 		return 0
 	}
+
 	c.Args = func(c *cobra.Command, args []string) error {
 		several := countNames(args) > 1
-		for _, name := range append(own, "serial") {
+		for _, name := range append(singleTargetFlags, "serial") {
 			if (selector != "" || several) && c.Flags().Changed(name) {
 				return Usagef("--%s applies to a single target and cannot be used with --selector or several names", name)
 			}
@@ -81,42 +88,48 @@ func (a *App) WithTargets(c *cobra.Command, what string, find Finder, own ...str
 		case several && a.Flags.Yes && trait.Has(c, trait.SerialRequired):
 			return Usagef("--yes cannot be used with several machines here: each must be confirmed by its serial number")
 		case selector == "":
-			return check(c, args)
+			return checkArgs(c, args)
 		case countNames(args) > 0:
 			return Usagef("specify either machines or --selector")
 		}
-		return check(c, append(strings.Fields(what), args...))
+		// --selector replaces the target's arguments, so the placeholder stands in for them.
+		return checkArgs(c, append(strings.Fields(placeholder), args...))
 	}
+
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		var ts []Target
 		switch n := countNames(args); {
 		case selector != "":
-			ts, err = a.SelectTargets(c, what, selector, find.BySelector)
+			ts, err = a.SelectTargets(c, placeholder, selector, find.BySelector)
 		case n > 1:
 			ts, err = a.nameTargets(c, args[:n], find)
 			args = args[n:]
 		default:
-			return one(c, args)
+			return runOne(c, args)
 		}
 		if err != nil {
 			return err
 		}
 		ctx := c.Context()
-		return a.forEachSelected(c, what, ts, func(t Target) error {
+		return a.forEachSelected(c, placeholder, ts, func(t Target) error {
 			c.SetContext(context.WithValue(ctx, targetKey{}, t.ID))
-			return one(c, append(strings.SplitN(t.ID, " ", len(strings.Fields(what))), args...))
+			targetArgs := strings.SplitN(t.ID, " ", len(strings.Fields(placeholder)))
+			return runOne(c, append(targetArgs, args...))
 		})
 	}
 	return c
 }
 
+// targetKey is the context key for the ID of the target that a command is currently running for.
 type targetKey struct{}
 
-// IsTargetID reports whether an argument is the ID of a target that WithTargets has found. It must not be
-// looked up again: as a name, it could stand for another machine than the one that the user confirms.
+// IsTargetID reports whether arg is the ID of a target that WithTargets has found. The caller must not
+// resolve such an ID as a name, because as a name it could match a machine that the user has not
+// confirmed.
 func IsTargetID(ctx context.Context, arg string) bool { return ctx.Value(targetKey{}) == arg }
 
-// nameTargets returns the targets of a command that was given several names, and lists them if it asks first.
+// nameTargets returns the targets of a command that was given several names. If the command asks for
+// confirmation, it also prints the targets.
 func (a *App) nameTargets(c *cobra.Command, names []string, find Finder) ([]Target, error) {
 	f, err := a.Connect(c.Context())
 	if err != nil {
@@ -142,7 +155,8 @@ func CheckSelector(selector string) error {
 }
 
 // SelectTargets returns the matches of selector, and lists them for the user to confirm.
-func (a *App) SelectTargets(c *cobra.Command, what, selector string, find targetLister) ([]Target, error) {
+// placeholder stands for a target in the usage line, as MACHINE does. It is an error if nothing matches.
+func (a *App) SelectTargets(c *cobra.Command, placeholder, selector string, find targetLister) ([]Target, error) {
 	if err := CheckSelector(selector); err != nil {
 		return nil, err
 	}
@@ -155,20 +169,22 @@ func (a *App) SelectTargets(c *cobra.Command, what, selector string, find target
 		return nil, err
 	}
 	if len(ts) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what[strings.LastIndex(what, " ")+1:]), selector)
+		lastWord := placeholder[strings.LastIndex(placeholder, " ")+1:]
+		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(lastWord), selector)
 	}
 	a.ListSelection(ts)
 	return ts, nil
 }
 
-// defaultPaceTimeout is how long a paced command waits for each target without --wait or --timeout.
+// defaultPaceTimeout is how long a command with trait.Paced waits for each target, if neither --wait
+// nor --timeout is given.
 const defaultPaceTimeout = 10 * time.Minute
 
 // A selection is the state of a command that was given --selector or several machines.
 type selection struct {
 	size      int
-	named     bool // the user listed the targets
-	asks      bool // the user must type their number
+	named     bool // the user gave the targets' names, rather than a selector
+	asks      bool // the user must type the number of targets to confirm them
 	confirmed bool
 	Paced     bool // the command waits for each target although --wait was not given
 	// While Collecting is set, Confirm adds each target's change to changes and makes none.
@@ -176,7 +192,8 @@ type selection struct {
 	changes    []Change
 }
 
-// ListSelection prints the targets. The user confirms them later, after their impact.
+// ListSelection prints the targets, and records that the user must confirm them. The prompt comes
+// later, after the impact of the change has been printed.
 func (a *App) ListSelection(ts []Target) {
 	fmt.Fprintf(a.Stderr, "selected %s:\n", api.Count(len(ts), "target"))
 	for _, t := range ts {
@@ -200,9 +217,10 @@ func (a *App) confirmSelection(ctx context.Context) error {
 	return nil
 }
 
-// ConfirmCount prints an optional warning, and returns an error unless the user types n, the number of what.
-func (a *App) ConfirmCount(ctx context.Context, warning, what string, n int) error {
-	typed, err := a.Prompt(ctx, warning, fmt.Sprintf("Type the number of %s (%d) to continue, or anything else to cancel: ", what, n))
+// ConfirmCount prints an optional warning, and returns an error unless the user types the number n.
+// noun is the plural of what n counts, such as "targets".
+func (a *App) ConfirmCount(ctx context.Context, warning, noun string, n int) error {
+	typed, err := a.Prompt(ctx, warning, fmt.Sprintf("Type the number of %s (%d) to continue, or anything else to cancel: ", noun, n))
 	if err != nil {
 		return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
 	}
@@ -212,20 +230,24 @@ func (a *App) ConfirmCount(ctx context.Context, warning, what string, n int) err
 	return nil
 }
 
+// isPacedByDefault reports whether c waits for each match of --selector although --wait was not given.
 func isPacedByDefault(c *cobra.Command) bool {
 	f := c.Flags()
-	return trait.Has(c, trait.Paced) && f.Changed("selector") && !f.Changed("wait") && !f.Changed("dry-run")
+	if f.Changed("wait") || f.Changed("dry-run") {
+		return false
+	}
+	return trait.Has(c, trait.Paced) && f.Changed("selector")
 }
 
-// forEachSelected asks for confirmation and then calls do for every match. A failure stops the
-// remaining calls only if the command waits for each.
-func (a *App) forEachSelected(c *cobra.Command, what string, ts []Target, do func(Target) error) (err error) {
-	if s := &a.Flags; isPacedByDefault(c) && (len(ts) > 1 || s.timeout != 0) {
-		if s.Wait, s.Selection.Paced = true, true; s.timeout == 0 {
-			s.timeout = DurationFlag(defaultPaceTimeout / time.Second)
-		}
+// forEachSelected asks for confirmation and then calls do for every target. A failure stops the
+// remaining calls only if the command waits for each target.
+func (a *App) forEachSelected(c *cobra.Command, placeholder string, ts []Target, do func(Target) error) (err error) {
+	if isPacedByDefault(c) && (len(ts) > 1 || a.Flags.timeout != 0) {
+		a.Flags.Wait = true
+		a.Flags.Selection.Paced = true
+		a.Flags.timeout = cmp.Or(a.Flags.timeout, DurationFlag(defaultPaceTimeout/time.Second))
 	}
-	run := targetRun{App: a, what: what, total: len(ts)}
+	run := targetRun{App: a, placeholder: placeholder, total: len(ts)}
 	if trait.Has(c, trait.Disruptive) {
 		ts, err = run.confirmTogether(c, ts, do)
 	} else {
@@ -246,12 +268,13 @@ func (a *App) forEachSelected(c *cobra.Command, what string, ts []Target, do fun
 // A targetRun records the failures of a command that runs once for each target.
 type targetRun struct {
 	*App
-	what   string
-	total  int
-	failed [][]any
+	placeholder string // heads the column of names in the table of failures
+	total       int
+	failed      [][]any // one row for each failure: the target's name and the error
 }
 
-// mustStop records the outcome for t, and reports whether it ends the run.
+// mustStop records err if the command has failed for t, and reports whether the remaining targets
+// must be skipped. That is the case after a failure with --wait, and after an interrupt.
 func (r *targetRun) mustStop(c *cobra.Command, t Target, err error) bool {
 	if err == nil || errors.Is(err, errDryRun) {
 		return false
@@ -260,18 +283,22 @@ func (r *targetRun) mustStop(c *cobra.Command, t Target, err error) bool {
 	return c.Context().Err() != nil || r.Flags.Wait
 }
 
+// result prints a table of the failures, and returns an error if there were any.
 func (r *targetRun) result() error {
 	if len(r.failed) == 0 {
 		return nil
 	}
-	r.PrintTable(r.Stderr, []string{r.what, "ERROR"}, r.failed)
+	r.PrintTable(r.Stderr, []string{r.placeholder, "ERROR"}, r.failed)
 	return fmt.Errorf("%d of %d failed", len(r.failed), r.total)
 }
 
-// confirmTogether checks every target's change, and confirms them as one. It returns the targets
-// that are left to change, which are none in a dry run.
+// confirmTogether checks the change to every target, and asks the user to confirm all the changes at
+// once. It returns the targets that passed the check, or no targets in a dry run.
 func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Target) error) (accepted []Target, err error) {
 	s := r.Flags.Selection
+
+	// While Collecting is set, do stops at its call of Confirm, which records the change and returns
+	// errDryRun.
 	s.Collecting = true
 	for _, t := range ts {
 		switch err := do(t); {
@@ -281,12 +308,15 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 			accepted = append(accepted, t)
 		}
 	}
-	if s.Collecting = false; len(accepted) == 0 {
+	s.Collecting = false
+	if len(accepted) == 0 {
 		return nil, nil
 	}
+
 	whole := mergeChanges(s.changes)
 	if whole.InTurn && r.Flags.Wait && len(accepted) > 1 {
-		whole.Impact.Unchecked = append(whole.Impact.Unchecked, "with --wait, a replica may first move to a node whose turn is still to come, unless that node is cordoned")
+		whole.Impact.Unchecked = append(whole.Impact.Unchecked,
+			"with --wait, a replica may first move to a node whose turn is still to come, unless that node is cordoned")
 	}
 	if r.Flags.DryRun {
 		if err := r.PrintDryRun(c, whole); !errors.Is(err, errDryRun) {
@@ -298,33 +328,45 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		r.Warn(r.Stderr, "%s is left out: %s", failure[0], failure[1])
 	}
 	return accepted, r.showImpactAndAsk(c, whole, func(preview *changePreview) error {
-		s.asks = s.asks && !(s.named && whole.Harmless) || whole.overridesBudget(preview)
+		if whole.overridesBudget(preview) {
+			s.asks = true
+		} else if s.named && whole.Harmless {
+			s.asks = false
+		}
 		if whole.Warning != "" && !r.Flags.Yes {
 			r.Warn(r.Stderr, "%s", whole.Warning)
 		}
-		if err := r.confirmSelection(c.Context()); err != nil || !r.Flags.Yes {
+		if err := r.confirmSelection(c.Context()); err != nil {
 			return err
 		}
-		return ErrorOf(r.confirmImpacts(c.Context(), whole.Gated)) // do not stop halfway for a missing flag
+		if !r.Flags.Yes {
+			return nil // Each target prompts for its own gated impacts later.
+		}
+		// Check --abandon-data for all targets now, so that a missing flag does not stop the run halfway.
+		return ErrorOf(r.confirmImpacts(c.Context(), whole.Gated))
 	})
 }
 
-// mergeChanges returns the change that consists of one command's changes to several targets.
+// mergeChanges combines one command's changes to several targets into a single Change.
 func mergeChanges(all []Change) (whole Change) {
 	var actions, warnings []string
 	var gated api.ImpactPreview
 	whole.Harmless = !slices.ContainsFunc(all, func(c Change) bool { return !c.Harmless })
 	for _, c := range all {
-		if actions = append(actions, c.Action); c.Warning != "" && !slices.Contains(warnings, c.Warning) {
+		actions = append(actions, c.Action)
+		if c.Warning != "" && !slices.Contains(warnings, c.Warning) {
 			warnings = append(warnings, c.Warning)
 		}
 		gated.Include(c.Gated)
 		whole.Impact.Nodes = append(whole.Impact.Nodes, c.Impact.Nodes...)
 		whole.Impact.Unchecked = slices.Compact(append(whole.Impact.Unchecked, c.Impact.Unchecked...))
 		whole.requests = append(whole.requests, c.requests...)
+		// These depend on the command and its flags, so they are the same for every target.
 		whole.Forced, whole.InTurn, whole.HasImpact = c.Forced, c.InTurn, c.HasImpact
 	}
-	whole.Action, whole.Warning, whole.Gated = strings.Join(actions, ", "), strings.Join(warnings, "; "), gated.Modules
+	whole.Action = strings.Join(actions, ", ")
+	whole.Warning = strings.Join(warnings, "; ")
+	whole.Gated = gated.Modules
 	whole.Details = func(w io.Writer) {
 		for _, c := range all {
 			if c.Details != nil {
@@ -337,15 +379,15 @@ func mergeChanges(all []Change) (whole Change) {
 
 type traitsKey struct{}
 
-// WithTraits returns the context of a command that has the traits t.
+// WithTraits returns a copy of ctx that carries t, the traits of the running command.
 func WithTraits(ctx context.Context, t trait.Traits) context.Context {
 	return context.WithValue(ctx, traitsKey{}, t)
 }
 
-// IsDestructive reports whether ctx is that of a command with trait.Destructive.
+// IsDestructive reports whether ctx belongs to a command with trait.Destructive.
 func IsDestructive(ctx context.Context) bool { return HasTraits(ctx, trait.Destructive) }
 
-// HasTraits reports whether ctx is that of a command with every trait in want.
+// HasTraits reports whether ctx belongs to a command with every trait in want.
 func HasTraits(ctx context.Context, want trait.Traits) bool {
 	t, _ := ctx.Value(traitsKey{}).(trait.Traits)
 	return t.Has(want)

@@ -17,7 +17,8 @@ import (
 
 const (
 	escapeKey = 0x1d // Ctrl-]
-	// consoleLinger leaves time for the answer to piped input.
+	// consoleLinger is how long the console must be silent before the CLI disconnects after its input
+	// has ended. That leaves the machine time to answer piped input.
 	consoleLinger = 2 * time.Second
 	// resetTerminal undoes what firmware menus leave behind: colors, a hidden cursor, line
 	// drawing characters and disabled wrapping.
@@ -26,13 +27,17 @@ const (
 
 var errConsoleClosed = errors.New("the operator closed the serial console")
 
-// AttachConsole connects the terminal to the serial console of the named machine or guest, which open opens.
-func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, name string, open func(context.Context, func(api.SerialOutput) error) error) error {
+// AttachConsole connects the terminal to the serial console of the named machine or guest, until the
+// user presses Ctrl-] or the input ends. open must start the console session, and pass each piece of
+// output to its callback.
+func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, name string,
+	open func(context.Context, func(api.SerialOutput) error) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var restore func()
-	active := make(chan struct{}, 1)
-	stop(open(ctx, func(out api.SerialOutput) (err error) {
+	active := make(chan struct{}, 1) // signals that the console has written something
+	onOutput := func(out api.SerialOutput) (err error) {
+		// The first output carries the session's ID, so keys can be forwarded from now on.
 		if restore == nil {
 			fmt.Fprintf(a.Stderr, "Connected to the serial console of %s. Press Ctrl-] to disconnect.\n", name)
 			if restore, err = makeTerminalRaw(a); err != nil {
@@ -41,11 +46,11 @@ func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, nam
 			keys := make(chan []byte, 256)
 			go readKeys(ctx, a.Stdin, keys, stop)
 			go func() {
-				err := sendKeys(ctx, f, out.SessionID, keys)
-				if err == nil {
-					err = awaitSilence(ctx, active)
+				if err := sendKeys(ctx, f, out.SessionID, keys); err != nil {
+					stop(err)
+					return
 				}
-				stop(err)
+				stop(awaitSilence(ctx, active))
 			}()
 		}
 		if len(out.Data) > 0 {
@@ -56,7 +61,10 @@ func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, nam
 		}
 		_, err = a.Stdout.Write(out.Data)
 		return err
-	}))
+	}
+
+	// The first cause passed to stop wins: either the session's own end, or the end of the input.
+	stop(open(ctx, onOutput))
 	if restore != nil {
 		restore()
 	}
@@ -66,7 +74,8 @@ func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, nam
 	return nil
 }
 
-// makeTerminalRaw passes every key through, if standard input is a terminal.
+// makeTerminalRaw puts standard input in raw mode if it is a terminal, so that every key reaches the
+// remote console. restore undoes that.
 func makeTerminalRaw(a *App) (restore func(), err error) {
 	in, ok := a.Stdin.(*os.File)
 	if !ok || !a.Interactive {
@@ -84,8 +93,8 @@ func makeTerminalRaw(a *App) (restore func(), err error) {
 	}, nil
 }
 
-// readKeys passes input on until it ends. It runs apart from sendKeys, so that the escape key
-// works while a request hangs.
+// readKeys copies input to keys until the input ends, and calls stop if the user presses the escape
+// key. It runs in another goroutine than sendKeys, so that the escape key works while a request hangs.
 func readKeys(ctx context.Context, in io.Reader, keys chan<- []byte, stop context.CancelCauseFunc) {
 	defer close(keys)
 	for {
@@ -101,8 +110,9 @@ func readKeys(ctx context.Context, in io.Reader, keys chan<- []byte, stop contex
 		}
 		if escaped {
 			stop(errConsoleClosed)
+			return
 		}
-		if escaped || err != nil {
+		if err != nil {
 			return
 		}
 	}

@@ -69,7 +69,7 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 	if traits.Has(trait.Watchable) {
 		f.BoolVarP(&a.Flags.Watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
 		f.BoolVar(&a.Flags.noHeaders, "no-headers", false, "omit the line of column names")
-		if f.Lookup("follow") == nil { // a command that can stream its entries does that instead
+		if f.Lookup("follow") == nil { // A command with --follow streams new entries instead of polling.
 			c.RunE = a.withWatch(c.RunE)
 		}
 	}
@@ -78,6 +78,8 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 // validateSharedFlags rejects combinations of shared flags that c cannot honor.
 func (a *App) validateSharedFlags(c *cobra.Command) error {
 	s := a.Flags
+	hasSelector := c.Flags().Changed("selector")
+	needsSerialFlag := s.Yes && trait.Has(c, trait.SerialRequired)
 	switch {
 	case a.printsBareList() && !trait.Has(c, trait.Watchable):
 		return Usagef("--output %s applies only to lists", a.Output)
@@ -87,13 +89,14 @@ func (a *App) validateSharedFlags(c *cobra.Command) error {
 		return Usagef("--abandon-data requires --yes; without both, you are prompted for the module's name")
 	case s.Serial != "" && !s.Yes:
 		return Usagef("--serial requires --yes; without both, you are prompted for the serial number")
-	case s.Yes && trait.Has(c, trait.SerialRequired) && c.Flags().Changed("selector"):
+	case needsSerialFlag && hasSelector:
 		return Usagef("--yes cannot be combined with --selector here: each match must be confirmed by its serial number")
-	case s.Yes && trait.Has(c, trait.Permanent) && c.Flags().Changed("selector"):
+	case s.Yes && trait.Has(c, trait.Permanent) && hasSelector:
 		return Usagef("--yes cannot be combined with --selector here: the removal is permanent, so name the machines or confirm at the prompt")
-	case s.Serial != "" && c.Flags().Changed("selector") && !c.Flags().Changed("confirm"): // a digest fixes the matches
+	case s.Serial != "" && hasSelector && !c.Flags().Changed("confirm"):
+		// --confirm is the exception, because its digest determines exactly which machines are changed.
 		return Usagef("--serial applies to a single target and cannot be used with --selector")
-	case s.Yes && trait.Has(c, trait.SerialRequired) && s.Serial == "" && !s.DryRun:
+	case needsSerialFlag && s.Serial == "" && !s.DryRun:
 		return Usagef("--yes requires --serial here, so that a typo cannot destroy data on the wrong hardware")
 	}
 	return nil
@@ -101,11 +104,14 @@ func (a *App) validateSharedFlags(c *cobra.Command) error {
 
 // AcceptsSerial reports whether c has the --serial flag.
 func AcceptsSerial(c *cobra.Command) bool {
-	return trait.Of(c)&(trait.SerialRequired|trait.SerialConditional) != 0
+	return trait.Has(c, trait.SerialRequired) || trait.Has(c, trait.SerialConditional)
 }
 
-// AcceptsYes reports whether c can prompt: for its change, or for the matches of --selector.
+// AcceptsYes reports whether c has the --yes flag. A command has it if it can ask the user to confirm
+// either its change or the matches of --selector.
 func AcceptsYes(c *cobra.Command) bool {
 	traits := trait.Of(c)
-	return traits.Has(trait.Prompting) || traits.Has(trait.ImpactChecked) || c.Flags().Lookup("selector") != nil && !traits.Has(trait.Watchable)
+	// In a list command, --selector is only a filter.
+	selectsTargets := c.Flags().Lookup("selector") != nil && !traits.Has(trait.Watchable)
+	return traits.Has(trait.Prompting) || traits.Has(trait.ImpactChecked) || selectsTargets
 }

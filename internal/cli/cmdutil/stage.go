@@ -9,12 +9,13 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// stageInterval keeps a slow command from being silent for 30 seconds, also on a busy computer.
+// stageInterval is how often a slow command prints what it is doing. A command should never be silent
+// for 30 seconds, and the shorter interval leaves a margin for a busy computer.
 const stageInterval = 25 * time.Second
 
 // A stageReporter repeats what a command is doing, and for how long. It prints from its own goroutine, so
-// that a request that hangs is reported too. All output of the command therefore passes through it.
-// A nil reporter prints nothing.
+// that a request that hangs is reported too. All output of the command therefore takes the reporter's
+// lock, in a sharedWriter. A nil reporter prints nothing.
 type stageReporter struct {
 	stderr   io.Writer
 	interval time.Duration
@@ -22,12 +23,13 @@ type stageReporter struct {
 
 	mu      sync.Mutex
 	stage   string
-	began   time.Time   // of the outermost stage
+	began   time.Time   // when the outermost stage began
 	timer   *time.Timer // nil outside a stage
-	midLine bool        // a progress bar is visible
+	midLine bool        // the last write did not end its line, as when a progress bar is visible
 }
 
-// reportStages makes BeginStage take effect.
+// reportStages creates the stageReporter, without which BeginStage does nothing, and synchronizes the
+// command's output with that reporter.
 func (a *App) reportStages() {
 	if a.StageInterval == 0 {
 		return
@@ -36,7 +38,8 @@ func (a *App) reportStages() {
 	a.Stdout, a.Stderr = sharedWriter{a.stages, a.Stdout}, sharedWriter{a.stages, a.Stderr}
 }
 
-// A sharedWriter takes turns with its reporter.
+// A sharedWriter holds a stageReporter's lock while it writes, so that the command's output and the
+// reporter's lines do not interleave.
 type sharedWriter struct {
 	r *stageReporter
 	w io.Writer
@@ -53,7 +56,7 @@ func (s sharedWriter) Write(p []byte) (int, error) {
 
 // BeginStage declares that the command does something that can be slow, such as "building the image". Until
 // end is called, the stage and the elapsed time are repeated on standard error, in every output format.
-// A stage within another replaces its text meanwhile. The command must not prompt during a stage.
+// Stages can be nested, and the innermost stage's text is printed. The command must not prompt during a stage.
 func (a *App) BeginStage(stage string) (end func()) {
 	r := a.stages
 	if r == nil {
@@ -61,7 +64,8 @@ func (a *App) BeginStage(stage string) (end func()) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	outer, isOutermost := r.stage, r.timer == nil
+	outer := r.stage
+	isOutermost := r.timer == nil
 	r.stage = stage
 	if isOutermost {
 		r.began, r.timer = time.Now(), time.AfterFunc(r.interval, r.print)
@@ -98,7 +102,7 @@ func (r *stageReporter) print() {
 		return // the stage ended while the timer fired
 	}
 	if r.midLine && r.terminal {
-		fmt.Fprint(r.stderr, "\r\x1b[K") // the bar is drawn again when it changes
+		fmt.Fprint(r.stderr, "\r\x1b[K") // Erase the progress bar. It is drawn again when it changes.
 	}
 	r.midLine = false
 	fmt.Fprintf(r.stderr, "%s (%s so far)\n", display.Clean(r.stage), time.Since(r.began).Round(time.Second))

@@ -10,8 +10,9 @@ import (
 	"syscall"
 )
 
-// LeaveSudoUsersHome changes the environment that sudo -E has kept, so that neither this process nor the programs
-// that it runs create root's files in the user's directories. SUDO_HOME then names the user's home, as newer sudo does.
+// LeaveSudoUsersHome resets HOME and similar variables that "sudo -E" has kept from the invoking user.
+// Otherwise this process, and the programs that it runs, would create files owned by root in that
+// user's directories. The user's home is kept in SUDO_HOME, which newer versions of sudo set too.
 func LeaveSudoUsersHome() {
 	if os.Geteuid() != 0 || os.Getenv("SUDO_USER") == "" {
 		return
@@ -29,6 +30,8 @@ func LeaveSudoUsersHome() {
 	})
 }
 
+// leaveDirectories sets HOME to rootsHome, and unsets TMPDIR and the XDG variables. It changes only
+// the variables whose directory belongs to the invoking user, according to isUsers.
 func leaveDirectories(rootsHome string, isUsers func(dir string) bool) {
 	for _, variable := range os.Environ() {
 		name, dir, _ := strings.Cut(variable, "=")

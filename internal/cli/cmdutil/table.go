@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A Style is a terminal's code for a color or a weight.
+// A Style is the parameter of an ANSI escape sequence that selects a color or a font weight.
 type Style string
 
 // The styles of the CLI.
@@ -48,8 +48,8 @@ func (a *App) applyStyle(style Style, s Styled) Styled {
 }
 
 // Cell formats a value for a table or a list of fields. A display.Label gets the color of its severity,
-// and a time becomes relative to now. All text but Styled loses its control characters, so a caller
-// need not know whether a machine supplied it.
+// and a time becomes relative to now. Every value that is not already Styled loses its control
+// characters, so a caller can safely pass text that an untrusted machine has supplied.
 func (a *App) Cell(value any) Styled {
 	switch v := value.(type) {
 	case Styled:
@@ -64,7 +64,8 @@ func (a *App) Cell(value any) Styled {
 	return Plain(fmt.Sprint(value))
 }
 
-// PrintFields prints aligned pairs of a name and a Cell, omitting the empty ones.
+// PrintFields prints alternating names and values in two aligned columns. It formats each value with
+// Cell, and omits the fields whose value is empty.
 func (a *App) PrintFields(w io.Writer, pairs ...any) {
 	width := 0
 	for pair := range slices.Chunk(pairs, 2) {
@@ -82,7 +83,7 @@ func (a *App) PrintFields(w io.Writer, pairs ...any) {
 // TableWidth is the number of columns that a table should fit.
 const TableWidth = 120
 
-// minWrapWidth keeps a wrapped column readable, also if the others leave it no room.
+// minWrapWidth is the least width of a wrapped column, even if the other columns fill the table.
 const minWrapWidth = 20
 
 // PrintTable prints a header and rows of Cell values in aligned columns, without borders. An empty
@@ -95,6 +96,7 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 	st.Box.PaddingLeft, st.Box.PaddingRight = "", "  "
 	st.Format.Header = 0
 	t.SetStyle(st)
+
 	names, widths := make(table.Row, len(header)), make([]int, len(header))
 	for i, name := range header {
 		names[i], widths[i] = name, len(name)
@@ -109,16 +111,19 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 			if _, styled := values[i].(Styled); cell == "" && !styled {
 				cell = "-"
 			}
-			row[i], widths[i] = string(cell), max(widths[i], text.LongestLineLen(string(cell)))
+			row[i] = string(cell)
+			widths[i] = max(widths[i], text.LongestLineLen(string(cell)))
 		}
 		t.AppendRow(row)
 	}
+
+	// The last column gets the width that the other columns leave.
 	if a.Terminal && a.Output != "wide" {
-		room := TableWidth
+		remaining := TableWidth
 		for _, width := range widths[:len(widths)-1] {
-			room -= width + len(st.Box.PaddingRight)
+			remaining -= width + len(st.Box.PaddingRight)
 		}
-		t.SetColumnConfigs([]table.ColumnConfig{{Number: len(header), WidthMax: max(room, minWrapWidth), WidthMaxEnforcer: text.WrapSoft}})
+		t.SetColumnConfigs([]table.ColumnConfig{{Number: len(header), WidthMax: max(remaining, minWrapWidth), WidthMaxEnforcer: text.WrapSoft}})
 	}
 	for line := range strings.Lines(t.Render()) {
 		fmt.Fprintln(w, strings.TrimRight(line, " \n"))

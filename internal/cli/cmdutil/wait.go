@@ -27,21 +27,22 @@ const (
 // taken effect. It returns an error if the change failed.
 type Condition func(ctx context.Context) (pending string, err error)
 
-// passingTime is how long a wait tolerates a failure that may pass.
-const passingTime = 2 * time.Minute
+// temporaryErrorTimeout is how long WaitUntil tolerates errors that are marked with MayPass.
+const temporaryErrorTimeout = 2 * time.Minute
 
-// MayPass marks err as a failure of a Condition that can end without a person, such as when an agent
-// reconnects. WaitUntil reports pending in its place, until such failures have lasted for two minutes.
-func MayPass(pending string, err error) error { return &passingError{err, pending} }
+// MayPass marks a Condition's error as temporary: its cause can go away by itself, for example when an
+// agent reconnects. WaitUntil keeps waiting and prints pending in place of err, until such errors have
+// lasted for two minutes.
+func MayPass(pending string, err error) error { return &temporaryError{err, pending} }
 
-type passingError struct {
+type temporaryError struct {
 	error
 	pending string
 }
 
-func (e *passingError) Unwrap() error { return e.error }
+func (e *temporaryError) Unwrap() error { return e.error }
 
-// waitNotes are what a Condition has noted besides its result.
+// waitNotes holds what a Condition has passed to NoteExit and NoteStage.
 type waitNotes struct {
 	exit  work.Exit
 	stage string
@@ -49,30 +50,36 @@ type waitNotes struct {
 
 type notesKey struct{}
 
-// NoteExit lets a Condition name the command that ends what it waits for. WaitUntil prints the command if
-// the wait is long, or times out.
+// NoteExit lets a Condition name the command with which an operator can end the wait. WaitUntil prints
+// that command if the wait is long, or times out.
 func NoteExit(ctx context.Context, exit work.Exit) {
 	if notes, waiting := ctx.Value(notesKey{}).(*waitNotes); waiting {
 		notes.exit = exit
 	}
 }
 
-// NoteStage lets a Condition say more precisely what it waits for in this poll, such as a stage of a boot that
-// a poll can miss. WaitUntil prints each new stage with the elapsed time.
+// NoteStage lets a Condition describe in more detail what it is waiting for in the current poll, such as
+// the step that a boot has reached. WaitUntil prints each new stage with the elapsed time.
 func NoteStage(ctx context.Context, pending string) {
 	if notes, waiting := ctx.Value(notesKey{}).(*waitNotes); waiting {
 		notes.stage = pending
 	}
 }
 
-// WaitForAll waits for each condition in turn. One that has been met is not checked again.
+// WaitForAll returns a Condition that waits for each of conditions in turn. A condition that has been
+// met is not checked again.
 func WaitForAll(conditions []Condition) Condition {
 	return func(ctx context.Context) (string, error) {
 		for ; len(conditions) > 0; conditions = conditions[1:] {
-			if pending, err := conditions[0](ctx); pending != "" || err != nil {
+			pending, err := conditions[0](ctx)
+			if err != nil {
 				return pending, err
 			}
-			NoteExit(ctx, work.Exit{}) // it would not end the next one
+			if pending != "" {
+				return pending, nil
+			}
+			// Clear the command that this condition suggested, since it would not end the next wait.
+			NoteExit(ctx, work.Exit{})
 		}
 		return "", nil
 	}
@@ -93,10 +100,11 @@ func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition
 	return a.PrintResult(result, func(w io.Writer) { fmt.Fprintln(w, "done") })
 }
 
-// waitingFor begins each line about a Condition.
+// waitingFor is the prefix of each progress line that says what a command is waiting for.
 const waitingFor = "waiting for "
 
-// Await polls done until it holds or fails. It prints nothing unless that is slow; see BeginStage.
+// Await polls the condition done until it is met or returns an error. It prints progress only if the
+// wait is slow; see BeginStage.
 func (a *App) Await(ctx context.Context, done Condition) error {
 	defer a.BeginStage(waitingFor + "the control plane")()
 	for interval := minWaitInterval; ; interval = backoff.Next(interval, minWaitInterval, maxWaitInterval) {
@@ -114,8 +122,8 @@ func (a *App) Await(ctx context.Context, done Condition) error {
 	}
 }
 
-// WaitUntil is Await for --wait. It prints each change of what it waits for, ends when --timeout passes, and
-// keeps waiting while the control plane is unreachable.
+// WaitUntil implements --wait. Like Await it polls done, but it also prints each change of what it is
+// waiting for, gives up after --timeout, and keeps waiting while the control plane is unreachable.
 func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 	w := &waiter{app: a, done: done, began: a.Now()}
 	limited := context.WithValue(ctx, notesKey{}, &w.notes)
@@ -145,21 +153,23 @@ type waiter struct {
 	app          *App
 	done         Condition
 	began        time.Time
-	failingSince time.Time // of the failures that may pass
+	failingSince time.Time // when the current series of temporary errors began, or zero
 	notes        waitNotes
 
-	pending, stage string // of the previous poll
+	pending, stage string // what the previous poll was waiting for
 	printedExit    work.Exit
 }
 
+// poll checks the condition once, and prints what has changed. It treats a temporary error or an
+// unreachable control plane as a reason to keep waiting.
 func (w *waiter) poll(ctx context.Context) (string, error) {
 	a := w.app
 	w.notes.stage = ""
 	pending, err := w.done(ctx)
-	if passing, mayPass := errors.AsType[*passingError](err); mayPass {
+	if temporary, ok := errors.AsType[*temporaryError](err); ok {
 		w.failingSince = cmp.Or(w.failingSince, a.Now())
-		if a.Now().Sub(w.failingSince) < passingTime {
-			pending, err = passing.pending, nil
+		if a.Now().Sub(w.failingSince) < temporaryErrorTimeout {
+			pending, err = temporary.pending, nil
 		}
 	} else {
 		w.failingSince = time.Time{}
@@ -177,6 +187,8 @@ func (w *waiter) poll(ctx context.Context) (string, error) {
 	return cmp.Or(w.stage, pending), nil
 }
 
+// printChanges prints pending and the noted stage if they differ from the previous poll's. After a
+// long wait it also prints the command that would end the wait.
 func (w *waiter) printChanges(pending string) {
 	a := w.app
 	if pending != w.pending && !a.Structured() {
@@ -201,8 +213,9 @@ func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 	return withBlocker(ctx, f, kind, id, pending, func(api.PlanLine) bool { return false })
 }
 
-// WithPolicyBlocker is WithBlocker for a node that has yet to reach its policy. That does not depend
-// on the node's turn in a rollout, so it leaves out the lines that refer to that rollout.
+// WithPolicyBlocker is like WithBlocker, for a node that has yet to reach the state that its policy asks
+// for, such as drained. It omits the reasons that concern a rollout in which the node awaits its turn,
+// because reaching that state does not depend on the rollout.
 func WithPolicyBlocker(ctx context.Context, f api.Fleet, n api.NodeDetail, pending string) (string, error) {
 	return withBlocker(ctx, f, api.SubjectNode, n.ID, pending, func(l api.PlanLine) bool {
 		return slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool {
@@ -211,7 +224,9 @@ func WithPolicyBlocker(ctx context.Context, f api.Fleet, n api.NodeDetail, pendi
 	})
 }
 
-func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string, isUnrelated func(api.PlanLine) bool) (string, error) {
+// withBlocker implements WithBlocker, and ignores the planner's lines for which isUnrelated is true.
+func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string,
+	isUnrelated func(api.PlanLine) bool) (string, error) {
 	x, err := f.Explain(ctx, kind, id)
 	if err != nil {
 		return "", err

@@ -60,31 +60,34 @@ func diskExplain(a *cmdutil.App) *cobra.Command {
 }
 
 func diskRemove(a *cmdutil.App) *cobra.Command {
+	confirm := func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+		cost, err := poolRemovalCost(c.Context(), f, d)
+		if err != nil {
+			return err
+		}
+		change := cmdutil.Change{Action: "remove disk " + d.Disk.Name(), Warning: cost, Releases: api.ReleaseDataRequest{Disk: d.ID}}
+		change.Request = func(ctx context.Context) error {
+			return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
+		}
+		// The serial number is needed only if the removal affects the pool, but --serial is always checked.
+		if cost != "" || a.Flags.Serial != "" {
+			change.Hardware = diskIdentity(c.Context(), a, f, d)
+		}
+		return a.ConfirmChange(c, change)
+	}
 	c := diskTransitionCmd(a, lifecycle.RemoveDisk, "remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number; --yes then requires --serial. To
 swap in another disk instead, use "muster disk replace".`,
-		"will be removed once it is evacuated", func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
-			cost, err := poolRemovalCost(c.Context(), f, d)
-			if err != nil {
-				return err
-			}
-			change := cmdutil.Change{Action: "remove disk " + d.Disk.Name(), Warning: cost, Releases: api.ReleaseDataRequest{Disk: d.ID}}
-			change.Request = func(ctx context.Context) error {
-				return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
-			}
-			if cost != "" || a.Flags.Serial != "" {
-				change.Hardware = diskIdentity(c.Context(), a, f, d)
-			}
-			return a.ConfirmChange(c, change)
-		})
+		"will be removed once it is evacuated", confirm)
 	c.Annotations = trait.Set(trait.Destructive | trait.SerialConditional | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal)
 	return withEraseOption(a, c, lifecycle.RemoveDisk, new(string))
 }
 
-// poolRemovalCost describes how removing d would affect its pool. It returns "" if
-// there is no effect or if the disk cannot be removed, which the server reports itself.
+// poolRemovalCost describes how removing d would affect its node's pool, such as a loss of
+// redundancy. It returns "" if there is no known effect. It also returns "" if the pool cannot do
+// without the disk, because the control plane then refuses the removal with its own message.
 func poolRemovalCost(ctx context.Context, f cmdutil.Fleet, d api.NodeDisk) (string, error) {
 	if !d.Member || d.State != api.DiskInService || d.Policy != api.DiskPolicyInService {
 		return "", nil
@@ -96,8 +99,11 @@ func poolRemovalCost(ctx context.Context, f cmdutil.Fleet, d api.NodeDisk) (stri
 		return "", err
 	}
 	var system inventory.Profile
+	if json.Unmarshal(p.Profile.Profile, &system) != nil {
+		return "", nil // The node's report is unreadable, so the effect is unknown.
+	}
 	identity := d.Disk.Identity()
-	if json.Unmarshal(p.Profile.Profile, &system) != nil || system.Pool == nil || system.Pool.RemovalBlocker(identity, nil) != "" {
+	if system.Pool == nil || system.Pool.RemovalBlocker(identity, nil) != "" {
 		return "", nil
 	}
 	return system.Pool.RemovalImpact(identity), nil
@@ -145,14 +151,15 @@ disk keep" to cancel.`,
 	return c
 }
 
-// diskTransitionCmd returns a command that changes a disk's policy. If before is not
-// nil, it runs first and can abort the change.
-func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, long, done string,
+// diskTransitionCmd returns a command that changes a disk's policy with the lifecycle event e. result
+// completes the line "disk NAME ..." that the command prints. If before is not nil, it runs first and
+// can abort the change.
+func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, longHelp, result string,
 	before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " DISK",
 		Short:   shortHelp,
-		Long:    long,
+		Long:    longHelp,
 		Example: "  muster disk " + name + " S4EVNX0R",
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
 			if before != nil {
@@ -168,7 +175,7 @@ func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, long, done 
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s %s\n", display.Clean(d.Disk.Name()), done)
+				fmt.Fprintf(w, "disk %s %s\n", display.Clean(d.Disk.Name()), result)
 				modulecmd.PrintClaims(a, w, d.Claims, d)
 				if e == lifecycle.RemoveDisk {
 					a.PrintProgressHint(api.SubjectDisk, display.DiskRef(d))
@@ -193,14 +200,16 @@ or pass it with --abandon-data.`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
 			warning := "all data on the disk will be treated as permanently lost"
-			if cost, err := poolRemovalCost(c.Context(), f, d); err != nil {
+			cost, err := poolRemovalCost(c.Context(), f, d)
+			if err != nil {
 				return err
-			} else if cost != "" {
+			}
+			if cost != "" {
 				warning += "; " + display.Clean(cost)
 			}
 			change := cmdutil.Change{Action: "expunge disk " + d.Disk.Name(), Warning: warning,
 				Hardware: diskIdentity(c.Context(), a, f, d)}
-			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
+			d, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
 				return f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Agreed.Serial, Reason: reason, AbandonData: change.Agreed.Modules})
 			})
 			if err != nil {
@@ -251,7 +260,8 @@ labels of their machines.`,
 	return a.Complete(c, completeUnadoptedDisks(true), "DISK")
 }
 
-// diskIsDecommissioned waits until *d has left the fleet, and keeps *d up to date.
+// diskIsDecommissioned returns a Condition that is met once the disk *d has left the fleet. Each poll
+// updates *d.
 func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.DiskExit(d))
@@ -290,6 +300,7 @@ changes are applied atomically. Per-disk modules select disks by label.`,
 	})
 }
 
+// diskIdentity returns the Hardware with which a user confirms a change to d by its serial number.
 func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
 	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial,
 		Title: "disk " + display.Clean(d.Disk.Name()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}

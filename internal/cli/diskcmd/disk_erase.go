@@ -46,7 +46,9 @@ erasure cancel" cancels it. A verified erasure has a certificate; see "muster di
 	return a.Complete(c, completeUnadoptedDisks(false), "DISK")
 }
 
-// withEraseOption adds --erase to a command that removes a disk with the given event.
+// withEraseOption adds --erase to c, a command that removes a disk with the lifecycle event removal.
+// With that flag, c sends one request for both the removal and the erasure. reason points to the
+// value of c's --reason flag, or to an empty string.
 func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason *string) *cobra.Command {
 	erase := c.Flags().Bool("erase", false, `erase the disk once it is decommissioned, as "muster disk erase" does`)
 	verb := "remove"
@@ -74,18 +76,19 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 	return c
 }
 
-// eraseDisk sends no approval until the disk has been shown and its serial number confirmed.
-// change describes the command, including a removal that r asks for.
+// eraseDisk shows the disk that r names, has the user confirm its serial number, and only then
+// approves the erasure. change describes the whole command, including any removal that r asks for.
 func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string, r api.EraseDiskRequest, change cmdutil.Change) error {
 	ctx := c.Context()
 	p, err := f.PlanErasure(ctx, nodeID, r.Disk)
 	if err != nil {
 		return err
 	}
-	answer, name := p.Confirmation()
-	r.Plan, change.CheckFirst = p.Digest, !a.Flags.Yes
+	serial, serialName := p.Confirmation() // the WWN, if the disk has no serial number
+	r.Plan = p.Digest
+	change.CheckFirst = !a.Flags.Yes
 	change.Warning = strings.TrimSuffix("all data on "+DescribeErasedDisk(p)+" will be destroyed; "+change.Warning, "; ")
-	change.Hardware = &cmdutil.Hardware{Kind: "disk", ID: answer, Serial: answer, SerialName: name, SerialOnly: true,
+	change.Hardware = &cmdutil.Hardware{Kind: "disk", ID: serial, Serial: serial, SerialName: serialName, SerialOnly: true,
 		Title: "disk " + display.Clean(p.Disk.Path) + " in node " + a.NodeTitle(ctx, f, nodeID)}
 	e, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Erasure, error) {
 		r.Confirm, r.AbandonData = change.Agreed.Serial, change.Agreed.Modules
@@ -104,7 +107,7 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 		if e.State == api.ErasureWaiting {
 			when = " once it is decommissioned"
 		}
-		fmt.Fprintf(w, "erasure %s approved: disk %s will be erased%s\n", e.ID, display.Clean(answer), when)
+		fmt.Fprintf(w, "erasure %s approved: disk %s will be erased%s\n", e.ID, display.Clean(serial), when)
 		fmt.Fprintf(a.Stderr, "follow progress: muster disk erasure show %s\n", e.ID)
 	})
 }
@@ -114,7 +117,7 @@ func DescribeErasedDisk(p api.ErasurePlan) string {
 	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), display.Size(p.Disk.Size), erasedContents(p.Disk))
 }
 
-// PrintErasedDisks prints the same as DescribeErasedDisk, as a table.
+// PrintErasedDisks prints a table with the paths, identity, size and contents of the disks in plans.
 func PrintErasedDisks(a *cmdutil.App, w io.Writer, plans []api.ErasurePlan) {
 	rows := cmdutil.Rows(plans, func(p api.ErasurePlan) []any {
 		d := p.Disk
@@ -135,15 +138,17 @@ func ErasedDiskName(d api.Disk) string {
 	return display.Clean(d.Name())
 }
 
-// erasureSucceeds waits until *e is verified, and keeps *e up to date.
+// erasureSucceeds returns a Condition that is met once the erasure *e is verified, and that fails if
+// the erasure ends in any other way. Each poll updates *e.
 func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
-		cmdutil.NoteExit(ctx, work.ErasureExit(e)) // the request may time out
-		now, err := f.Erasure(ctx, e.ID)
+		// Note the command that ends the wait before the request too, in case --timeout expires during it.
+		cmdutil.NoteExit(ctx, work.ErasureExit(e))
+		current, err := f.Erasure(ctx, e.ID)
 		if err != nil {
 			return "", err
 		}
-		*e = now
+		*e = current
 		cmdutil.NoteExit(ctx, work.ErasureExit(e))
 		name := ErasedDiskName(e.Disk)
 		switch {
@@ -158,16 +163,18 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 	}
 }
 
-// erasureSucceedsWithNotes also prints what the erasure did not cover.
+// erasureSucceedsWithNotes is like erasureSucceeds. Once the erasure has succeeded, it also prints the
+// result's notes, which say what the erasure did not cover.
 func erasureSucceedsWithNotes(a *cmdutil.App, f api.Fleet, e *api.Erasure) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
-		waitingFor, err := erasureSucceeds(f, e)(ctx)
-		if err == nil && waitingFor == "" {
-			for _, note := range cmdutil.OrZero(e.Result).Notes {
-				fmt.Fprintln(a.Stderr, "note: "+display.Clean(note))
-			}
+		pending, err := erasureSucceeds(f, e)(ctx)
+		if err != nil {
+			return "", err
 		}
-		return waitingFor, err
+		if pending == "" {
+			a.PrintNotes(cmdutil.OrZero(e.Result).Notes)
+		}
+		return pending, nil
 	}
 }
 
@@ -185,17 +192,22 @@ func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, err
 	return f.Erasure(ctx, id)
 }
 
+// lookUpErasure is like findErasure, but does not try ref as the name of another kind of object.
 func lookUpErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, error) {
 	ref = strings.ToLower(strings.TrimSpace(ref))
 	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref})
 	if err != nil {
 		return api.Erasure{}, err
 	}
+
+	// The list is ordered from newest to oldest, so the first erasure of each disk is its newest.
 	var found []api.Erasure
 	for _, e := range all {
-		byDisk := ref != "" && (strings.EqualFold(strings.TrimSpace(e.Disk.Serial), ref) || strings.EqualFold(e.Disk.WWN, ref))
-		older := slices.ContainsFunc(found, func(newer api.Erasure) bool { return newer.Disk.PreciseIdentity() == e.Disk.PreciseIdentity() })
-		if byDisk && !older || api.MatchesID(e.ID, ref) {
+		namesDisk := ref != "" && (strings.EqualFold(strings.TrimSpace(e.Disk.Serial), ref) || strings.EqualFold(e.Disk.WWN, ref))
+		hasNewer := slices.ContainsFunc(found, func(newer api.Erasure) bool {
+			return newer.Disk.PreciseIdentity() == e.Disk.PreciseIdentity()
+		})
+		if namesDisk && !hasNewer || api.MatchesID(e.ID, ref) {
 			found = append(found, e)
 		}
 	}

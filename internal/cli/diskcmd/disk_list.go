@@ -50,7 +50,8 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if total := len(ds); !all {
+			if !all {
+				total := len(ds)
 				ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return d.State == api.DiskDecommissioned })
 				if !a.Structured() {
 					defer a.PrintHiddenCount(total-len(ds), "disk")
@@ -96,13 +97,13 @@ func printDiskNotes(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	modulecmd.PrintHandOvers(a, w, d.HandOvers...)
 }
 
-// DiskState returns a disk's fault, or else its state.
+// DiskState returns the label for a disk's STATE column: its fault if it has one, or else its state.
 func DiskState(a *cmdutil.App, d api.NodeDisk) display.Label {
 	l := display.DiskFault(d)
 	switch {
 	case d.MissingSince != nil:
 		l.Text += " since " + a.RelativeTime(d.MissingSince)
-	case l.Text != "":
+	case l.Text != "": // The disk has a fault, which is shown in place of the state.
 	case d.Encrypted:
 		l.Text = string(d.State) + " (encrypted)"
 	default:
@@ -123,12 +124,13 @@ func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 	return cmdutil.OrDash(text)
 }
 
-// WarnFailingDisk says how to take d out of use, if it is failing or has a warning.
+// WarnFailingDisk prints how to take d out of use, if the disk is failing or has a health warning.
 func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
-	health, command := formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk)
+	health := formatDiskHealth(a, d.Health)
+	command := explain.ReplacementCommand(d, explain.NewDisk)
 	switch {
 	case d.Health.Failing() && strings.HasSuffix(command, explain.NewDisk):
-		// Only the status knows whether it can be replaced, and by which disk.
+		// The disk is a pool member. Only "muster status" knows whether a replacement disk is attached.
 		a.Warn(w, "disk %s is %s; muster status says how to replace it", d.Disk.Name(), health)
 	case d.Health.Failing():
 		a.Warn(w, "disk %s is %s; run muster %s", d.Disk.Name(), health, command)
@@ -148,8 +150,13 @@ func FormatPoolMembership(d api.NodeDisk) string {
 func printFleetDisks(a *cmdutil.App, ds []api.NodeDisk) error {
 	title := func(d api.NodeDisk) string { return cmdutil.ListedNodeTitle(d.NodeID, d.NodeName) }
 	if !a.Structured() {
-		slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
-			return cmp.Or(strings.Compare(title(x), title(y)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
+		// Sort in physical order: by node, then by path.
+		slices.SortStableFunc(ds, func(x, y api.NodeDisk) int {
+			return cmp.Or(
+				strings.Compare(title(x), title(y)),
+				strings.Compare(x.Disk.Path, y.Disk.Path),
+				strings.Compare(x.Disk.Serial, y.Disk.Serial),
+			)
 		})
 	}
 	return cmdutil.List[api.NodeDisk]{
@@ -170,8 +177,8 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 	return cmdutil.List[api.UnadoptedDisk]{
 		Columns: []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"},
 		Row: func(u api.UnadoptedDisk) []any {
-			disk := cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
-			next := "muster disk adopt " + disk
+			node := cmp.Or(u.Hostname, u.NodeID)
+			next := "muster disk adopt " + node + " " + u.Name
 			switch {
 			case u.Refused != "":
 				next = "cannot adopt: " + u.Refused
@@ -182,7 +189,7 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 			case u.PreviousDiskID != "":
 				next = "was disk " + api.ShortID(u.PreviousDiskID) + "; " + next
 			}
-			return []any{cmp.Or(u.Hostname, u.NodeID), DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Disk.Name(), display.Size(u.Disk.Size), next}
+			return []any{node, DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Disk.Name(), display.Size(u.Disk.Size), next}
 		},
 		Notes: func(w io.Writer, u api.UnadoptedDisk) {
 			for _, warning := range u.Warnings {
@@ -193,14 +200,14 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 	}.Print(a, ds)
 }
 
-// completeUnadoptedDisks completes the unadopted disks of the node given as the first argument: all
-// of them, or only those that can be adopted.
+// completeUnadoptedDisks completes the unadopted disks of the node that the first argument names. With
+// onlyAdoptable, it omits the disks whose adoption the control plane would refuse.
 func completeUnadoptedDisks(onlyAdoptable bool) cmdutil.Completer {
-	return func(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-		if len(now.Args) == 0 { // With --selector there is no single node.
+	return func(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
+		if len(request.Args) == 0 { // With --selector there is no single node.
 			return nil, nil
 		}
-		n, err := find.Node(ctx, f, now.Args[0])
+		n, err := find.Node(ctx, f, request.Args[0])
 		if err != nil {
 			return nil, err
 		}
@@ -217,7 +224,7 @@ func completeDiskLabels(ctx context.Context, f cmdutil.Fleet, _ cmdutil.Completi
 	return cmdutil.LabelCandidates(all, func(d api.NodeDisk) map[string]string { return d.Labels }), err
 }
 
-// diskTargets lists the disks that are not decommissioned.
+// diskTargets returns the disks that match selector and are not decommissioned.
 func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{State: api.DiskInService, Selector: selector})
 	for _, d := range ds {
@@ -226,8 +233,9 @@ func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cm
 	return ts, err
 }
 
-// unadoptedDiskTargets lists the disks that can be adopted. Disks are never identified by path, which
-// may refer to another disk by the time the command runs.
+// unadoptedDiskTargets returns the adoptable disks that match selector. Each target's ID is the node's
+// ID and the disk's name. It never uses a path, which may refer to another disk by the time the
+// command runs.
 func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
 	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{Selector: selector})
 	for _, d := range ds {
@@ -238,8 +246,8 @@ func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string)
 	return ts, err
 }
 
-// FormatDiskPolicy returns a disk's policy for display. It hides the policy of a
-// decommissioned disk, which is "expunged" however its node was removed.
+// FormatDiskPolicy returns a disk's policy for display, or a dash if the disk is decommissioned. Such a
+// disk's policy would mislead, because it is "expunged" even if the disk's node was removed gracefully.
 func FormatDiskPolicy(d api.NodeDisk) string {
 	if d.State == api.DiskDecommissioned {
 		return "-"

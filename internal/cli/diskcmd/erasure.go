@@ -68,8 +68,13 @@ func erasureShow(a *cmdutil.App) *cobra.Command {
 				}
 			}
 			return a.PrintResult(e, func(w io.Writer) {
-				fields := []any{"erasure", e.ID, "state", string(e.State) + ": " + e.Summary(), "node", cmdutil.ListedNodeTitle(e.NodeID, e.NodeName),
-					"disk", DescribeErasedDisk(e.ErasurePlan), "approved", formatApproval(e.ApprovedAt, e.ApprovedBy, e.Reason)}
+				fields := []any{
+					"erasure", e.ID,
+					"state", string(e.State) + ": " + e.Summary(),
+					"node", cmdutil.ListedNodeTitle(e.NodeID, e.NodeName),
+					"disk", DescribeErasedDisk(e.ErasurePlan),
+					"approved", formatApproval(e.ApprovedAt, e.ApprovedBy, e.Reason),
+				}
 				if e.Deadline != nil {
 					fields = append(fields, "times out", e.Deadline)
 				}
@@ -157,9 +162,12 @@ exits with code 1.`,
 			} else if err != nil {
 				return err
 			}
-			// Write it in any output format, because it is signed.
-			if _, err = io.WriteString(a.Stdout, signed.Document); err != nil || len(signed.Uncertified) == 0 {
+			// Ignore --output, because reformatting the document would break its signature.
+			if _, err = io.WriteString(a.Stdout, signed.Document); err != nil {
 				return err
+			}
+			if len(signed.Uncertified) == 0 {
+				return nil
 			}
 			for _, d := range signed.Uncertified {
 				fmt.Fprintln(a.Stderr, display.Clean("no certificate for disk "+d.Disk.Describe()+": "+d.Reason))
@@ -177,7 +185,12 @@ func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string,
 	if uuid, err := find.History.ID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return uuid, err
 	}
-	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref}) // they outlive the serial number of a deleted machine
+
+	// The serial number of a deleted machine is known only from its erasures.
+	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref})
+	if err != nil {
+		return "", err
+	}
 	var uuids []string
 	for _, e := range all {
 		if strings.EqualFold(e.MachineSerial, ref) && !slices.Contains(uuids, e.ServerUUID) {
@@ -185,8 +198,6 @@ func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string,
 		}
 	}
 	switch {
-	case err != nil:
-		return "", err
 	case len(uuids) > 1:
 		return "", cmdutil.Usagef("%q matches %d machines; use one of %s", ref, len(uuids), api.ListSome(uuids))
 	case len(uuids) == 0:

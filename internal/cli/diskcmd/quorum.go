@@ -33,7 +33,8 @@ func optionalQuorum(_ *cobra.Command, args []string) error {
 	return nil
 }
 
-// withQuorum finds the quorum that the optional argument names.
+// withQuorum returns a RunE that calls do with the quorum that the command's argument names. Without an
+// argument, the fleet must have exactly one quorum.
 func withQuorum(a *cmdutil.App, do func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) error) func(*cobra.Command, []string) error {
 	return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 		s, err := f.QuorumStatus(c.Context(), api.QuorumFilter{Name: strings.Join(args, "")})
@@ -71,20 +72,23 @@ and every disk has the newest key.`,
 				cmdutil.NoteExit(ctx, exit)
 				return pending, err
 			}
-			_, err := read(c.Context())
-			if err == nil && a.Flags.Wait {
-				err = a.WaitUntil(c.Context(), read)
-			}
-			if err != nil {
+			if _, err := read(c.Context()); err != nil {
 				return err
+			}
+			if a.Flags.Wait {
+				if err := a.WaitUntil(c.Context(), read); err != nil {
+					return err
+				}
 			}
 			return a.PrintResult(s, func(w io.Writer) { printQuorumStatus(a, w, s) })
 		}),
 	}
 }
 
-// quorumBacklog returns the first thing that is unfinished, or "", and the exit that its text does not name.
-func quorumBacklog(s api.QuorumStatus) (string, work.Exit) {
+// quorumBacklog describes the first unfinished work in any quorum, or returns "" if there is none. exit
+// is the command that would end the wait for that work. It is zero for a quorum that is changing,
+// because the quorum's own text says what comes next.
+func quorumBacklog(s api.QuorumStatus) (pending string, exit work.Exit) {
 	for _, q := range s.Quorums {
 		if q.Changing {
 			return fmt.Sprintf("quorum %s: %s", q.Name, cmp.Or(q.Next, "it is changing")), work.Exit{}
@@ -92,13 +96,15 @@ func quorumBacklog(s api.QuorumStatus) (string, work.Exit) {
 		for _, m := range q.Members {
 			if m.State != api.MemberUnlocked && !q.Closed {
 				return fmt.Sprintf("node %s, which is %s", m.Node, m.State), work.LostNodeExit(m.NodeID)
-			} else if len(m.NotRekeyed)+len(m.Locked) > 0 {
+			}
+			if len(m.NotRekeyed)+len(m.Locked) > 0 {
 				return "the disks of node " + m.Node, work.LostNodeExit(m.NodeID)
 			}
 		}
 	}
 	if len(s.Waiting) > 0 {
-		return fmt.Sprintf("node %s: %s", s.Waiting[0].Node, s.Waiting[0].Detail), work.NewNodeExit(s.Waiting[0].NodeID)
+		first := s.Waiting[0]
+		return fmt.Sprintf("node %s: %s", first.Node, first.Detail), work.NewNodeExit(first.NodeID)
 	}
 	return "", work.Exit{}
 }
@@ -144,6 +150,7 @@ func printQuorumStatus(a *cmdutil.App, w io.Writer, s api.QuorumStatus) {
 	}
 }
 
+// formatMargin returns how many more members of q may fail, in red if none may.
 func formatMargin(a *cmdutil.App, q *api.Quorum) cmdutil.Styled {
 	switch {
 	case !q.HasMargin():
@@ -238,8 +245,10 @@ Requires an admin login.`,
 		Example:     `  muster disk encryption disable`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return setQuorumPolicy(a, c, f, api.QuorumPolicyChange{Enabled: new(false)},
-				cmdutil.Change{Action: "disable the trust quorum", Warning: "Disks that are adopted from now on are not encrypted, and lost members are not replaced."})
+			return setQuorumPolicy(a, c, f, api.QuorumPolicyChange{Enabled: new(false)}, cmdutil.Change{
+				Action:  "disable the trust quorum",
+				Warning: "Disks that are adopted from now on are not encrypted, and lost members are not replaced.",
+			})
 		}),
 	}
 }
@@ -295,7 +304,8 @@ or a rotation. An epoch is also aborted by itself after two minutes.`,
 	return c
 }
 
-// epochIsCommitted waits for an epoch after that of *q, and keeps *q up to date.
+// epochIsCommitted returns a Condition that is met once the quorum has committed a newer epoch than *q
+// has now. It fails if no new epoch is being prepared. Each poll updates *q.
 func epochIsCommitted(f api.Fleet, q *api.Quorum) cmdutil.Condition {
 	old := q.Epoch
 	return func(ctx context.Context) (pending string, _ error) {

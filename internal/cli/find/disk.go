@@ -10,7 +10,7 @@ import (
 )
 
 // Disk resolves a disk ID, ID prefix, serial number or WWN. If several disks match, it
-// prefers those in service.
+// prefers the disks that are in service.
 func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	d, err := lookUpDisk(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -23,6 +23,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	return lookUpDisk(ctx, f, id)
 }
 
+// lookUpDisk is like Disk, but does not try ref as the name of another kind of object.
 func lookUpDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{Search: strings.TrimSpace(ref)})
 	if err != nil {
@@ -34,7 +35,8 @@ func lookUpDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, err
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && (strings.EqualFold(d.Disk.Name(), low) || strings.EqualFold(d.Disk.WWN, low)) || api.MatchesID(d.ID, low) {
+		namesDisk := low != "" && (strings.EqualFold(d.Disk.Name(), low) || strings.EqualFold(d.Disk.WWN, low))
+		if namesDisk || api.MatchesID(d.ID, low) {
 			found = append(found, d)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// prefer returns the elements that are preferred, or all if none is.
+// prefer returns the elements for which preferred is true. If there are none, it returns all elements.
 func prefer[T any](all []T, preferred func(T) bool) []T {
 	if !slices.ContainsFunc(all, preferred) {
 		return all
@@ -19,6 +19,7 @@ func prefer[T any](all []T, preferred func(T) bool) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return !preferred(v) })
 }
 
+// firstFew joins the descriptions of the first five elements, and says how many more there are.
 func firstFew[T any](all []T, describe func(T) string) string {
 	var names []string
 	for _, v := range all[:min(len(all), 5)] {
@@ -30,32 +31,32 @@ func firstFew[T any](all []T, describe func(T) string) string {
 	return strings.Join(names, ", ")
 }
 
-// ByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
-// object may have been deleted. noun and list (the command that lists such objects)
-// appear in errors.
-func ByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id func(T) string) (string, error) {
+// ByIDPrefix returns the ID of the one object whose ID is ref or starts with ref. A full UUID is
+// returned without calling fetch, because its object may have been deleted. noun, which names the kind
+// of object, and listCommand, which lists such objects, appear in errors.
+func ByIDPrefix[T any](noun, listCommand, ref string, fetch func() ([]T, error), idOf func(T) string) (string, error) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	if _, err := api.ParseUUID(low); err == nil {
 		return low, nil
 	}
-	ts, err := all()
+	objects, err := fetch()
 	if err != nil {
 		return "", err
 	}
 	var found []string
-	for _, t := range ts {
-		switch is := id(t); {
-		case is == low || is == ref:
-			return is, nil
-		case api.MatchesID(is, low):
-			found = append(found, is)
+	for _, object := range objects {
+		switch id := idOf(object); {
+		case id == low || id == ref:
+			return id, nil
+		case api.MatchesID(id, low):
+			found = append(found, id)
 		}
 	}
 	switch len(found) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list)
+		return "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), listCommand)
 	}
-	return "", cmdutil.WithHint(cmdutil.Usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list)
+	return "", cmdutil.WithHint(cmdutil.Usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), listCommand)
 }

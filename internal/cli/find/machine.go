@@ -12,46 +12,73 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// A Record is the record of a machine that a command acts on. The control plane says which machines a
-// name can stand for. The record chooses among them only if they may be the same; see status.IsAmbiguous.
+// A Record is a kind of record that a machine can have, such as its registration or its node. Its
+// methods resolve a machine's name to the ID of that record, which the API's operations take.
+//
+// The control plane lists the machines that a name can stand for. A Record picks the entry that has
+// the record only if all entries may describe the same physical machine; see status.IsAmbiguous.
 type Record struct {
-	id func(api.MachineView) string // "" if the machine has no such record
-	// lack completes the error for such a machine, which has the code CodeNotFound unless code is set.
-	lack string
-	code api.Code
-	// usual, if set, decides between a machine and a conflict with it. Selectors match no others.
-	usual func(api.MachineView) bool
-	// deleted lets a full UUID stand for a machine that muster no longer lists.
-	deleted bool
+	// id returns the ID of a machine's record, or "" if the machine has no such record.
+	id func(api.MachineView) string
+	// missingText completes the error "machine NAME ..." for a machine without the record.
+	// missingCode is that error's code, and defaults to CodeNotFound.
+	missingText string
+	missingCode api.Code
+	// preferred, if set, picks among several entries that a name matches, such as a machine and an
+	// identity conflict with it. A selector matches only the preferred entries.
+	preferred func(api.MachineView) bool
+	// allowsDeleted lets a full UUID stand for a machine that muster no longer lists.
+	allowsDeleted bool
 }
 
-// The records. Each has the ID that the API's operations on it take.
+// These are the kinds of record that commands act on.
 var (
-	// Nodes are a machine's live node, or else its newest.
-	Nodes = Record{id: func(v api.MachineView) string { return v.NodeID }, lack: "has no node",
-		usual: func(v api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned }}
-	// Registrations have the machine's UUID as their ID.
-	Registrations = Record{id: serverUUID, lack: "has no registration"}
-	// Conditions are those of a registration.
-	Conditions = Record{id: serverUUID,
-		lack: "has not registered, so its hardware is unchecked; until then muster reads no health from its BMC"}
-	// RegistrationsOrDeleted is for what outlives a registration, such as a tombstone.
-	RegistrationsOrDeleted = Record{id: serverUUID, lack: Registrations.lack, deleted: true}
-	// Imports are the rows of imported machines.
-	Imports = Record{id: func(v api.MachineView) string { return v.ExpectedID }, lack: "has no imported row"}
-	// Conflicts are the identities that await an operator's decision.
-	Conflicts = Record{lack: "has no identity conflict, so there is nothing to resolve", code: api.CodeConflict,
-		id: func(v api.MachineView) string { return idIf(len(v.ConflictActions) > 0, v.MachineID) }}
-	// Power is a machine's power control.
-	Power = Record{id: api.MachineView.PowerID, deleted: true, code: api.CodeConflict,
-		lack: "is neither registered nor imported, so muster cannot identify its BMC"}
-	// Views are the machines that have more than a boot record, by the ID of their api.MachineView.
-	Views = Record{lack: "is neither registered nor imported", code: api.CodeConflict,
-		id: func(v api.MachineView) string { return idIf(v.MachineID != "" || v.PowerID() != "", v.ID) }}
-	// History has the UUID of a machine that is or was registered. Use it only in commands that change
-	// nothing: it accepts the name of a former node, and the machine may have another by now.
-	History = Record{id: func(v api.MachineView) string { return idIf(isOrWasRegistered(v), v.UUID) },
-		lack: "has not registered", usual: isOrWasRegistered, deleted: true}
+	// Nodes finds a machine's live node, or else its newest decommissioned node.
+	Nodes = Record{
+		id:          func(v api.MachineView) string { return v.NodeID },
+		missingText: "has no node",
+		preferred:   func(v api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned },
+	}
+	// Registrations finds a machine's registration, whose ID is the machine's UUID.
+	Registrations = Record{id: serverUUID, missingText: "has no registration"}
+	// Conditions is like Registrations, with an error text for the commands that show hardware faults.
+	Conditions = Record{
+		id:          serverUUID,
+		missingText: "has not registered, so its hardware is unchecked; until then muster reads no health from its BMC",
+	}
+	// RegistrationsOrDeleted is like Registrations, but also accepts the UUID of a deleted machine. It is
+	// for commands that act on data which outlives a registration, such as a tombstone.
+	RegistrationsOrDeleted = Record{id: serverUUID, missingText: Registrations.missingText, allowsDeleted: true}
+	// Imports finds the row that "muster machine import" stored for a machine.
+	Imports = Record{id: func(v api.MachineView) string { return v.ExpectedID }, missingText: "has no imported row"}
+	// Conflicts finds a machine whose identity conflicts with another machine's, and awaits an
+	// operator's decision.
+	Conflicts = Record{
+		id:          func(v api.MachineView) string { return idIf(len(v.ConflictActions) > 0, v.MachineID) },
+		missingText: "has no identity conflict, so there is nothing to resolve",
+		missingCode: api.CodeConflict,
+	}
+	// Power finds the ID under which a machine's BMC and power state are stored.
+	Power = Record{
+		id:            api.MachineView.PowerID,
+		missingText:   "is neither registered nor imported, so muster cannot identify its BMC",
+		missingCode:   api.CodeConflict,
+		allowsDeleted: true,
+	}
+	// Views finds the ID of a machine's api.MachineView, if the machine has more than a boot record.
+	Views = Record{
+		id:          func(v api.MachineView) string { return idIf(v.MachineID != "" || v.PowerID() != "", v.ID) },
+		missingText: "is neither registered nor imported",
+		missingCode: api.CodeConflict,
+	}
+	// History finds the UUID of a machine that is or was registered. Use it only in commands that change
+	// nothing, because it accepts the name of a former node, whose machine may be a different node by now.
+	History = Record{
+		id:            func(v api.MachineView) string { return idIf(isOrWasRegistered(v), v.UUID) },
+		missingText:   "has not registered",
+		preferred:     isOrWasRegistered,
+		allowsDeleted: true,
+	}
 )
 
 func serverUUID(v api.MachineView) string { return v.ServerUUID }
@@ -65,7 +92,8 @@ func idIf(exists bool, id string) string {
 	return ""
 }
 
-func (r Record) isOf(v api.MachineView) bool { return r.id(v) != "" }
+// existsFor reports whether the machine v has this kind of record.
+func (r Record) existsFor(v api.MachineView) bool { return r.id(v) != "" }
 
 // ID returns the record's ID for the machine that ref names: by its hostname, serial number, MAC address,
 // IP address or UUID, or by the ID of any of its records.
@@ -77,26 +105,34 @@ func (r Record) ID(ctx context.Context, f api.Fleet, ref string) (string, error)
 	return t.ID, err
 }
 
+// target returns the record's ID and the machine's title, for the machine that ref names. It fails if
+// the machine lacks the record, unless ref is a UUID and the Record allows deleted machines.
 func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Target, error) {
+	uuid, parseErr := api.ParseUUID(ref)
+	mayBeDeleted := r.allowsDeleted && parseErr == nil
+	deleted := cmdutil.Target{ID: uuid, Name: uuid}
+
 	v, err := r.Machine(ctx, f, ref)
-	uuid, notUUID := api.ParseUUID(ref)
 	switch {
-	case err == nil && r.isOf(v):
+	case mayBeDeleted && api.IsCode(err, api.CodeNotFound):
+		return deleted, nil
+	case err != nil:
+		return cmdutil.Target{}, err
+	case r.existsFor(v):
 		return r.targetOf(v), nil
-	case r.deleted && notUUID == nil && (api.IsCode(err, api.CodeNotFound) || err == nil && api.SameUUID(v.UUID, uuid)):
-		return cmdutil.Target{ID: uuid, Name: uuid}, nil
-	case err == nil:
-		err = api.Problemf(cmp.Or(r.code, api.CodeNotFound), "machine %s %s", v.Name, r.lack)
-		err = Lacking(ctx, f, v, cmdutil.WithHint(err, "muster machine show "+v.ID))
+	case mayBeDeleted && api.SameUUID(v.UUID, uuid):
+		return deleted, nil
 	}
-	return cmdutil.Target{}, err
+	missing := api.Problemf(cmp.Or(r.missingCode, api.CodeNotFound), "machine %s %s", v.Name, r.missingText)
+	return cmdutil.Target{}, Lacking(ctx, f, v, cmdutil.WithHint(missing, "muster machine show "+v.ID))
 }
 
 func (r Record) targetOf(v api.MachineView) cmdutil.Target {
 	return cmdutil.Target{ID: r.id(v), Name: Title(v)}
 }
 
-// Machine returns the one machine that ref names for a command on the record. It may lack the record.
+// Machine returns the one machine that ref names, preferring a machine that has the record. The caller
+// must expect a machine without the record too.
 func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineView, error) {
 	v, err := r.lookUp(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -109,59 +145,82 @@ func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (api.Machi
 	return r.lookUp(ctx, f, id)
 }
 
+// lookUp is like Machine, but does not try ref as the name of another kind of object.
 func (r Record) lookUp(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
-	if strings.TrimSpace(ref) == "" { // as a filter, it would match every machine
+	if strings.TrimSpace(ref) == "" { // An empty filter would match every machine.
 		return v, notFound(ref)
 	}
 	found, err := MachineViews(ctx, f, api.MachineViewFilter{Name: ref, Current: true})
 	if err != nil {
 		return v, err
 	}
-	// A destructive command does not guess, because the operator may mean a machine that is not approved yet.
-	narrow := func() {
-		if !cmdutil.IsDestructive(ctx) {
-			found = status.MostTrusted(ref, found)
-		}
+
+	// If different machines have the name, choose the one with the most trusted claim to it. A destructive
+	// command does not guess, because the operator may mean a machine that is not approved yet. Nor does
+	// it matter here which of the machines has the record.
+	mayGuess := !cmdutil.IsDestructive(ctx)
+	if mayGuess && status.IsAmbiguous(ref, found) {
+		found = status.MostTrusted(ref, found)
 	}
 	if status.IsAmbiguous(ref, found) {
-		narrow()
-	}
-	if status.IsAmbiguous(ref, found) { // even if only one of them has the record
 		return v, ambiguous(ref, found)
 	}
-	if !slices.ContainsFunc(found, func(v api.MachineView) bool { return r.isOf(v) || v.ServerUUID != "" }) {
-		if v, err := formerNode(ctx, f, ref); len(found) == 0 || err == nil && r.isOf(v) {
-			return v, err
+
+	// If no match has the record or is registered, the name may belong to a decommissioned node.
+	if len(found) == 0 {
+		return formerNode(ctx, f, ref)
+	}
+	if !slices.ContainsFunc(found, func(v api.MachineView) bool { return r.existsFor(v) || v.ServerUUID != "" }) {
+		if former, err := formerNode(ctx, f, ref); err == nil && r.existsFor(former) {
+			return former, nil
 		}
 	}
-	// A machine in conflict stays a candidate: a destructive command for it must not reach the known machine.
-	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) || v.MachineState == api.MachineConflict })
-	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) && strings.EqualFold(v.ServerUUID, ref) })
-	if r.usual != nil {
-		found = prefer(found, r.usual)
+
+	// Prefer the entries that have the record. A machine in an identity conflict stays a candidate too, so
+	// that a destructive command meant for it cannot hit the known machine that it conflicts with.
+	found = prefer(found, func(v api.MachineView) bool { return r.existsFor(v) || v.MachineState == api.MachineConflict })
+	found = prefer(found, func(v api.MachineView) bool { return r.existsFor(v) && strings.EqualFold(v.ServerUUID, ref) })
+	if r.preferred != nil {
+		found = prefer(found, r.preferred)
 	}
-	if narrow(); len(found) > 1 {
+	if mayGuess {
+		found = status.MostTrusted(ref, found)
+	}
+	if len(found) > 1 {
 		return v, ambiguous(ref, found)
 	}
 	return found[0], nil
 }
 
-// formerNode returns, as a machine, the newest decommissioned node that has ref as its ID, hostname or
-// machine's UUID. The control plane lists only the newest node of a machine, and none of a forgotten one.
+// formerNode finds the newest decommissioned node whose ID, hostname or machine's UUID is ref, and
+// returns it in the form of a MachineView. The list of machines cannot find every such node, because it
+// has only each machine's newest node, and no node of a machine that was deleted.
 func formerNode(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: ref, State: api.NodeDecommissioned})
 	if err != nil {
 		return v, err
 	}
 	low := strings.ToLower(strings.TrimSpace(ref))
-	if _, notUUID := api.ParseUUID(low); notUUID == nil { // a machine chose its name, so that never stands for a UUID
+	// A machine can choose its own hostname, so a ref that is a UUID must never match a hostname.
+	if _, err := api.ParseUUID(low); err == nil {
 		ns = slices.DeleteFunc(ns, func(n api.Node) bool { return n.ID != low && !api.SameUUID(n.ServerUUID, low) })
 	}
+
+	// Keep only the newest node of each machine.
 	var found []api.MachineView
 	for _, n := range slices.Backward(prefer(ns, func(n api.Node) bool { return n.ID == low })) {
 		if !slices.ContainsFunc(found, func(v api.MachineView) bool { return v.UUID == n.ServerUUID }) {
-			found = append(found, api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.StatusRemoved,
-				Serial: n.Serial, UUID: n.ServerUUID, NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, Labels: n.Labels})
+			found = append(found, api.MachineView{
+				ID:         n.ID,
+				Name:       cmp.Or(n.Hostname, n.Serial, n.ID),
+				Status:     api.StatusRemoved,
+				Serial:     n.Serial,
+				UUID:       n.ServerUUID,
+				NodeID:     n.ID,
+				NodePolicy: n.Policy,
+				NodeState:  n.State,
+				Labels:     n.Labels,
+			})
 		}
 	}
 	switch len(found) {
@@ -182,7 +241,7 @@ func ambiguous(ref string, found []api.MachineView) error {
 	return cmdutil.WithHint(cmdutil.Usagef("%q matches %d machines: %s", ref, len(found), ids), "name it by one of these IDs")
 }
 
-// Title returns a machine's name, and its serial number unless that is the same.
+// Title returns a machine's name followed by its serial number, or only the name if the two are equal.
 func Title(v api.MachineView) string {
 	if strings.EqualFold(v.Name, v.Serial) {
 		return display.Clean(v.Name)
@@ -193,10 +252,14 @@ func Title(v api.MachineView) string {
 // Select returns the machines that "machine ls" lists for selector, and that have the record.
 func (r Record) Select(ctx context.Context, f api.Fleet, selector string) ([]api.MachineView, error) {
 	views, err := MachineViews(ctx, f, api.MachineViewFilter{Selector: selector, Current: true})
-	return slices.DeleteFunc(views, func(v api.MachineView) bool { return !r.isOf(v) || r.usual != nil && !r.usual(v) }), err
+	return slices.DeleteFunc(views, func(v api.MachineView) bool {
+		isPreferred := r.preferred == nil || r.preferred(v)
+		return !r.existsFor(v) || !isPreferred
+	}), err
 }
 
-// Finder returns the finder of a command that acts on the record that *r is when the command runs.
+// Finder returns a cmdutil.Finder whose targets are records of this kind. The Finder reads *r only when
+// the command runs, so a command can still choose the kind of record according to its flags.
 func (r *Record) Finder() cmdutil.Finder {
 	return cmdutil.Finder{
 		ByName: func(ctx context.Context, f cmdutil.Fleet, name string) (cmdutil.Target, error) {
@@ -232,7 +295,7 @@ func Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, e
 }
 
 // Argument returns how a suggested command names a machine: by its serial number, which is printed on the
-// chassis, or by its UUID if that could stand for another.
+// chassis, or by its UUID if the serial number could also stand for another machine.
 func Argument(ctx context.Context, f api.Fleet, r api.Registration) string {
 	d, err := f.MachineView(ctx, r.ServerUUID)
 	if err != nil {
@@ -247,11 +310,15 @@ func Node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	if err != nil {
 		return api.Node{}, err
 	}
-	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: id}) // far cheaper than the node's details
-	if i := slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == id }); i >= 0 {
-		return ns[i], err
+	// A filtered list is far cheaper than a request for the node's details.
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: id})
+	if err != nil {
+		return api.Node{}, err
 	}
-	return api.Node{}, cmp.Or(err, notFound(ref))
+	if i := slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == id }); i >= 0 {
+		return ns[i], nil
+	}
+	return api.Node{}, notFound(ref)
 }
 
 // NodeID is like Node, for an optional filter: it returns "" if ref is empty.
@@ -271,8 +338,8 @@ func Registration(ctx context.Context, f api.Fleet, ref string) (api.Registratio
 	return f.Registration(ctx, uuid)
 }
 
-// Names returns the names of the registered machines by their UUIDs and their nodes' IDs, for a list that
-// refers to them. It returns none if the caller may not list machines.
+// Names maps the UUIDs and node IDs of all registered machines to the machines' names, so that a list
+// can show names in place of IDs. The map is empty if the machines cannot be listed.
 func Names(ctx context.Context, f api.Fleet) map[string]string {
 	views, _ := MachineViews(ctx, f, api.MachineViewFilter{})
 	names := map[string]string{}
@@ -286,15 +353,17 @@ func Names(ctx context.Context, f api.Fleet) map[string]string {
 // MachineViews returns every server that matches filter.
 func MachineViews(ctx context.Context, f api.StatusService, filter api.MachineViewFilter) ([]api.MachineView, error) {
 	views := []api.MachineView{}
-	for filter.Limit = api.MaxPageSize; ; {
+	filter.Limit = api.MaxPageSize
+	for {
 		page, err := f.MachineViews(ctx, filter)
 		if err != nil {
 			return nil, err
 		}
 		views = append(views, page.Items...)
-		filter.Current = false // the first page has waited
-		if filter.After = page.Next; filter.After == "" {
+		if page.Next == "" {
 			return views, nil
 		}
+		filter.After = page.Next
+		filter.Current = false // The first request has already waited for the list to be up to date.
 	}
 }

@@ -1,6 +1,7 @@
 package find
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/spf13/cobra"
@@ -11,12 +12,13 @@ import (
 
 // A Workload is a module with all its placements, or one placement.
 type Workload struct {
-	Module     string                // empty if the name was that of a placement
-	Placements []api.PlacementRecord // the active ones of Module
-	Placement  api.PlacementDetail   // set if Module is not
+	Module     string                // empty if the user named a placement
+	Placements []api.PlacementRecord // the active placements of Module
+	Placement  api.PlacementDetail   // set only if Module is empty
 }
 
-// ModuleOrPlacement resolves the name of a module, or else what Placement accepts.
+// ModuleOrPlacement resolves ref as the name of a module. If there is no such module, it resolves ref
+// as the name or ID of a placement.
 func ModuleOrPlacement(ctx context.Context, f api.Fleet, ref string) (Workload, error) {
 	all, err := placementsOf(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -28,14 +30,16 @@ func ModuleOrPlacement(ctx context.Context, f api.Fleet, ref string) (Workload, 
 
 // placementsOf returns the active placements of a module. The error has CodeNotFound if there is no such module.
 func placementsOf(ctx context.Context, f api.Fleet, module string) ([]api.PlacementRecord, error) {
-	if module == "" { // as a filter, it would match every placement
+	if module == "" { // An empty filter would match every placement.
 		return nil, api.Problemf(api.CodeNotFound, "no module has an empty name")
 	}
 	all, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: module})
 	if err != nil {
 		return nil, err
 	}
-	if len(all) == 0 && cmdutil.IsLimited(ctx) { // the control plane does not tell them which modules exist
+	// The control plane does not reveal to an operator with a selector which modules exist. Such an
+	// operator gets an empty list for an unknown module too.
+	if len(all) == 0 && cmdutil.IsLimited(ctx) {
 		return nil, api.Problemf(api.CodeNotFound, "none of your nodes runs a module named %q", module)
 	}
 	return all, nil
@@ -47,7 +51,8 @@ func Module(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return orUnchanged(ctx, f, ref, KindModule)
 }
 
-// Rollout is like Module, for the ID or the module of a rollout.
+// Rollout returns the rollout ID or module name under which the control plane finds the rollout that
+// ref stands for. An unknown name is returned as it is, for the control plane to refuse.
 func Rollout(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if _, err := f.Rollout(ctx, ref); err == nil {
 		return ref, nil
@@ -55,15 +60,13 @@ func Rollout(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return orUnchanged(ctx, f, ref, KindRollout)
 }
 
+// orUnchanged calls OtherKind, and returns ref unchanged if ref names no object of another kind.
 func orUnchanged(ctx context.Context, f api.Fleet, ref string, want Kind) (string, error) {
 	id, err := OtherKind(ctx, f, ref, want, nil)
 	if err != nil {
 		return "", err
 	}
-	if id == "" {
-		return ref, nil
-	}
-	return id, nil
+	return cmp.Or(id, ref), nil
 }
 
 // FirstArgument makes c run with its first argument, if it has one, replaced by the result of resolve.

@@ -15,8 +15,8 @@ func NIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return ResolveNIC(ctx, f, ref, false)
 }
 
-// ResolveNIC is NIC. With anyBound, it returns one of the NICs from which a machine boots if
-// there are several.
+// ResolveNIC implements NIC. If ref names a machine with several admin NICs, it normally fails. With
+// anyBound, it instead returns the first enabled NIC whose boot record is bound to that machine.
 func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil
@@ -30,6 +30,8 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 			return r.MAC, nil
 		}
 	}
+
+	// ref names a machine. One that has not registered yet has only the NIC that it is booting from.
 	v, err := Registrations.Machine(ctx, f, ref)
 	if IsOtherKind(err) {
 		return "", err
@@ -47,6 +49,7 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 	if err != nil {
 		return "", err
 	}
+
 	if recs, err = api.All(ctx, f.BootRecords, api.BootFilter{Machine: m.ServerUUID}); err != nil {
 		return "", err
 	}

@@ -16,7 +16,8 @@ import (
 // A Kind is a kind of object that commands take by its name.
 type Kind string
 
-// The kinds. An operator knows the names of the first four, and may type one in place of any.
+// Modules, placements, machines and disks have names, which an operator may give to a command that
+// wants another kind of object. Erasures and rollouts appear only as the wanted kind.
 const (
 	KindModule    Kind = "module"
 	KindPlacement Kind = "placement"
@@ -26,12 +27,14 @@ const (
 	KindRollout   Kind = "rollout"
 )
 
-// OtherKind is what every lookup ends with when ref names no object of the wanted kind. If it names another
-// object, the error says so and lists the objects of the wanted kind that belong to it. Otherwise it is notFound.
+// OtherKind is the last step of every lookup, for a ref that names no object of the wanted kind. If ref
+// names nothing at all, OtherKind returns notFound. If ref names an object of another kind, the error
+// says so, and lists the related objects of the wanted kind, such as a machine's disks.
 //
-// If there is only one, its ID is returned instead. That is always so for a module's only placement, and
-// otherwise only in a command that changes nothing: a replica's name must never drain its machine, nor a
-// machine's name remove its disk. A module does not stand for its machine, since most commands exist for both.
+// If there is exactly one related object, OtherKind returns that object's ID where this is safe. A
+// module's name always stands for the module's only placement, and never for any other kind of object.
+// Other names stand for a related object only in a read-only command, because a placement's name must
+// never drain its machine, nor a machine's name remove its disk.
 func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound error) (id string, err error) {
 	o := identify(ctx, f, ref)
 	isRolloutName := o.kind == KindModule && want == KindRollout
@@ -40,7 +43,7 @@ func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound
 	}
 	choices, err := o.related(ctx, f, want)
 	if err != nil {
-		return "", notFound // the caller may not read them
+		return "", notFound // The operator may lack the permission to read the related objects.
 	}
 	isSafe := cmdutil.HasTraits(ctx, trait.ReadOnly)
 	if o.kind == KindModule {
@@ -50,10 +53,12 @@ func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound
 		return choices[0].id, nil
 	}
 	hint := fmt.Sprintf("for the %s itself: muster %s explain %s", o.kind, commandOf[o.kind], display.Clean(ref))
-	return "", otherKindError{cmdutil.WithHint(api.Problemf(api.CodeNotFound, "%q is a %s, but the command needs one %s; %s",
-		ref, o.kind, want, listChoices(want, choices)), hint)}
+	problem := api.Problemf(api.CodeNotFound, "%q is a %s, but the command needs one %s; %s",
+		ref, o.kind, want, listChoices(want, choices))
+	return "", otherKindError{cmdutil.WithHint(problem, hint)}
 }
 
+// commandOf maps a kind to the group of commands that has its "explain" command.
 var commandOf = map[Kind]string{KindModule: "module", KindPlacement: "module", KindMachine: "machine", KindDisk: "disk"}
 
 // An otherKindError says what a name stands for, so a caller must not replace it with its own "not found".
@@ -61,10 +66,11 @@ type otherKindError struct{ error }
 
 func (e otherKindError) Unwrap() error { return e.error }
 
-// IsOtherKind reports whether err says that a name is that of another kind of object.
+// IsOtherKind reports whether err says that a name belongs to another kind of object than was wanted.
 func IsOtherKind(err error) bool { return errors.As(err, new(otherKindError)) }
 
-// A choice is an object that a command accepts by its id. title begins with a name that the command accepts too.
+// A choice is an object that the user may have meant. title describes the object in an error, and begins
+// with a name that the user can give to the command.
 type choice struct{ id, title string }
 
 func listChoices(want Kind, all []choice) string {
@@ -77,14 +83,16 @@ func listChoices(want Kind, all []choice) string {
 	return fmt.Sprintf("its %ss are %s", want, firstFew(all, func(c choice) string { return display.Clean(c.title) }))
 }
 
-// An object is what a name stands for.
+// An object is the module, placement, machine or disk that a name stands for, with its node and
+// placements.
 type object struct {
 	kind       Kind   // empty if the name is unknown
-	node       choice // of a machine or disk; it is zero for a machine that is not a node
+	node       choice // set only for a disk, and for a machine that has a node
 	placements []api.PlacementRecord
 }
 
-// identify looks ref up as each kind. It ignores errors, because it only improves on another error.
+// identify looks ref up as a module, a placement, a machine and a disk, and returns the first match. It
+// ignores errors, because the caller already has a "not found" error to fall back on.
 func identify(ctx context.Context, f api.Fleet, ref string) object {
 	if all, err := placementsOf(ctx, f, ref); err == nil {
 		return object{kind: KindModule, placements: all}
@@ -103,7 +111,8 @@ func identify(ctx context.Context, f api.Fleet, ref string) object {
 	return object{}
 }
 
-// placementsOn returns the placements of the operator's modules on a node, or none if they cannot be read.
+// placementsOn returns the placements on a node, except for muster's own base placement. It returns no
+// placements if they cannot be read.
 func placementsOn(ctx context.Context, f api.Fleet, nodeID string) []api.PlacementRecord {
 	if nodeID == "" {
 		return nil
@@ -112,22 +121,25 @@ func placementsOn(ctx context.Context, f api.Fleet, nodeID string) []api.Placeme
 	return slices.DeleteFunc(all, func(p api.PlacementRecord) bool { return p.Kind == api.PlacementBase })
 }
 
-// related returns the objects of another kind that belong to o.
+// related returns the objects of the kind want that belong to o.
 func (o object) related(ctx context.Context, f api.Fleet, want Kind) (all []choice, err error) {
-	switch {
-	case o.node.id == "":
-	case want == KindMachine:
+	if o.node.id != "" && want == KindMachine {
 		return []choice{o.node}, nil
-	case o.kind != KindMachine:
-	case want == KindDisk:
-		return disksOf(ctx, f, o.node.id)
-	case want == KindErasure:
-		return erasuresOf(ctx, f, o.node.id)
-	case want == KindRollout:
-		if all, err = rebootsOf(ctx, f, o.node.id); err != nil {
-			return nil, err
+	}
+	if o.node.id != "" && o.kind == KindMachine {
+		switch want {
+		case KindDisk:
+			return disksOf(ctx, f, o.node.id)
+		case KindErasure:
+			return erasuresOf(ctx, f, o.node.id)
+		case KindRollout:
+			if all, err = rebootsOf(ctx, f, o.node.id); err != nil {
+				return nil, err
+			}
 		}
 	}
+
+	// All other objects are related through o's placements. A module's rollout goes by the module's name.
 	for _, p := range o.placements {
 		node := cmp.Or(p.NodeName, p.NodeID)
 		c := map[Kind]choice{
@@ -160,7 +172,8 @@ func erasuresOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, 
 	return all, err
 }
 
-// rebootsOf returns the unfinished rollouts of reboots and patches that include a node, and the newest one.
+// rebootsOf returns the reboot and patch rollouts that include a node: the newest such rollout, and any
+// older rollouts that have not ended.
 func rebootsOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
 	rollouts, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 	for _, r := range rollouts {

@@ -12,7 +12,7 @@ import (
 )
 
 // Placement resolves a placement ID, name or ID prefix. Names are reused, so ended
-// placements are searched only if no active one matches.
+// placements are searched only if no active placement matches.
 func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
 	d, err := lookUpPlacement(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -25,11 +25,13 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 	return f.Placement(ctx, id)
 }
 
+// lookUpPlacement is like Placement, but does not try ref as the name of another kind of object.
 func lookUpPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
 	d, err := f.Placement(ctx, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
 		return d, err
 	}
+	// The empty state selects the active placements.
 	for _, state := range []api.PlacementState{"", api.PlacementAny} {
 		ps, err := api.All(ctx, f.Placements, api.PlacementFilter{Name: ref, State: state})
 		if err != nil {
@@ -40,23 +42,28 @@ func lookUpPlacement(ctx context.Context, f api.Fleet, ref string) (api.Placemen
 		case 1:
 			return f.Placement(ctx, found[0].ID)
 		default:
-			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), firstFew(found, describePlacement)), "select one by its ID prefix")
+			err := cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), firstFew(found, describePlacement))
+			return d, cmdutil.WithHint(err, "select one by its ID prefix")
 		}
 	}
 	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no module or placement has the name or ID prefix %q", ref),
 		"muster module placements; to include ended placements: muster module placements --state any")
 }
 
-// matchPlacements returns the placements named ref or, if there are none, those whose
+// matchPlacements returns the placements named ref or, if there are none, the placements whose
 // ID starts with ref.
 func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
 	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
-	if len(named) == 2 && named[0].Module == named[1].Module { // a guest has a placement at each end of its migration
-		if at := slices.IndexFunc(named, func(p api.PlacementRecord) bool { return p.State == api.PlacementMoving }); at >= 0 {
-			if named[1-at].State == api.PlacementPlaced { // it has arrived
-				at = 1 - at
+
+	// A virtual machine that is migrating has a placement with the same name at each end. Choose the
+	// source, until the destination is placed.
+	if len(named) == 2 && named[0].Module == named[1].Module {
+		if i := slices.IndexFunc(named, func(p api.PlacementRecord) bool { return p.State == api.PlacementMoving }); i >= 0 {
+			source, destination := named[i], named[1-i]
+			if destination.State == api.PlacementPlaced {
+				return []api.PlacementRecord{destination}
 			}
-			return named[at : at+1]
+			return []api.PlacementRecord{source}
 		}
 	}
 	if len(named) > 0 || len(ref) < api.MinIDPrefix {

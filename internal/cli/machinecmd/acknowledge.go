@@ -47,16 +47,16 @@ show" lists it, and accepts that it may be lost. A factory reset is refused unti
   muster machine acknowledge web1 --foreign old-mail`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-			k := acknowledgment{a, c, f, r}
+			ack := acknowledgment{a, c, f, r}
 			switch {
 			case len(differences) > 0:
-				return k.differences(differences, cancel)
+				return ack.differences(differences, cancel)
 			case len(foreign) > 0:
-				return k.foreign(foreign)
+				return ack.foreign(foreign)
 			case len(conditions) == 0:
-				defer k.noteOtherKinds()
+				defer ack.noteOtherKinds()
 			}
-			return k.conditions(conditions)
+			return ack.conditions(conditions)
 		}),
 	}
 	cmdutil.ListVar(c.Flags(), &conditions, "condition", "name of a condition, as muster machine conditions MACHINE shows it")
@@ -70,7 +70,8 @@ show" lists it, and accepts that it may be lost. A factory reset is refused unti
 	return cmdutil.SuggestEverywhere(c, "accept", "dismiss")
 }
 
-// An acknowledgment is the command's work on one machine. Each kind is one request, with its own permission.
+// An acknowledgment is a run of "machine acknowledge" for one machine. Conditions, differences and
+// foreign workloads each have their own method, because each has its own request and permission.
 type acknowledgment struct {
 	a       *cmdutil.App
 	c       *cobra.Command
@@ -79,19 +80,24 @@ type acknowledgment struct {
 }
 
 // argument returns how a suggested command names the machine.
-func (k acknowledgment) argument() string { return find.Argument(k.c.Context(), k.f, k.machine) }
+func (ack acknowledgment) argument() string {
+	return find.Argument(ack.c.Context(), ack.f, ack.machine)
+}
 
-func (k acknowledgment) conditions(names []string) error {
-	m, err := k.f.MachineConditions(k.c.Context(), k.machine.ServerUUID)
+// conditions acknowledges the machine's hardware conditions with the given names, or all its
+// unacknowledged conditions if names is empty.
+func (ack acknowledgment) conditions(names []string) error {
+	m, err := ack.f.MachineConditions(ack.c.Context(), ack.machine.ServerUUID)
 	if err != nil {
 		return err
 	}
-	request, machine := api.AcknowledgeRequest{Conditions: names}, cmdutil.MachineRef(k.machine)
+	machine := cmdutil.MachineRef(ack.machine)
+	request := api.AcknowledgeRequest{Conditions: names}
 	if len(names) == 0 {
 		request.Conditions = m.Unacknowledged()
 	}
 	if len(request.Conditions) == 0 {
-		return k.a.PrintResultf(m, "machine %s has nothing to acknowledge among its conditions", machine)
+		return ack.a.PrintResultf(m, "machine %s has nothing to acknowledge among its conditions", machine)
 	}
 	var messages []string
 	for _, c := range m.Conditions {
@@ -101,75 +107,85 @@ func (k acknowledgment) conditions(names []string) error {
 	}
 	what := api.Count(len(request.Conditions), "condition") + " of machine " + machine
 	change := cmdutil.Change{Action: "acknowledge " + what, Warning: strings.Join(messages, "; "), CheckFirst: true}
-	m, err = cmdutil.Perform(k.a, k.c, &change, func(ctx context.Context) (api.MachineConditions, error) {
-		return k.f.AcknowledgeConditions(ctx, k.machine.ServerUUID, request)
+	m, err = cmdutil.Perform(ack.a, ack.c, &change, func(ctx context.Context) (api.MachineConditions, error) {
+		return ack.f.AcknowledgeConditions(ctx, ack.machine.ServerUUID, request)
 	})
 	if err != nil {
 		return err
 	}
-	return k.a.PrintResultf(m, "acknowledged %s", what)
+	return ack.a.PrintResultf(m, "acknowledged %s", what)
 }
 
-// noteOtherKinds names what an acknowledgment of the conditions leaves open. It is only advice, so it ignores errors.
-func (k acknowledgment) noteOtherKinds() {
-	if k.a.Structured() {
+// noteOtherKinds prints the machine's unacknowledged differences and foreign workloads, which
+// acknowledging its conditions does not cover. The note is only advice, so errors are ignored.
+func (ack acknowledgment) noteOtherKinds() {
+	if ack.a.Structured() {
 		return
 	}
 	note := func(names []string, noun, flag string) {
 		if len(names) > 0 {
-			fmt.Fprintf(k.a.Stderr, "this does not cover %s (%s); to acknowledge one: muster machine acknowledge %s %s NAME\n",
-				api.Count(len(names), noun), display.Clean(api.ListSome(names)), k.argument(), flag)
+			fmt.Fprintf(ack.a.Stderr, "this does not cover %s (%s); to acknowledge one: muster machine acknowledge %s %s NAME\n",
+				api.Count(len(names), noun), display.Clean(api.ListSome(names)), ack.argument(), flag)
 		}
 	}
 	var differences, foreign []string
-	m, _ := k.f.CompareMachine(k.c.Context(), k.machine.ServerUUID)
+	m, _ := ack.f.CompareMachine(ack.c.Context(), ack.machine.ServerUUID)
 	for _, p := range m.Properties {
 		if p.Verdict == api.ComparedDiffers {
 			differences = append(differences, p.Property)
 		}
 	}
 	note(differences, "difference", "--difference")
-	node, _ := k.node()
+	node, _ := ack.node()
 	for _, w := range node.UnacknowledgedForeign() {
 		foreign = append(foreign, w.Name)
 	}
 	note(foreign, "foreign workload", "--foreign")
 }
 
-func (k acknowledgment) differences(properties []string, cancel bool) error {
-	m, err := k.f.CompareMachine(k.c.Context(), k.machine.ServerUUID)
+// differences accepts the present values of the named properties, in which the machine differs from
+// others of its model. With cancel, it withdraws an earlier acceptance instead.
+func (ack acknowledgment) differences(properties []string, cancel bool) error {
+	m, err := ack.f.CompareMachine(ack.c.Context(), ack.machine.ServerUUID)
 	if err != nil {
 		return err
 	}
-	verdict, action, done := api.ComparedDiffers, "acknowledge ", "acknowledged"
+	verdictOfAll := api.ComparedDiffers // "all" stands for the properties with this verdict
+	action, result := "acknowledge ", "acknowledged"
 	if cancel {
-		verdict, action, done = api.ComparedAccepted, "withdraw the acknowledgment of ", "no longer acknowledged"
+		verdictOfAll = api.ComparedAccepted
+		action, result = "withdraw the acknowledgment of ", "no longer acknowledged"
 	}
+
 	var names, lines []string
 	request := api.AcceptanceChange{Accept: map[string]string{}}
 	for _, p := range m.Properties {
-		isImplied := p.Verdict == verdict && slices.Contains(properties, allNames)
+		isImplied := p.Verdict == verdictOfAll && slices.Contains(properties, allNames)
 		if isImplied || slices.Contains(properties, p.Property) {
-			names, request.Accept[p.Property] = append(names, p.Property), p.Value
-			lines = append(lines, fmt.Sprintf("%s: %s: %s (%s)", m.Name, p.Property, p.Value, done))
+			names = append(names, p.Property)
+			request.Accept[p.Property] = p.Value
+			lines = append(lines, fmt.Sprintf("%s: %s: %s (%s)", m.Name, p.Property, p.Value, result))
 		}
 	}
 	for _, name := range properties {
 		if name != allNames && !slices.Contains(names, name) {
-			return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has no property %q", m.Name, name), "muster machine compare "+k.argument())
+			err := api.Problemf(api.CodeNotFound, "machine %s has no property %q", m.Name, name)
+			return cmdutil.WithHint(err, "muster machine compare "+ack.argument())
 		}
 	}
 	if cancel {
 		request = api.AcceptanceChange{Withdraw: names}
 	}
 	if len(names) == 0 {
-		return k.a.PrintResultf(request, "%s: nothing to change", m.Name)
+		return ack.a.PrintResultf(request, "%s: nothing to change", m.Name)
 	}
+
 	change := cmdutil.Change{Action: action + "the difference of machine " + m.Name + " in " + api.ListSome(names), Harmless: true}
-	if err := k.a.Send(k.c, change, func(ctx context.Context) error { return k.f.AcceptDifferences(ctx, k.machine.ServerUUID, request) }); err != nil {
+	send := func(ctx context.Context) error { return ack.f.AcceptDifferences(ctx, ack.machine.ServerUUID, request) }
+	if err := ack.a.Send(ack.c, change, send); err != nil {
 		return err
 	}
-	return k.a.PrintResult(request, func(w io.Writer) {
+	return ack.a.PrintResult(request, func(w io.Writer) {
 		for _, line := range lines {
 			fmt.Fprintln(w, display.Clean(line))
 		}
@@ -177,47 +193,50 @@ func (k acknowledgment) differences(properties []string, cancel bool) error {
 }
 
 // node returns the machine's node, or the zero value if it has none.
-func (k acknowledgment) node() (api.NodeDetail, error) {
-	m, err := k.f.MachineView(k.c.Context(), k.machine.ServerUUID)
+func (ack acknowledgment) node() (api.NodeDetail, error) {
+	m, err := ack.f.MachineView(ack.c.Context(), ack.machine.ServerUUID)
 	if err != nil {
 		return api.NodeDetail{}, err
 	}
 	if m.NodeID == "" {
 		return api.NodeDetail{}, nil
 	}
-	return k.f.Node(k.c.Context(), m.NodeID)
+	return ack.f.Node(ack.c.Context(), m.NodeID)
 }
 
-func (k acknowledgment) foreign(names []string) error {
-	d, err := k.node()
+// foreign records that the named workloads, which run on the machine but which muster does not manage,
+// may be lost.
+func (ack acknowledgment) foreign(names []string) error {
+	d, err := ack.node()
 	if err != nil {
 		return err
 	}
-	machine := cmdutil.MachineRef(k.machine)
+	machine := cmdutil.MachineRef(ack.machine)
 	for _, name := range names {
 		if name != allNames && !slices.ContainsFunc(d.Foreign, func(w api.ForeignWorkload) bool { return w.Name == name }) {
 			err := api.Problemf(api.CodeNotFound, "machine %s runs no foreign workload named %q", machine, name)
-			return cmdutil.WithHint(err, "muster machine show "+k.argument())
+			return cmdutil.WithHint(err, "muster machine show "+ack.argument())
 		}
 	}
 	var request api.AcknowledgeForeignRequest
 	var titles []string
 	for _, w := range d.UnacknowledgedForeign() {
 		if slices.Contains(names, allNames) || slices.Contains(names, w.Name) {
-			request.Workloads, titles = append(request.Workloads, w), append(titles, w.Kind+" "+w.Name)
+			request.Workloads = append(request.Workloads, w)
+			titles = append(titles, w.Kind+" "+w.Name)
 		}
 	}
 	if len(titles) == 0 {
-		return k.a.PrintResultf(d, "machine %s has nothing to acknowledge among its foreign workloads", machine)
+		return ack.a.PrintResultf(d, "machine %s has nothing to acknowledge among its foreign workloads", machine)
 	}
 	what := fmt.Sprintf("that %s on %s may be lost: %s", api.Count(len(titles), "foreign workload"), d.Name(), strings.Join(titles, ", "))
-	// The flag is the confirmation. Nothing is lost before a factory reset, which asks again.
+	// No prompt is needed. The workloads are not lost until a factory reset, which has its own prompt.
 	change := cmdutil.Change{Action: "acknowledge " + what, Harmless: true}
-	d, err = cmdutil.Perform(k.a, k.c, &change, func(ctx context.Context) (api.NodeDetail, error) {
-		return k.f.AcknowledgeForeign(ctx, d.ID, request)
+	d, err = cmdutil.Perform(ack.a, ack.c, &change, func(ctx context.Context) (api.NodeDetail, error) {
+		return ack.f.AcknowledgeForeign(ctx, d.ID, request)
 	})
 	if err != nil {
 		return err
 	}
-	return k.a.PrintResultf(d, "acknowledged %s", what)
+	return ack.a.PrintResultf(d, "acknowledged %s", what)
 }

@@ -14,17 +14,17 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// sendNodeCommand queues a command for a node's agent and prints what the agent will
-// do.
+// sendNodeCommand queues a command for a node's agent, and prints what the agent will do. result
+// completes the line "the agent on NODE ...".
 func sendNodeCommand(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node, kind api.CommandKind, result string) error {
-	o, err := f.SendCommand(ctx, n.ID, kind)
+	command, err := f.SendCommand(ctx, n.ID, kind)
 	if err != nil {
 		return err
 	}
 	if err := modulecmd.AbandonForRemoval(ctx, a, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
 		return err
 	}
-	return a.PrintResultAndWait(ctx, o, commandIsDone(f, n, kind), func(w io.Writer) {
+	return a.PrintResultAndWait(ctx, command, commandIsDone(f, n, kind), func(w io.Writer) {
 		printQueuedCommand(w, n, result)
 	})
 }
@@ -36,7 +36,8 @@ func printQueuedCommand(w io.Writer, n api.Node, result string) {
 	fmt.Fprintf(w, "the agent on %s %s\n", display.Clean(n.Name()), result)
 }
 
-// commandIsDone waits until the agent of node n has carried out a command.
+// commandIsDone returns a Condition that is met once the node's agent has carried out a command of the
+// given kind. n is the node as it was before the command, so that a new boot can be recognized.
 func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
@@ -60,7 +61,8 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 		case pending:
 			return fmt.Sprintf("node %s to %s", n.Name(), kind.Describe()), nil
 		case kind == api.CommandReboot && cmdutil.OrZero(d.Link).BootID == cmdutil.OrZero(n.Link).BootID:
-			// Another replica may not have seen the new boot yet.
+			// The command is no longer pending, but the node has its old boot ID. That may be temporary: the
+			// replica that answered this request may not have seen the new boot yet.
 			failure := fmt.Errorf("node %s has not returned from a reboot, and the request has expired or was canceled", n.Name())
 			return "", cmdutil.MayPass(fmt.Sprintf("node %s to return", n.Name()), cmdutil.WithHint(failure, "muster machine explain "+n.Ref()))
 		}

@@ -102,16 +102,17 @@ func machineApprove(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// isBatch reports whether the command line can stand for several machines. How many it
-// matches makes no difference.
+// isBatch reports whether the command line can stand for several machines. A selector counts as a
+// batch even if it matches only one machine.
 func (o *approver) isBatch(args []string) bool { return o.selector != "" || len(args) > 1 }
 
 func (o *approver) checkArgs(c *cobra.Command, args []string) error {
 	unconfirmed := o.Flags.Yes && !o.Flags.DryRun && o.confirm == ""
+	hasNames, hasSelector := len(args) > 0, o.selector != ""
 	switch {
 	case c.Flags().Changed("code"):
 		return o.checkCodeArgs(c, args)
-	case (len(args) == 0) == (o.selector == ""):
+	case hasNames == hasSelector:
 		return cmdutil.Usagef("%s: specify either MACHINE, --selector or --code", c.CommandPath())
 	case unconfirmed && o.isBatch(args):
 		return cmdutil.Usagef("--yes requires --confirm here, with the digest that --dry-run prints, so that only reviewed disks are erased")
@@ -121,6 +122,7 @@ func (o *approver) checkArgs(c *cobra.Command, args []string) error {
 	return cmdutil.CheckSelector(o.selector)
 }
 
+// checkCodeArgs validates a command line that has --code, and normalizes o.code.
 func (o *approver) checkCodeArgs(c *cobra.Command, args []string) (err error) {
 	if len(args) > 1 {
 		return cmdutil.Usagef("an approval code belongs to one machine")
@@ -137,7 +139,9 @@ func (o *approver) checkCodeArgs(c *cobra.Command, args []string) (err error) {
 	return err
 }
 
-// run chooses the operation by the command line alone, never by a machine's state.
+// run admits a machine by its approval code, or approves the setup of one or several machines. Only the
+// command line decides which, so that a change in a machine's state cannot turn an admission into a
+// setup, which erases disks.
 func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 	if o.code != "" {
 		return o.approveCode(c, f, args)
@@ -166,8 +170,12 @@ func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 	return o.approveOne(c.Context(), f, r, request)
 }
 
+// approveCode admits the pending machine that shows the approval code. If args names a machine, the
+// code must belong to that machine.
 func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-	ctx, whom, approval := c.Context(), "the machine that shows "+o.code, api.CodeApproval{Code: o.code}
+	ctx := c.Context()
+	subject := "the machine that shows " + o.code
+	approval := api.CodeApproval{Code: o.code}
 	if len(args) == 1 {
 		r, err := find.Registration(ctx, f, args[0])
 		if err != nil {
@@ -178,16 +186,18 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 				api.Problemf(api.CodeConflict, "machine %s has no approval code: its state is %s", cmdutil.MachineRef(r), r.State),
 				"muster machine explain "+find.Argument(ctx, f, r))
 		}
-		whom = "machine " + cmdutil.MachineRef(r)
+		subject = "machine " + cmdutil.MachineRef(r)
 		approval.ServerUUID = r.ServerUUID
 	}
 	if o.Flags.DryRun {
-		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + whom, Warning: "a dry run does not check the approval code"})
+		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + subject, Warning: "a dry run does not check the approval code"})
 	}
 	r, err := f.ApproveCode(ctx, approval)
 	if err != nil {
 		return err
 	}
+
+	// The warnings are deferred so that they follow the result.
 	defer printInventoryWarnings(o.App, o.Stderr, r.Warnings)
 	if dropped := cmdutil.OrZero(r.EnrollmentOutcome).DroppedLabels; dropped != "" {
 		defer o.Warn(o.Stderr, "its earlier labels were not restored; to do that, run muster machine label %s %s", r.ServerUUID, dropped)
@@ -197,9 +207,10 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		return o.PrintResult(r, printApproved)
 	}
 	printApproved(o.Stderr)
-	return awaitOne(ctx, o.App, f, &arrival{registration: r, stage: stageConnecting})
+	return awaitOne(ctx, o.App, f, &approvalTracker{registration: r, stage: stageConnecting})
 }
 
+// plannerOf returns an approval.Planner that asks the control plane for setup plans and nodes.
 func plannerOf(ctx context.Context, f api.Fleet) approval.Planner {
 	return approval.Planner{
 		Plan:      func(uuid string, q api.SetupRequest) (api.SetupPlan, error) { return f.PlanSetup(ctx, uuid, q) },
@@ -207,7 +218,8 @@ func plannerOf(ctx context.Context, f api.Fleet) approval.Planner {
 	}
 }
 
-// planOutput returns where plans are shown. With JSON or YAML output the operator must still see them.
+// planOutput returns the writer for setup plans. With JSON or YAML output that is standard error,
+// because the operator must still see a plan before approving it.
 func (o *approver) planOutput() io.Writer {
 	if o.Structured() {
 		return o.Stderr
@@ -215,7 +227,8 @@ func (o *approver) planOutput() io.Writer {
 	return o.Stdout
 }
 
-// checkDigest returns an error if --confirm was given for other plans than the current ones.
+// checkDigest returns an error if --confirm was given and does not match digest, which is the digest of
+// the current plans.
 func (o *approver) checkDigest(digest string) error {
 	if o.confirm == "" || approval.Confirms(o.confirm, digest) {
 		return nil
@@ -227,39 +240,42 @@ func (o *approver) checkDigest(digest string) error {
 
 // approveOne shows a machine's plan disk by disk, and approves it once it is confirmed.
 func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registration, request api.SetupRequest) error {
-	request, p, err := approval.PlanOne(r.ServerUUID, r.Serial, request, plannerOf(ctx, f))
+	request, plan, err := approval.PlanOne(r.ServerUUID, r.Serial, request, plannerOf(ctx, f))
 	if err != nil {
 		return err
 	}
-	if !o.Flags.DryRun || !o.Structured() { // The plan is useful even if it cannot be approved yet.
-		printSetupPlan(o.App, o.planOutput(), r, p)
+	// Print the plan before any check, because it is useful even if it cannot be approved yet.
+	if !o.Flags.DryRun || !o.Structured() {
+		printSetupPlan(o.App, o.planOutput(), r, plan)
 	}
-	if err := o.checkDigest(p.Digest); err != nil {
+	if err := o.checkDigest(plan.Digest); err != nil {
 		return err
 	}
-	target := cmdutil.MachineIdentity(p.ServerUUID, p.Serial, r.Hostname)
-	target.SerialOnly, target.Title = true, "this machine" // which the plan has just described
-	a := api.SetupApproval{SetupRequest: request, Plan: p.Digest}
-	var withData []string
-	if len(disklayout.DisksWithData(p)) > 0 {
-		withData = []string{cmp.Or(p.Serial, p.ServerUUID)}
-	}
+	target := cmdutil.MachineIdentity(plan.ServerUUID, plan.Serial, r.Hostname)
+	target.SerialOnly = true
+	target.Title = "this machine" // The plan has just described the machine.
+	setup := api.SetupApproval{SetupRequest: request, Plan: plan.Digest}
+	hasData := len(disklayout.DisksWithData(plan)) > 0
+
+	// In a dry run, let the control plane check the approval, and show how to repeat it in a script.
 	if o.Flags.DryRun {
-		a.Confirm = cmp.Or(strings.TrimSpace(o.Flags.Serial), target.DryRunAnswer())
+		setup.Confirm = cmp.Or(strings.TrimSpace(o.Flags.Serial), target.DryRunAnswer())
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
-			return cmdutil.ErrorOf(f.ApproveSetup(ctx, r.ServerUUID, a))
+			return cmdutil.ErrorOf(f.ApproveSetup(ctx, r.ServerUUID, setup))
 		}); err != nil {
 			return err
 		}
-		return o.PrintResult(p, func(w io.Writer) {
+		return o.PrintResult(plan, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
-			serials := len(withData)
-			if p.Hold != "" {
+			serials := 0
+			if hasData || plan.Hold != "" {
 				serials = 1
 			}
-			printConfirmHint(w, p.Digest, serials)
+			printConfirmHint(w, plan.Digest, serials)
 		})
 	}
+
+	// Get the confirmation: the serial number or, for a machine without data, only the plan's digest.
 	if r.DisconnectReason != "" {
 		o.Warn(o.Stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", r.DisconnectReason)
 	}
@@ -267,35 +283,37 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		fmt.Fprintln(o.Stderr)
 	}
 	switch byDigest := o.confirm != "" && o.Flags.Serial == ""; {
-	case byDigest && len(withData) > 0:
-		err = requireSerials(withData)
+	case byDigest && hasData:
+		err = requireSerials([]string{cmp.Or(plan.Serial, plan.ServerUUID)})
 	case byDigest:
-		a.Review = p.Digest
+		setup.Review = plan.Digest
 	default:
-		a.Confirm, err = o.ConfirmSerial(ctx, *target,
-			"All data on "+theseDisks(len(p.Members())+len(disklayout.ClearedDisks(p)))+" will be destroyed.")
+		erased := len(plan.Members()) + len(disklayout.ClearedDisks(plan))
+		setup.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(erased)+" will be destroyed.")
 	}
 	if err != nil {
 		return err
 	}
-	// Nobody has seen this plan. Its digest covers the disks' contents, so the control plane refuses it if they change.
-	if o.Flags.Yes && o.confirm == "" && disklayout.DestroysData(p) {
+	// With --yes but without --confirm, nobody has reviewed the plan, so it may erase only empty disks.
+	// The plan's digest covers the disks' contents, so the approval fails if data appears on them later.
+	if o.Flags.Yes && o.confirm == "" && disklayout.DestroysData(plan) {
 		return cmdutil.WithHint(
 			cmdutil.Usagef("nothing was changed: this would destroy data, so --yes requires --confirm as well as --serial"),
 			"review the plan with --dry-run, which prints the digest for --confirm")
 	}
-	g, err := f.ApproveSetup(ctx, r.ServerUUID, a)
+
+	grant, err := f.ApproveSetup(ctx, r.ServerUUID, setup)
 	if err != nil {
 		return err
 	}
 	if !o.Flags.Wait {
-		return o.PrintResult(g, func(w io.Writer) {
-			printSetupGrant(o.App, w, g)
-			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", find.Argument(ctx, f, g.Registration))
+		return o.PrintResult(grant, func(w io.Writer) {
+			printSetupGrant(o.App, w, grant)
+			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", find.Argument(ctx, f, grant.Registration))
 		})
 	}
-	printSetupGrant(o.App, o.Stderr, g)
-	return awaitOne(ctx, o.App, f, newArrival(g))
+	printSetupGrant(o.App, o.Stderr, grant)
+	return awaitOne(ctx, o.App, f, newApprovalTracker(grant))
 }
 
 func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {

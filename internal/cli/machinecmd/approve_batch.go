@@ -17,17 +17,17 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// What became of a machine in a batch.
+// These are the outcomes for a machine in a batch of approvals.
 const (
 	outcomeStarted   = "setup started"
-	outcomeSetUp     = "set up" // and not in service, because it has no agent yet
+	outcomeSetUp     = "set up" // the setup has finished, but the machine has no agent and so is not in service
 	outcomeInService = "in service"
 	outcomeLeftOut   = "left out"
 	outcomeRefused   = "not approved"
 	outcomeFailed    = "failed"
 )
 
-// A batchResult is what became of one machine.
+// A batchResult is the outcome for one machine in a batch of approvals.
 type batchResult struct {
 	ServerUUID  string `json:"server_uuid"`
 	Serial      string `json:"serial,omitempty"`
@@ -36,10 +36,11 @@ type batchResult struct {
 	Reason      string `json:"reason,omitempty"`
 	OperationID string `json:"operation_id,omitempty"`
 
-	arrival *arrival // nil unless its setup started
+	tracker *approvalTracker // nil unless the machine's setup has started
 }
 
-// approveBatch shows one review for several machines, and approves them once it is confirmed.
+// approveBatch shows the setup plans of several machines in one review, and approves the machines that
+// the user confirms.
 func (o *approver) approveBatch(ctx context.Context, f api.Fleet, args []string, request api.SetupRequest) error {
 	machines, err := o.findBatch(ctx, f, args)
 	if err != nil {
@@ -66,6 +67,8 @@ func (o *approver) approveBatch(ctx context.Context, f api.Fleet, args []string,
 	if err != nil {
 		return err
 	}
+
+	// The results are printed even if the wait fails, because some setups have started.
 	results := startSetups(ctx, f, review, confirmed)
 	if o.Flags.Wait {
 		err = awaitBatch(ctx, o.App, f, results)
@@ -74,7 +77,8 @@ func (o *approver) approveBatch(ctx context.Context, f api.Fleet, args []string,
 	return cmp.Or(err, printErr, batchError(results))
 }
 
-// findBatch returns the named machines in the given order, or the matches that await setup.
+// findBatch returns the machines that args names, in the given order. With --selector, it returns the
+// matching machines that await setup.
 func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (machines []api.MachineDetail, err error) {
 	if o.selector != "" {
 		return o.selectBatch(ctx, f)
@@ -96,7 +100,9 @@ func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (m
 	return machines, nil
 }
 
-// selectBatch reads two lists, because a request for one machine's view can rebuild the fleet's status.
+// selectBatch returns the machines that match --selector and await setup. It joins two lists instead of
+// fetching each machine, because every request for a single machine can make the control plane rebuild
+// the status of the whole fleet.
 func (o *approver) selectBatch(ctx context.Context, f api.Fleet) (machines []api.MachineDetail, err error) {
 	matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
 	if err != nil {
@@ -124,6 +130,8 @@ func (o *approver) selectBatch(ctx context.Context, f api.Fleet) (machines []api
 	return machines, nil
 }
 
+// printReview prints each group of machines with equal plans, followed by the machines that cannot be
+// approved. Every group after the first has a yellow title, to draw attention to its differences.
 func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 	for i, g := range review.Groups {
 		style := cmdutil.Bold
@@ -146,7 +154,7 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 			if e.NeedsSerial() {
 				contents = display.Label{Text: "DATA, needs its serial number", Severity: display.Danger}
 			}
-			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents, e.Offered()}[:len(header)]
+			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents, e.Offered()} // A cell without a heading is not printed.
 		}))
 		for _, text := range g.Warnings {
 			a.Warn(w, "%s", text)
@@ -176,13 +184,18 @@ func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval
 		withData := slices.DeleteFunc(review.Entries(), func(e approval.Entry) bool { return !e.NeedsSerial() })
 		printConfirmHint(w, review.Digest, len(withData))
 	})
-	if n := len(review.Refused); err == nil && n > 0 {
+	if err != nil {
+		return err
+	}
+	if n := len(review.Refused); n > 0 {
 		return fmt.Errorf("%d of %d machines cannot be approved", n, n+len(review.Entries()))
 	}
-	return err
+	return nil
 }
 
-// printConfirmHint leaves the serial numbers of the machines with data for the operator to fill in.
+// printConfirmHint prints the flags with which a script can approve the plans of a dry run. withData is
+// the number of machines that also need their serial numbers. The hint has only placeholders for those,
+// so that the operator has to fill them in deliberately.
 func printConfirmHint(w io.Writer, digest string, withData int) {
 	flags := "--yes --confirm " + display.ShortDigest(digest)
 	if withData == 1 {
@@ -202,30 +215,41 @@ func requireSerials(missing []string) error {
 		display.Clean(strings.Join(missing, ",")))
 }
 
-// confirmBatch returns the confirmed machines by UUID, each with the serial number that was
-// given for it, if any.
-func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (map[string]string, error) {
+// confirmBySerialFlag confirms every machine of the review, and returns the same map as confirmBatch. It
+// fails unless serials, the comma-separated value of --serial, lists every machine that has data.
+func confirmBySerialFlag(review approval.Review, serials string) (map[string]string, error) {
+	// The list is searched rather than split, because a serial number can contain a comma.
+	unused := "," + serials + ","
 	confirmed := map[string]string{}
-	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches
-		given := "," + o.Flags.Serial + "," // not split, because a serial number can contain a comma
-		var missing []string
-		for _, e := range withDataFirst(review.Entries()) {
-			confirmed[e.Plan.ServerUUID] = ""
-			// Each counts once, because the sleds of a chassis can share one.
-			if before, after, found := strings.Cut(given, ","+e.Serial()+","); found {
-				confirmed[e.Plan.ServerUUID], given = e.Serial(), before+","+after
-			} else if e.NeedsSerial() {
-				missing = append(missing, e.Serial())
-			}
+	var missing []string
+	for _, e := range withDataFirst(review.Entries()) {
+		confirmed[e.Plan.ServerUUID] = ""
+		// Each entry of the list confirms only one machine, because the sleds of a chassis can share a
+		// serial number.
+		if before, after, found := strings.Cut(unused, ","+e.Serial()+","); found {
+			confirmed[e.Plan.ServerUUID] = e.Serial()
+			unused = before + "," + after
+		} else if e.NeedsSerial() {
+			missing = append(missing, e.Serial())
 		}
-		if given = strings.Trim(given, ","); given != "" {
-			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", given)
-		}
-		if err := requireSerials(missing); err != nil {
-			return nil, cmdutil.WithHint(err, "separate several serial numbers with commas")
-		}
-		return confirmed, nil
 	}
+	if unknown := strings.Trim(unused, ","); unknown != "" {
+		return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", unknown)
+	}
+	if err := requireSerials(missing); err != nil {
+		return nil, cmdutil.WithHint(err, "separate several serial numbers with commas")
+	}
+	return confirmed, nil
+}
+
+// confirmBatch asks once for all machines with empty disks, and then for the serial number of each
+// machine with data. The result maps each confirmed machine's UUID to the serial number that the user
+// gave for that machine, or to "".
+func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (map[string]string, error) {
+	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches the review.
+		return confirmBySerialFlag(review, o.Flags.Serial)
+	}
+	confirmed := map[string]string{}
 	fmt.Fprintln(o.Stderr)
 	if machines, warning := review.Empty(); machines > 0 {
 		if err := o.ConfirmCount(ctx, warning, "these machines", machines); err != nil {
@@ -255,9 +279,11 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 	return confirmed, nil
 }
 
-// withDataFirst keeps an empty machine from using up the serial number that it shares with one that has data.
+// withDataFirst moves the machines that have data to the front, and otherwise keeps the order. If two
+// machines share a serial number that --serial lists once, it then confirms the machine that needs it.
 func withDataFirst(entries []approval.Entry) []approval.Entry {
-	slices.SortStableFunc(entries, func(a, b approval.Entry) int { return min(len(b.Data), 1) - min(len(a.Data), 1) })
+	hasData := func(e approval.Entry) int { return min(len(e.Data), 1) }
+	slices.SortStableFunc(entries, func(a, b approval.Entry) int { return hasData(b) - hasData(a) })
 	return entries
 }
 
@@ -268,14 +294,21 @@ func startSetups(ctx context.Context, f api.Fleet, review approval.Review, confi
 		if serial, ok := confirmed[r.ServerUUID]; !ok {
 			r.Outcome, r.Reason = outcomeLeftOut, "its serial number was not typed"
 		} else if g, err := f.ApproveSetup(ctx, r.ServerUUID, review.Approval(e, serial)); err == nil {
-			r.Outcome, r.OperationID, r.arrival = outcomeStarted, g.OperationID, newArrival(g)
-		} else if r.Outcome, r.Reason = outcomeRefused, err.Error(); !errors.As(err, new(*api.Problem)) {
-			r.Outcome = outcomeFailed // the request may have arrived
-			r.Reason += "; to see whether it was approved: muster machine show " + status.CommandArgument(r.Serial, r.ServerUUID)
+			r.Outcome = outcomeStarted
+			r.OperationID = g.OperationID
+			r.tracker = newApprovalTracker(g)
+		} else if errors.As(err, new(*api.Problem)) {
+			r.Outcome, r.Reason = outcomeRefused, err.Error()
+		} else {
+			// The control plane did not answer, but it may have received the approval.
+			r.Outcome = outcomeFailed
+			r.Reason = err.Error() + "; to see whether it was approved: muster machine show " +
+				status.CommandArgument(r.Serial, r.ServerUUID)
 		}
 		results = append(results, r)
 	}
-	slices.SortStableFunc(results, func(a, b batchResult) int { // n2 before n10
+	// Sort shorter hostnames first, so that n2 comes before n10.
+	slices.SortStableFunc(results, func(a, b batchResult) int {
 		return cmp.Or(cmp.Compare(len(a.Hostname), len(b.Hostname)), cmp.Compare(a.Hostname, b.Hostname))
 	})
 	for _, r := range review.Refused {

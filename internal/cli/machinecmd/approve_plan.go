@@ -20,8 +20,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// setupFlags holds the operator's setup options. The layout rules decide any that are
-// unset.
+// setupFlags holds the operator's setup options. For an option that is not set, the control plane's
+// rules for disk layouts choose a value.
 type setupFlags struct {
 	req           api.SetupRequest
 	spares, width int
@@ -57,7 +57,7 @@ func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
 	a.CompleteWith(c, cmdutil.Files(), "--user-data", "--network")
 }
 
-// readFiles moves the content of the files that the flags name into the request.
+// readFiles reads the files that --ssh-key, --user-data and --network name into s.req.
 func (s *setupFlags) readFiles(a *cmdutil.App) error {
 	for _, path := range s.sshKeys {
 		keys, err := a.ReadSSHKeys(path)
@@ -73,7 +73,8 @@ func (s *setupFlags) readFiles(a *cmdutil.App) error {
 		if f.path == "" {
 			continue
 		}
-		if strings.Contains(f.path, "\n") { // the error of ReadFile would print it
+		// Detect content that was given in place of a path, because ReadFile's error would print it.
+		if strings.Contains(f.path, "\n") {
 			return cmdutil.Usagef("%s takes a file, not its content", f.flag)
 		}
 		content, err := a.ReadFile(f.path)
@@ -109,7 +110,9 @@ func (s *setupFlags) buildRequest(a *cmdutil.App, c *cobra.Command) (r api.Setup
 			r.DropLabels = append(r.DropLabels, dropped)
 			continue
 		}
-		if had := r.Labels[key]; key == "" || value == "" || had != "" && had != value {
+		previous := r.Labels[key]
+		conflicts := previous != "" && previous != value
+		if key == "" || value == "" || conflicts {
 			return r, cmdutil.Usagef("invalid --label %s: expected key=value, with one value for each key, or key-", label)
 		}
 		r.Labels[key] = value
@@ -131,6 +134,8 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 	}
 	a.PrintFields(w, append(fields, setupResultFields(p)...)...)
 	fmt.Fprintln(w)
+
+	// List every disk with its role in the plan.
 	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
 	var rows [][]any
 	add := func(role string, d api.Disk) {
@@ -164,10 +169,11 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		rows = append(rows, append([]any{a.Colorize(cmdutil.Dim, "unused")}, diskCells(u.Disk, p.ServerUUID)...))
 	}
 	a.PrintTable(w, header, rows)
+
 	for _, u := range p.Unused {
 		verdict := " is unused"
 		if u.Clear {
-			verdict = "" // the reason says that it is cleared
+			verdict = "" // The reason already says that the disk is cleared.
 		}
 		fmt.Fprintf(w, "%s%s: %s\n", diskcmd.DiskPaths(u.Disk), verdict, display.Clean(u.Reason))
 	}
@@ -184,22 +190,25 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 
 // setupResultFields describes the pool or the cloud image of a plan, for PrintFields.
 func setupResultFields(p api.SetupPlan) []any {
-	in := p.Install
-	if in == nil {
+	install := p.Install
+	if install == nil {
 		return []any{
-			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression),
+			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s",
+				api.PoolName, p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression),
 			"boots from", p.BootSources(),
 			"image", cmdutil.OrZero(p.Image).Name,
 		}
 	}
-	fields := []any{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.OrZero(p.Image).Name, in.Arch, display.Size(in.Disk.Size))}
-	for _, s := range explain.CloudInitSettings(in) {
+	fields := []any{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk",
+		cmdutil.OrZero(p.Image).Name, install.Arch, display.Size(install.Disk.Size))}
+	for _, s := range explain.CloudInitSettings(install) {
 		fields = append(fields, s.Name, s.Value)
 	}
 	return fields
 }
 
-// diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.
+// diskCells returns the table cells for a disk's path, vendor, model, serial, WWN, size and contents.
+// uuid is the UUID of the disk's machine, which tells its own pools from those of other machines.
 func diskCells(d api.Disk, uuid string) []any {
 	contents := display.Label{Text: "empty"}
 	if len(d.Contents) > 0 {
@@ -226,11 +235,11 @@ func printDisks(a *cmdutil.App, w io.Writer, ds []api.Disk, uuid string) {
 
 // completeSurveyedDisks completes the disks of the machine whose disk setup is being
 // planned.
-func completeSurveyedDisks(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	if len(now.Args) == 0 {
+func completeSurveyedDisks(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
+	if len(request.Args) == 0 {
 		return nil, nil
 	}
-	r, err := find.Registration(ctx, f, now.Args[0])
+	r, err := find.Registration(ctx, f, request.Args[0])
 	if err != nil {
 		return nil, err
 	}

@@ -11,8 +11,9 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// awaitDiskReports waits until the machines to approve have booted and reported their disks. If one takes
-// longer than a restart can, it gives up without an error, because the review then says what is wrong.
+// awaitDiskReports waits until the machines to approve have booted and reported their disks. After
+// explain.RestartTimeout it gives up without an error, because the review of the plans that follows
+// then says what is wrong.
 func (o *approver) awaitDiskReports(ctx context.Context, f api.Fleet, refs []string) error {
 	var conditions []cmdutil.Condition
 	for _, ref := range refs {
@@ -21,16 +22,20 @@ func (o *approver) awaitDiskReports(ctx context.Context, f api.Fleet, refs []str
 	if o.selector != "" {
 		conditions = append(conditions, func(ctx context.Context) (string, error) { return o.matchesAreReady(ctx, f) })
 	}
-	ready, began, waited := cmdutil.WaitForAll(conditions), o.Now(), false
+	ready := cmdutil.WaitForAll(conditions)
+	began := o.Now()
+	isFirstPoll := true
 	err := o.WaitUntil(ctx, func(ctx context.Context) (string, error) {
 		if o.Now().Sub(began) > explain.RestartTimeout {
 			return "", nil
 		}
 		pending, err := ready(ctx)
-		if err != nil && !waited {
-			return "", nil // the review reports it; before anything has begun, an unreachable control plane is an error
+		if err != nil && isFirstPoll {
+			// Stop waiting, and let the review run into the same error and report it. Returning the error
+			// would make WaitUntil wait for a control plane that has never been reachable.
+			return "", nil
 		}
-		waited = true
+		isFirstPoll = false
 		return pending, err
 	})
 	if err != nil {
@@ -39,6 +44,8 @@ func (o *approver) awaitDiskReports(ctx context.Context, f api.Fleet, refs []str
 	return nil
 }
 
+// namedMachineIsReady returns what the machine that ref names still has to do before its setup can be
+// planned. It returns "" if the machine has reported its disks, or if waiting would not help.
 func namedMachineIsReady(ctx context.Context, f api.Fleet, ref string) (pending string, err error) {
 	v, err := find.Registrations.Machine(ctx, f, ref)
 	if err != nil {
@@ -61,7 +68,9 @@ func namedMachineIsReady(ctx context.Context, f api.Fleet, ref string) (pending 
 	return ref + " to boot and report its disks", nil
 }
 
-// matchesAreReady waits only for the matches that are booting now. One that is switched off must not hold up the others.
+// matchesAreReady describes the matches of --selector that are booting now and have not yet reported their
+// disks, or returns "" if there are none. It ignores machines that have not been seen recently, so that a
+// machine that is switched off does not delay the approval of the others.
 func (o *approver) matchesAreReady(ctx context.Context, f api.Fleet) (pending string, err error) {
 	matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
 	if err != nil {
@@ -92,8 +101,9 @@ func isOnlyImported(v api.MachineView) bool { return v.ExpectedID != "" && v.Ser
 
 func awaitsDiskReport(r api.Registration) bool { return r.SurveyedAt == nil && r.SurveyError == "" }
 
-// bootStage returns how far the booters have seen a NIC's boot come since a time. It is only for display,
-// so it returns "" if they have seen nothing or the request fails.
+// bootStage describes how far a NIC's network boot has come, judging by the requests that the booters have
+// seen since the given time. The result is only for display, so it is "" if the booters have seen no
+// request or cannot be asked.
 func bootStage(ctx context.Context, f api.Fleet, mac string, since time.Time) string {
 	if mac == "" {
 		return ""

@@ -19,145 +19,157 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// The stages from an approval to a node in service.
+// A machine passes through these stages between its approval and entering service.
 const (
-	stageSetup = iota
-	stageConnecting
-	stageJoining
-	stageDone
+	stageSetup      = iota // the setup is running
+	stageConnecting        // the agent has not connected yet
+	stageJoining           // the agent is connected, and the node is initializing
+	stageDone              // the wait is over, with or without success
 )
 
-// blockerDelay is how long a node may stay initializing before --wait says why. Most do for a moment.
+// blockerDelay is how long a node may stay initializing before --wait prints the reason. Most nodes are
+// initializing for a moment, which is not worth explaining.
 const blockerDelay = 10 * time.Second
 
-// linkDelay is how long --wait lets an agent take from its first heartbeat to its first poll, before which
-// its node refuses commands. An agent without a root image never polls.
+// linkDelay is how long --wait waits for an agent's first poll after its first heartbeat. The control
+// plane refuses commands for a node until that poll. The wait is limited because an agent without a root
+// image never polls.
 const linkDelay = 5 * time.Second
 
 const noAgentNote = "SmartOS has no muster-host, so the node stays initializing until you install it"
 
-// An arrival follows an approved machine until its node is in service.
-type arrival struct {
+// An approvalTracker follows the progress of an approved machine until its node is in service.
+type approvalTracker struct {
 	registration api.Registration
-	attempt      int64
-	operation    string        // of the setup; empty for an approval code
-	log          *setupWatcher // prints the setup's steps, and follows its position in the log
+	attempt      int64         // the number of the setup attempt that was approved
+	operation    string        // the setup's operation ID; empty if an approval code admitted the machine
+	log          *setupWatcher // prints the setup's log, and remembers the last line that it printed
 
-	stage   int
-	since   time.Time // when the stage began
-	detail  string    // the setup's step, or what keeps the node from entering service
-	mac     string    // of the NIC that it boots from, once its setup has ended
-	heardAt time.Time // when the node was first seen connected
-	err     error     // why it failed; the stage is then stageDone
+	stage       int
+	since       time.Time // when the stage began
+	detail      string    // the setup's current step, or what keeps the node from entering service
+	mac         string    // the MAC address of the NIC that the machine boots from; set after the setup
+	connectedAt time.Time // when the node was first seen connected
+	err         error     // why the machine failed; the stage is then stageDone
 }
 
-func newArrival(g api.SetupGrant) *arrival {
-	return &arrival{registration: g.Registration, attempt: g.Attempt, operation: g.OperationID}
+func newApprovalTracker(g api.SetupGrant) *approvalTracker {
+	return &approvalTracker{registration: g.Registration, attempt: g.Attempt, operation: g.OperationID}
 }
 
-func (v *arrival) name() string {
-	return display.Clean(cmp.Or(v.registration.Hostname, cmdutil.MachineRef(v.registration)))
+func (t *approvalTracker) name() string {
+	return display.Clean(cmp.Or(t.registration.Hostname, cmdutil.MachineRef(t.registration)))
 }
 
-// hasNoAgent reports whether the machine runs SmartOS, which alone is set up without a public key.
-func (v *arrival) hasNoAgent() bool {
-	plan := v.registration.DiskLayout
-	return v.operation != "" && plan != nil && plan.PublicKey == ""
+// hasNoAgent reports whether the machine runs SmartOS, and so has no agent. Only a SmartOS machine
+// has a setup plan without a public key.
+func (t *approvalTracker) hasNoAgent() bool {
+	plan := t.registration.DiskLayout
+	return t.operation != "" && plan != nil && plan.PublicKey == ""
 }
 
-// describe returns the current stage, as in "3 rebooting".
-func (v *arrival) describe() string {
+// describe returns a phrase for the current stage, such as "rebooting". It can follow a machine's name
+// or a number of machines.
+func (t *approvalTracker) describe() string {
 	switch {
-	case v.stage == stageSetup:
-		return "in setup (" + cmp.Or(v.detail, "approved") + ")"
-	case v.stage == stageConnecting && v.operation != "":
+	case t.stage == stageSetup:
+		return "in setup (" + cmp.Or(t.detail, "approved") + ")"
+	case t.stage == stageConnecting && t.operation != "":
 		return "rebooting"
-	case v.stage == stageConnecting:
+	case t.stage == stageConnecting:
 		return "not connected"
 	}
-	return "connected and initializing" + v.detail
+	return "connected and initializing" + t.detail
 }
 
-// poll advances the stage. It returns only errors of the API; a failure of the machine is kept in v.err.
-func (v *arrival) poll(ctx context.Context, a *cmdutil.App, f api.Fleet) error {
-	before := v.stage
+// poll fetches the machine's state, and advances the stage accordingly. It returns only the errors of
+// API requests. If the machine itself has failed, poll stores the reason in t.err.
+func (t *approvalTracker) poll(ctx context.Context, a *cmdutil.App, f api.Fleet) error {
+	before := t.stage
 	var err error
-	if v.stage == stageSetup {
-		err = v.pollSetup(ctx, f)
+	if t.stage == stageSetup {
+		err = t.pollSetup(ctx, f)
 	} else {
-		err = v.pollNode(ctx, f, a.Now())
+		err = t.pollNode(ctx, f, a.Now())
 	}
 	if api.IsCode(err, api.CodeNotFound) {
-		v.err, err = fmt.Errorf("machine %s was deleted", v.name()), nil
+		t.err = fmt.Errorf("machine %s was deleted", t.name())
+		err = nil
 	}
-	if v.err != nil {
-		v.stage = stageDone
+	if t.err != nil {
+		t.stage = stageDone
 	}
-	if v.stage != before {
-		v.since, v.detail = a.Now(), ""
+	if t.stage != before {
+		t.since, t.detail = a.Now(), ""
 	}
 	return err
 }
 
-func (v *arrival) pollSetup(ctx context.Context, f api.Fleet) error {
-	r, err := f.Registration(ctx, v.registration.ServerUUID)
+// pollSetup prints the new lines of the setup's log, and checks whether the setup has ended.
+func (t *approvalTracker) pollSetup(ctx context.Context, f api.Fleet) error {
+	r, err := f.Registration(ctx, t.registration.ServerUUID)
 	if err != nil {
 		return err
 	}
-	// The log is only for display. It is read second, so that it is complete once the setup has ended.
-	if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: v.operation, After: v.log.last}); err == nil {
-		v.log.printLines(l)
-		v.detail = l.Step
+	// The log is only for display, so an error is ignored. The log is read after the registration, so that
+	// no line is missing when the registration shows that the setup has ended.
+	if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: t.operation, After: t.log.last}); err == nil {
+		t.log.printLines(l)
+		t.detail = l.Step
 	}
 	switch {
-	case r.State == api.Approved && r.SetupAttempt == v.attempt:
-		if v.registration, v.stage = r, stageConnecting; v.hasNoAgent() {
-			v.stage = stageDone
+	case r.State == api.Approved && r.SetupAttempt == t.attempt:
+		t.registration = r
+		t.stage = stageConnecting
+		if t.hasNoAgent() {
+			t.stage = stageDone
 		}
-	case r.State != api.SettingUp || r.SetupAttempt != v.attempt:
+	case r.State != api.SettingUp || r.SetupAttempt != t.attempt:
 		reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
-		v.err = cmdutil.WithHint(fmt.Errorf("setup of %s failed: %s", v.name(), display.Clean(reason)),
+		t.err = cmdutil.WithHint(fmt.Errorf("setup of %s failed: %s", t.name(), display.Clean(reason)),
 			"muster machine logs --setup "+find.Argument(ctx, f, r))
 	}
 	return nil
 }
 
-func (v *arrival) pollNode(ctx context.Context, f api.Fleet, now time.Time) error {
-	m, err := f.MachineView(ctx, v.registration.ServerUUID)
+// pollNode checks whether the machine's agent has connected, and whether its node has entered service.
+func (t *approvalTracker) pollNode(ctx context.Context, f api.Fleet, now time.Time) error {
+	m, err := f.MachineView(ctx, t.registration.ServerUUID)
 	if err != nil {
 		return err
 	}
-	v.mac = m.MAC
-	if v.since.IsZero() {
-		v.since = now
+	t.mac = m.MAC
+	if t.since.IsZero() {
+		t.since = now
 	}
-	if m.Connected && v.heardAt.IsZero() {
-		v.heardAt = now
+	if m.Connected && t.connectedAt.IsZero() {
+		t.connectedAt = now
 	}
-	switch waited := now.Sub(v.since); {
+	switch waited := now.Sub(t.since); {
 	case m.Registration != api.Approved || m.NodeState == api.NodeDecommissioned:
-		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: its status is now %s", v.name(), m.StatusText()),
-			"muster machine history "+v.registration.ServerUUID)
+		t.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: its status is now %s", t.name(), m.StatusText()),
+			"muster machine history "+t.registration.ServerUUID)
 	case m.Connected && m.NodeState != api.NodeInitializing:
-		if hasPolled := m.AgentVersion != ""; hasPolled || now.Sub(v.heardAt) >= linkDelay {
-			v.stage = stageDone
+		if hasPolled := m.AgentVersion != ""; hasPolled || now.Sub(t.connectedAt) >= linkDelay {
+			t.stage = stageDone
 		}
-	case m.Connected && m.Attention != nil && m.Attention.Kind == api.AttentionSetupFailed: // it waits for a person
-		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: %s", v.name(),
+	case m.Connected && m.Attention != nil && m.Attention.Kind == api.AttentionSetupFailed:
+		// The node stays initializing until an operator acts, so further waiting is pointless.
+		t.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: %s", t.name(),
 			display.Clean(m.Attention.Message)), display.Clean(m.Attention.Command))
-	case m.Connected && v.stage == stageConnecting:
-		v.stage = stageJoining
-	case v.stage == stageJoining && waited > blockerDelay:
-		v.detail, err = cmdutil.WithBlocker(ctx, f, api.SubjectNode, m.NodeID, "")
-	case v.stage == stageConnecting && waited > explain.RestartTimeout:
-		v.err = v.notConnectedError(ctx, f, m.MAC)
+	case m.Connected && t.stage == stageConnecting:
+		t.stage = stageJoining
+	case t.stage == stageJoining && waited > blockerDelay:
+		t.detail, err = cmdutil.WithBlocker(ctx, f, api.SubjectNode, m.NodeID, "")
+	case t.stage == stageConnecting && waited > explain.RestartTimeout:
+		t.err = t.notConnectedError(ctx, f, m.MAC)
 	}
 	return err
 }
 
-func (v *arrival) notConnectedError(ctx context.Context, f api.Fleet, mac string) error {
-	text := fmt.Sprintf("the agent of %s has not connected in %s", v.name(), display.Duration(explain.RestartTimeout))
-	if v.operation == "" {
+func (t *approvalTracker) notConnectedError(ctx context.Context, f api.Fleet, mac string) error {
+	text := fmt.Sprintf("the agent of %s has not connected in %s", t.name(), display.Duration(explain.RestartTimeout))
+	if t.operation == "" {
 		return cmdutil.WithHint(errors.New(text), "read the log of muster-host on the machine")
 	}
 	if x, err := f.ExplainBoot(ctx, mac); err == nil {
@@ -166,72 +178,79 @@ func (v *arrival) notConnectedError(ctx context.Context, f api.Fleet, mac string
 	return cmdutil.WithHint(errors.New(text), "muster boot explain "+mac)
 }
 
-// describeBoot returns how far the machine has come since its setup, or "" unless it is rebooting.
-func (v *arrival) describeBoot(ctx context.Context, f api.Fleet) string {
-	if v.stage != stageConnecting || v.operation == "" {
+// describeBoot describes how far the reboot after the setup has come. It returns "" if the machine is not
+// in that reboot.
+func (t *approvalTracker) describeBoot(ctx context.Context, f api.Fleet) string {
+	if t.stage != stageConnecting || t.operation == "" {
 		return ""
 	}
-	return cmp.Or(bootStage(ctx, f, v.mac, cmdutil.OrZero(v.registration.ApprovedAt)), "no booter has reported a request from it yet")
+	return cmp.Or(bootStage(ctx, f, t.mac, cmdutil.OrZero(t.registration.ApprovedAt)), "no booter has reported a request from it yet")
 }
 
 // exit returns the command that ends the wait for the machine.
-func (v *arrival) exit() work.Exit {
-	if v.stage == stageSetup {
-		return work.SetupExit(v.registration.ServerUUID)
+func (t *approvalTracker) exit() work.Exit {
+	if t.stage == stageSetup {
+		return work.SetupExit(t.registration.ServerUUID)
 	}
-	return work.NewNodeExit(v.registration.ServerUUID)
+	return work.NewNodeExit(t.registration.ServerUUID)
 }
 
 // awaitOne prints a machine's progress until its node is in service.
-func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) error {
+func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, t *approvalTracker) error {
 	progress := a.Stderr
 	if a.Structured() {
 		progress = io.Discard
 	}
-	v.log = &setupWatcher{App: a, w: progress}
+	t.log = &setupWatcher{App: a, w: progress}
 	announced := false
 	err := a.WaitUntil(ctx, func(ctx context.Context) (string, error) {
-		pending := v.name() + " to enter service (Ctrl-C only stops waiting)"
+		pending := t.name() + " to enter service (Ctrl-C only stops waiting)"
 		if !announced { // Print this even if the machine is done before the first poll.
 			announced = true
-			cmdutil.NoteExit(ctx, v.exit())
+			cmdutil.NoteExit(ctx, t.exit())
 			return pending, nil
 		}
-		before := v.stage
-		if err := v.poll(ctx, a, f); err != nil || v.err != nil {
-			return "", cmp.Or(err, v.err)
+		before := t.stage
+		if err := t.poll(ctx, a, f); err != nil {
+			return "", err
 		}
-		if before == stageSetup && v.stage > before {
+		if t.err != nil {
+			return "", t.err
+		}
+		if before == stageSetup && t.stage > before {
 			fmt.Fprintln(progress, "the machine is rebooting")
-		} else if before == stageConnecting && v.stage > before {
+		} else if before == stageConnecting && t.stage > before {
 			fmt.Fprintln(progress, "its agent is connected")
 		}
-		cmdutil.NoteExit(ctx, v.exit())
-		if v.stage == stageDone {
+		cmdutil.NoteExit(ctx, t.exit())
+		if t.stage == stageDone {
 			return "", nil
-		} else if v.stage == stageJoining {
-			pending += v.detail
 		}
-		if stage := v.describeBoot(ctx, f); stage != "" {
-			cmdutil.NoteStage(ctx, v.name()+" to reboot: "+stage)
-		} else if v.stage == stageSetup { // its log shows the steps
-			cmdutil.NoteStage(ctx, v.name()+" to finish its setup")
+
+		// Describe what the machine is doing now.
+		if t.stage == stageJoining {
+			pending += t.detail
+		}
+		if stage := t.describeBoot(ctx, f); stage != "" {
+			cmdutil.NoteStage(ctx, t.name()+" to reboot: "+stage)
+		} else if t.stage == stageSetup { // The setup's log already shows its steps.
+			cmdutil.NoteStage(ctx, t.name()+" to finish its setup")
 		} else {
-			cmdutil.NoteStage(ctx, v.name()+", which is "+v.describe())
+			cmdutil.NoteStage(ctx, t.name()+", which is "+t.describe())
 		}
 		return pending, nil
 	})
 	if err != nil {
-		if v.err == nil {
-			fmt.Fprintf(progress, "%s is still %s\n", v.name(), display.Clean(v.describe()))
+		if t.err == nil {
+			fmt.Fprintf(progress, "%s is still %s\n", t.name(), display.Clean(t.describe()))
 		}
 		return err
 	}
-	return a.PrintResult(v.registration, func(w io.Writer) {
-		if v.hasNoAgent() {
-			printRegistrationResult(w, v.registration, "is set up; "+noAgentNote)
+	return a.PrintResult(t.registration, func(w io.Writer) {
+		if t.hasNoAgent() {
+			printRegistrationResult(w, t.registration, "is set up; "+noAgentNote)
 		} else {
-			printRegistrationResult(w, v.registration, "is in service")
+			printRegistrationResult(w, t.registration, "is in service")
 		}
 	})
 }
@@ -239,43 +258,47 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 // awaitBatch waits until every started machine is in service or has failed, and updates the results.
 func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batchResult) error {
 	for _, r := range results {
-		if r.arrival != nil {
-			r.arrival.log = &setupWatcher{App: a, w: io.Discard}
+		if r.tracker != nil {
+			r.tracker.log = &setupWatcher{App: a, w: io.Discard}
 		}
 	}
 	return a.WaitUntil(ctx, func(ctx context.Context) (string, error) {
-		stages, waiting := map[string]int{}, 0
-		example := "" // one machine's boot stands for all, because each costs a request
+		waiting := 0
+		stages := map[string]int{} // the number of waiting machines in each stage
+		// The boot of only one machine is described, because each description costs a request.
+		example := ""
 		for i := range results {
-			r, v := &results[i], results[i].arrival
+			r, t := &results[i], results[i].tracker
 			if r.Outcome != outcomeStarted {
 				continue
 			}
-			if err := v.poll(ctx, a, f); err != nil {
+			if err := t.poll(ctx, a, f); err != nil {
 				return "", err
 			}
 			switch {
-			case v.err != nil:
-				if r.Outcome, r.Reason = outcomeFailed, v.err.Error(); !a.Structured() {
-					a.Warn(a.Stderr, "%v (%s)", v.err, cmp.Or(a.HintFor(v.err), "see muster audit ls"))
+			case t.err != nil:
+				r.Outcome, r.Reason = outcomeFailed, t.err.Error()
+				if !a.Structured() {
+					a.Warn(a.Stderr, "%v (%s)", t.err, cmp.Or(a.HintFor(t.err), "see muster audit ls"))
 				}
-			case v.stage == stageDone && v.hasNoAgent():
+			case t.stage == stageDone && t.hasNoAgent():
 				r.Outcome, r.Reason = outcomeSetUp, noAgentNote
-			case v.stage == stageDone:
+			case t.stage == stageDone:
 				r.Outcome, r.Reason = outcomeInService, ""
 			default:
-				r.Reason = "still " + v.describe() // in case the wait ends here
-				cmdutil.NoteExit(ctx, v.exit())
-				stages[v.describe()]++
+				r.Reason = "still " + t.describe() // This is the result if the wait times out or is interrupted.
+				cmdutil.NoteExit(ctx, t.exit())
+				stages[t.describe()]++
 				waiting++
 				if example != "" {
 					continue
 				}
-				if stage := v.describeBoot(ctx, f); stage != "" {
-					example = "; " + v.name() + ": " + stage
+				if stage := t.describeBoot(ctx, f); stage != "" {
+					example = "; " + t.name() + ": " + stage
 				}
 			}
 		}
+
 		if waiting == 0 {
 			return "", nil
 		}

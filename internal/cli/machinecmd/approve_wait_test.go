@@ -31,7 +31,7 @@ func TestWaitEndsWhenTheNodeTakesCommands(t *testing.T) {
 		"after it":              {linked, time.Second, true},
 		"it never polls":        {heard, linkDelay, true},
 	} {
-		v, start := &arrival{stage: stageConnecting}, time.Now()
+		v, start := &approvalTracker{stage: stageConnecting}, time.Now()
 		if err := v.pollNode(t.Context(), viewedFleet{view: heard}, start); err != nil || v.stage == stageDone {
 			t.Fatalf("at the first heartbeat: stage %d, error %v", v.stage, err)
 		}

@@ -65,10 +65,11 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 			if len(runs) == 0 {
 				return refused
 			}
-			if refused != nil && a.Flags.Wait { // the wait may take hours
-				a.Warn(a.Stderr, "%v", refused)
-			}
 			if a.Flags.Wait {
+				// Report the machines that did not start now, because the wait may take hours.
+				if refused != nil {
+					a.Warn(a.Stderr, "%v", refused)
+				}
 				if err := awaitBurnIns(c.Context(), a, f, runs); err != nil {
 					return err
 				}
@@ -76,10 +77,13 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 			err = a.PrintResult(runs, func(w io.Writer) {
 				a.PrintTable(w, burnInColumns, cmdutil.Rows(runs, burnInRow))
 			})
-			if err == nil && a.Flags.Wait {
-				err = checkPassed(runs)
+			if err != nil {
+				return errors.Join(err, refused)
 			}
-			return errors.Join(err, refused)
+			if a.Flags.Wait {
+				return errors.Join(checkPassed(runs), refused)
+			}
+			return refused
 		}),
 	}
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
@@ -88,7 +92,8 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 	return c
 }
 
-// startBurnIns returns the burn-ins that it started, and why it could not start the others.
+// startBurnIns tries to start a burn-in on every target. It returns the burn-ins that have started,
+// together with an error if any other burn-in could not start.
 func startBurnIns(
 	ctx context.Context, f cmdutil.Fleet, targets []cmdutil.Target, r api.BurnInRequest,
 ) ([]api.BurnIn, error) {
@@ -104,7 +109,8 @@ func startBurnIns(
 	switch {
 	case len(refusals) > 0 && len(targets) == 1:
 		return nil, refusals[0]
-	case len(refusals) > 0: // wrapping a problem would print only that one
+	case len(refusals) > 0:
+		// Use %v, not %w. If the error wrapped an api.Problem, the CLI would print only that one problem.
 		return runs, fmt.Errorf("%d of %d did not start:\n%v", len(refusals), len(targets), errors.Join(refusals...))
 	case api.IsDryRun(ctx):
 		return nil, api.ErrDryRun
@@ -131,7 +137,8 @@ func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []a
 			return "", nil
 		})
 	}
-	// The second round reads the comparisons that had to wait for later machines.
+	// A run's result includes a comparison with the other machines, which may finish later. So after the
+	// last run has ended, read all the earlier runs once more.
 	return a.WaitUntil(ctx, cmdutil.WaitForAll(append(conditions, conditions[:len(runs)-1]...)))
 }
 
@@ -143,9 +150,10 @@ func checkPassed(runs []api.BurnIn) error {
 		if b.State == api.BurnInPassed {
 			continue
 		}
-		if names = append(names, display.Clean(b.Name)); len(names) == 1 {
+		if len(names) == 0 {
 			first = b
 		}
+		names = append(names, display.Clean(b.Name))
 	}
 	if len(names) == 0 {
 		return nil
@@ -191,17 +199,20 @@ func burnInShow(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Async | trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find.Registrations.ID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
 			b, err := f.BurnIn(c.Context(), uuid)
+			if err != nil {
+				return err
+			}
+			if !a.Flags.Wait {
+				return a.PrintResult(b, func(w io.Writer) { printBurnIn(a, w, b) })
+			}
 			runs := []api.BurnIn{b}
-			if err == nil && a.Flags.Wait {
-				err = awaitBurnIns(c.Context(), a, f, runs)
+			if err := awaitBurnIns(c.Context(), a, f, runs); err != nil {
+				return err
 			}
-			if err == nil {
-				err = a.PrintResult(runs[0], func(w io.Writer) { printBurnIn(a, w, runs[0]) })
+			if err := a.PrintResult(runs[0], func(w io.Writer) { printBurnIn(a, w, runs[0]) }); err != nil {
+				return err
 			}
-			if err == nil && a.Flags.Wait {
-				err = checkPassed(runs)
-			}
-			return err
+			return checkPassed(runs)
 		}),
 	}
 }

@@ -34,7 +34,8 @@ lists what differs on that machine, and what could not be checked.`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if len(args) == 0 && all {
 				return cmdutil.Usagef("--all requires MACHINE")
-			} else if len(args) == 0 {
+			}
+			if len(args) == 0 {
 				return cmdutil.Show(a, printModelComparisons)(f.CompareModels(c.Context()))
 			}
 			id, err := findNodeOrMachine(c.Context(), f, args[0])
@@ -87,6 +88,8 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 	}
 }
 
+// printMachineComparison prints how a machine compares with others of its model. Unless all is set, the
+// table has only the notable properties, such as those that differ.
 func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison, all bool) {
 	var rows [][]any
 	counts := map[api.ComparisonVerdict]int{}

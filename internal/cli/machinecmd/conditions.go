@@ -75,25 +75,22 @@ func printFleetConditions(a *cmdutil.App, all []api.MachineCondition) error {
 
 func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions) {
 	for _, c := range m.Conditions {
-		ends, acknowledged := "when it is no longer observed", ""
+		ends := "when it is no longer observed"
 		if c.OneTime {
 			ends = "when it is acknowledged"
 		} else if c.Held {
 			ends = "when it has stayed away for a while"
 		}
-		if k := c.Acknowledged; k != nil {
-			acknowledged = strings.TrimSuffix(a.RelativeTime(&k.At)+" by "+k.By+": "+k.Reason, ": ")
+		acknowledged := ""
+		if ack := c.Acknowledged; ack != nil {
+			acknowledged = strings.TrimSuffix(a.RelativeTime(&ack.At)+" by "+ack.By+": "+ack.Reason, ": ")
 		}
 		a.PrintFields(w, "condition", c.Name(), "severity", display.State(c.Severity), "message", c.Message,
 			"remedy", c.Remedy, "since", c.Since, "observed", c.ObservedAt, "ends", ends, "acknowledged", acknowledged)
 		fmt.Fprintln(w)
 	}
 	a.PrintTable(w, []string{"SOURCE", "CHECKED", "RESULT"}, cmdutil.Rows(m.Checks, func(c api.ConditionCheck) []any {
-		checked := any(c.CheckedAt)
-		if c.CheckedAt.IsZero() {
-			checked = "never"
-		}
-		return []any{c.Source, checked, display.ConditionCheck(c, m.Conditions)}
+		return []any{c.Source, c.CheckedAt, display.ConditionCheck(c, m.Conditions)}
 	}))
 }
 

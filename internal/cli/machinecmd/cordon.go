@@ -37,11 +37,14 @@ func machineUncordon(a *cmdutil.App) *cobra.Command {
 	})
 }
 
-// withPolicyChange makes c apply an event that stops no workload.
+// withPolicyChange makes c change a node's policy with the lifecycle event e, which must not stop any
+// workload. result follows the node's name in the line that c prints.
 func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Command) *cobra.Command {
 	c.RunE = cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
 		change := cmdutil.Change{Action: c.Name() + " node " + was.Name(), HasImpact: true}
-		n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) { return f.TransitionNode(ctx, was.ID, e) })
+		n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
+			return f.TransitionNode(ctx, was.ID, e)
+		})
 		if err != nil {
 			return err
 		}
@@ -54,10 +57,11 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 	return c
 }
 
-// nodeReachesPolicy waits until the state of *n matches the policy that it has now,
-// and keeps *n up to date.
+// nodeReachesPolicy returns a Condition that is met once the node has reached the state that its present
+// policy asks for. The Condition fails if someone changes the policy. Each poll updates *n.
 func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
-	policy, want, goal := n.Policy, api.NodeDecommissioned, "leave the fleet"
+	policy := n.Policy
+	want, goal := api.NodeDecommissioned, "leave the fleet"
 	switch policy {
 	case api.PolicyQuiesce:
 		want, goal = api.NodeQuiesced, "become drained"

@@ -109,8 +109,8 @@ because the provider has not responded yet.`,
 	}
 }
 
-// grantIsSettled waits until the database provider has created or dropped the node's
-// login role *g, and keeps *g up to date.
+// grantIsSettled returns a Condition that is met once the provider has created or deleted the node's
+// account *g. Each poll updates *g.
 func grantIsSettled(f api.Fleet, g *api.Grant) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.GrantExit(g))
@@ -118,9 +118,9 @@ func grantIsSettled(f api.Fleet, g *api.Grant) cmdutil.Condition {
 		if err != nil {
 			return "", err
 		}
-		for _, now := range grants {
-			if now.Provider == g.Provider && now.Name == g.Name {
-				*g = now
+		for _, current := range grants {
+			if current.Provider == g.Provider && current.Name == g.Name {
+				*g = current
 			}
 		}
 		switch {

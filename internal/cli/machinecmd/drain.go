@@ -44,18 +44,21 @@ has on_drain: stop. Undo with uncordon.`,
 	return c
 }
 
-// addForceFlag adds --force, which needs the --reason that every disruptive command has.
+// addForceFlag adds --force to c, and makes it require --reason. c must be a disruptive command, because
+// those get the --reason flag automatically.
 func addForceFlag(c *cobra.Command, o *api.Override) {
 	c.Flags().BoolVar(&o.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
-		if o.Reason = c.Flag("reason").Value.String(); o.Force && o.Reason == "" {
+		o.Reason = c.Flag("reason").Value.String()
+		if o.Force && o.Reason == "" {
 			return cmdutil.Usagef("--force requires --reason; it is recorded in the audit log")
 		}
 		return nil
 	}
 }
 
-// followDrain prints the result of a drain or removal with what can delay it, and waits for done if asked to.
+// followDrain prints the result of a drain or removal, along with the claims and holds that can delay it.
+// With --wait, it then waits for done. was is the node before the change, and n is the node after it.
 func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.Node, n *api.Node, done cmdutil.Condition,
 	printResult func(io.Writer)) error {
 	claims, err := api.All(ctx, f.Claims, api.ClaimFilter{NodeID: n.ID})
@@ -64,7 +67,8 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.N
 	}
 	var disks []api.NodeDisk
 	if len(claims) > 0 {
-		disks, _ = api.All(ctx, f.Disks, api.DiskFilter{NodeID: n.ID}) // without a name, the ID will do
+		// The disks only supply names for the claims. If the request fails, their IDs are printed instead.
+		disks, _ = api.All(ctx, f.Disks, api.DiskFilter{NodeID: n.ID})
 	}
 	return a.PrintResultAndWait(ctx, n, done, func(w io.Writer) {
 		printResult(w)

@@ -47,7 +47,9 @@ the disks that are listed, and expires if the machine does not boot within a wee
 			if err != nil {
 				return err
 			}
-			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) { return f.EraseMachine(ctx, n.ID, *r) })
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {
+				return f.EraseMachine(ctx, n.ID, *r)
+			})
 			if err != nil {
 				return err
 			}
@@ -63,8 +65,9 @@ the disks that are listed, and expires if the machine does not boot within a wee
 	return c
 }
 
-// planMachineErasure makes change list the disks of n's machine and ask for its serial number.
-// Send the request that it returns only after change is confirmed.
+// planMachineErasure fetches the plan for erasing n's machine, and updates change so that its prompt lists
+// the disks and asks for the machine's serial number. The returned request already contains that serial
+// number, so the caller must send it only after the user has confirmed change.
 func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, reason string,
 	change *cmdutil.Change) (*api.EraseMachineRequest, error) {
 	p, err := f.PlanMachineErasure(ctx, n.ID)
@@ -76,7 +79,7 @@ func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.
 		diskcmd.PrintErasedDisks(a, w, p.Disks)
 	}
 	disks := api.Count(len(p.Disks), "disk") + " of " + n.Title()
-	if a.Structured() { // its dry run has no table
+	if a.Structured() { // JSON and YAML omit the table of disks, so the warning must list them.
 		var erased []string
 		for _, d := range p.Disks {
 			erased = append(erased, diskcmd.DescribeErasedDisk(d))
@@ -93,7 +96,7 @@ func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.
 	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(n.Serial, n.ServerUUID), Reason: reason}, nil
 }
 
-// printErasureSteps prints nothing if x is nil.
+// printErasureSteps prints the steps of a machine's erasure, or nothing if x is nil.
 func printErasureSteps(w io.Writer, x *api.MachineErasure) {
 	if x != nil {
 		fmt.Fprintln(w, "erasure of the machine:")
@@ -101,16 +104,19 @@ func printErasureSteps(w io.Writer, x *api.MachineErasure) {
 	}
 }
 
-// machineIsErased waits until the erasure of d's machine has ended, and fails unless every disk
-// was verified. It keeps *d up to date, and prints each step when it ends.
+// machineIsErased returns a Condition that is met once the erasure of d's machine has ended, and that fails
+// unless every disk was verified. Each poll updates *d, and prints the steps that have ended.
 func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Condition {
 	printed := 0
 	return func(ctx context.Context) (string, error) {
-		now, err := f.Node(ctx, d.ID)
-		if err != nil || now.Erasure == nil {
+		current, err := f.Node(ctx, d.ID)
+		if err != nil {
 			return "", err
 		}
-		*d = now
+		if current.Erasure == nil {
+			return "", nil // The machine has no erasure to wait for.
+		}
+		*d = current
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return !e.State.Ended() }); i >= 0 {
 			cmdutil.NoteExit(ctx, work.ErasureExit(&d.Erasure.Erasures[i]))
 		}
@@ -122,6 +128,8 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 				printExpungeSteps(a.Stdout, steps[printed:printed+1])
 			}
 		}
+
+		// Every step has ended. Check that no disk is left with data.
 		list := "muster disk erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
 			e := d.Erasure.Erasures[i]
@@ -131,7 +139,8 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it",
 				diskcmd.ErasedDiskName(s.Disk), display.Clean(s.Reason)), list)
 		}
-		ref := status.CommandArgument(d.Serial, d.ServerUUID) // another node may have its hostname by now
+		// Do not suggest the hostname, because another node may have taken it by now.
+		ref := status.CommandArgument(d.Serial, d.ServerUUID)
 		fmt.Fprintf(a.Stderr, "save the certificates: muster disk erasure certificate %s > %s.json\n", ref, ref)
 		return "", nil
 	}

@@ -30,13 +30,15 @@ To debug network boot, use "muster boot explain".`,
 	}
 }
 
-// explainMachine joins the explanation of a machine to that of its newest node, if it has had one.
+// explainMachine returns the explanation of the machine that ref names. If the machine has or had a
+// node, the result includes the explanation of its newest node.
 func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explanation, err error) {
 	m, err := find.Machine(ctx, f, ref)
 	id := cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID, m.UUID)
-	switch uuid, notUUID := api.ParseUUID(ref); {
-	case notUUID == nil && api.IsCode(err, api.CodeNotFound): // it may have been deleted
-		id = uuid
+	uuid, parseErr := api.ParseUUID(ref)
+	switch {
+	case parseErr == nil && api.IsCode(err, api.CodeNotFound):
+		id = uuid // The machine may have been deleted, and the control plane can explain that too.
 	case err != nil:
 		return x, err
 	case id == "":
@@ -46,7 +48,9 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explana
 	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil {
 		return x, err
 	}
-	isReinstalling := m.Registration == api.AwaitingSetup || m.Registration == api.SettingUp // its former node explains nothing
+
+	// The former node of a machine that is being reinstalled says nothing about its present state.
+	isReinstalling := m.Registration == api.AwaitingSetup || m.Registration == api.SettingUp
 	if m.NodeID == "" || isReinstalling {
 		return x, nil
 	}

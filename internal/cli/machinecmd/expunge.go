@@ -16,7 +16,7 @@ import (
 )
 
 func machineExpunge(a *cmdutil.App) *cobra.Command {
-	var x api.ExpungeRequest
+	var request api.ExpungeRequest
 	var erase bool
 	c := &cobra.Command{
 		Use:   "expunge MACHINE...",
@@ -43,18 +43,21 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 			if err != nil {
 				return err
 			}
-			change := cmdutil.Change{Action: "expunge node " + n.Title(), Warning: "the node will be permanently removed and all of its placements lost",
-				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname)}
+			change := cmdutil.Change{
+				Action:   "expunge node " + n.Title(),
+				Warning:  "the node will be permanently removed and all of its placements lost",
+				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname),
+			}
 			if erase {
-				if x.Erase, err = planMachineErasure(c.Context(), a, f, n, x.Reason, &change); err != nil {
+				if request.Erase, err = planMachineErasure(c.Context(), a, f, n, request.Reason, &change); err != nil {
 					return err
 				}
 			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
 				change.Warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
 			}
 			d, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {
-				x.Confirm, x.AbandonData = change.Agreed.Serial, change.Agreed.Modules
-				return f.ExpungeNode(ctx, n.ID, x)
+				request.Confirm, request.AbandonData = change.Agreed.Serial, change.Agreed.Modules
+				return f.ExpungeNode(ctx, n.ID, request)
 			})
 			if err != nil {
 				return err
@@ -76,8 +79,8 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 			})
 		}),
 	}
-	cmdutil.RequireReason(c, &x.Reason)
-	c.Flags().BoolVar(&x.ConfirmOff, "confirm-off", false, confirmOffUsage)
+	cmdutil.RequireReason(c, &request.Reason)
+	c.Flags().BoolVar(&request.ConfirmOff, "confirm-off", false, confirmOffUsage)
 	c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
 	return c
 }
@@ -101,16 +104,16 @@ func describeStep(s api.ExpungeStep) string {
 	return text
 }
 
-// expungeIsDone waits until no step of the expunge of *d is waiting, and keeps *d up to
-// date. It prints each step when it changes.
+// expungeIsDone returns a Condition that is met once no step of the node's expunge is waiting. Each
+// poll updates *d, and prints the steps that have changed.
 func expungeIsDone(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Condition {
 	printed := map[api.ExpungeStepName]api.ExpungeStep{}
 	return func(ctx context.Context) (pending string, _ error) {
-		now, err := f.Node(ctx, d.ID)
+		current, err := f.Node(ctx, d.ID)
 		if err != nil {
 			return "", err
 		}
-		*d = now
+		*d = current
 		for _, s := range d.ExpungeSteps {
 			if printed[s.Name] != s && !a.Structured() {
 				printExpungeSteps(a.Stdout, []api.ExpungeStep{s})

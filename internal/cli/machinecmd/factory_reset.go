@@ -53,13 +53,16 @@ The reset is refused, with instructions, if:
 	return c
 }
 
+// resetMachine asks for confirmation, and then resets the machine r. With restart, the control plane
+// also restarts the machine into enrollment.
 func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Registration, restart bool) error {
 	plan, err := f.PlanReset(c.Context(), r.ServerUUID)
 	if err != nil {
 		return err
 	}
 	if restart && plan.Restart == "" {
-		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "%s", plan.NoRestart), "nothing was changed; without --restart, the command only resets it")
+		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "%s", plan.NoRestart),
+			"nothing was changed; without --restart, the command only resets it")
 	}
 	var method api.RestartMethod
 	if restart {
@@ -72,7 +75,8 @@ func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 	if err != nil {
 		return err
 	}
-	if a.Flags.Yes && !a.Structured() { // no prompt has shown it
+	// With --yes there was no prompt, so the user has not yet seen what is kept and what is lost.
+	if a.Flags.Yes && !a.Structured() {
 		printResetFates(a.Stderr, r, plan)
 	}
 	if err := a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") }); err != nil {
@@ -81,32 +85,34 @@ func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 	return followReset(c.Context(), a, f, r, plan, method)
 }
 
-// resetChange describes a reset, which restarts the machine unless method is empty.
+// resetChange returns the Change that describes a factory reset. method is how the machine will be
+// restarted, or empty if it will not be.
 func resetChange(a *cmdutil.App, r api.Registration, plan api.ResetPlan, method api.RestartMethod) cmdutil.Change {
 	change := cmdutil.Change{
 		Action:   "factory-reset machine " + cmdutil.MachineRef(r),
 		Warning:  "the machine's keys will be revoked and it will leave the fleet",
 		Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname),
 	}
-	offer := plan.NoRestart
+	restartNote := plan.NoRestart
 	switch {
 	case method != "":
 		change.Warning += "; " + method.Describe() + " will restart it, which stops whatever still runs on it"
 	case plan.Restart != "":
-		offer = "add --restart, and " + plan.Restart.Describe() + " will restart it into enrollment"
+		restartNote = "add --restart, and " + plan.Restart.Describe() + " will restart it into enrollment"
 	}
-	if a.Structured() { // its dry run has no details
+	if a.Structured() { // JSON and YAML omit change.Details, so the warning must have that information.
 		change.Warning = strings.Join(append([]string{change.Warning}, explain.ResetFates(plan)...), "; ")
 	}
 	change.Details = func(w io.Writer) {
 		printResetFates(w, r, plan)
-		if offer != "" {
-			fmt.Fprintln(w, "  "+display.Clean(offer))
+		if restartNote != "" {
+			fmt.Fprintln(w, "  "+display.Clean(restartNote))
 		}
 	}
 	return change
 }
 
+// printResetFates prints what a factory reset keeps, and what it loses.
 func printResetFates(w io.Writer, r api.Registration, plan api.ResetPlan) {
 	fmt.Fprintf(w, "machine %s:\n", display.Clean(cmdutil.MachineRef(r)))
 	for _, line := range explain.ResetFates(plan) {
@@ -114,7 +120,8 @@ func printResetFates(w io.Writer, r api.Registration, plan api.ResetPlan) {
 	}
 }
 
-// followReset waits for a restart through the BMC, and prints the next steps.
+// followReset prints the next steps after a factory reset. If the machine is being restarted through its
+// BMC, it first waits for that restart.
 func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.Registration, plan api.ResetPlan, method api.RestartMethod) error {
 	name := find.Argument(ctx, f, r)
 	var next string

@@ -32,7 +32,8 @@ Requires an admin login and a reason. A node that is already fenced is left unch
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return cmdutil.ExactArgs("MACHINE")(c, args)
-			} else if !r.ConfirmOff {
+			}
+			if !r.ConfirmOff {
 				return cmdutil.Usagef("--confirm-off is required; first make sure that every machine that you name is off")
 			}
 			return nil

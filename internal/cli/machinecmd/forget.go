@@ -18,8 +18,9 @@ import (
 
 func machineForget(a *cmdutil.App) *cobra.Command {
 	var onlyConflict, onlyImport bool
-	// Only the flags choose the record. A command that was meant for an import or a conflict would otherwise
-	// delete the registration, once the machine has registered.
+	// The flags decide which record is deleted, and the machine's state never does. Otherwise a command
+	// that was meant for an imported row or a conflict would delete the registration of a machine that has
+	// just registered.
 	record, forget := find.RegistrationsOrDeleted, forgetRegistration
 	c := &cobra.Command{
 		Use:   "forget MACHINE...",
@@ -50,7 +51,8 @@ machine has reported. It is recorded again if it recurs. --imported only deletes
 			id, err := record.ID(c.Context(), f, args[0])
 			if api.IsCode(err, api.CodeNotFound) && !onlyConflict && !onlyImport {
 				return cmdutil.WithHint(err, "for an imported row use --imported, and for an identity conflict --conflict; muster machine ls lists both")
-			} else if err != nil {
+			}
+			if err != nil {
 				return err
 			}
 			return forget(a, c, f, id)
@@ -68,7 +70,9 @@ func forgetConflict(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, id string
 		return err
 	}
 	change := cmdutil.Change{Action: "forget the identity conflict of machine " + cmp.Or(v.Serial, id)}
-	m, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) { return f.TransitionMachine(ctx, id, lifecycle.Forget) })
+	m, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) {
+		return f.TransitionMachine(ctx, id, lifecycle.Forget)
+	})
 	if err != nil {
 		return err
 	}
@@ -86,10 +90,12 @@ func forgetImport(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, id string) 
 	return a.Remove(c, "remove expected machine "+name, remove, x, "expected machine %s removed", name)
 }
 
+// forgetRegistration deletes a machine's registration. If the machine still has a node, that node is
+// decommissioned too, and the user must confirm the machine's serial number.
 func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid string) error {
 	r, err := f.Registration(c.Context(), uuid)
 	if api.IsCode(err, api.CodeNotFound) {
-		r.ServerUUID = uuid
+		r.ServerUUID = uuid // Forgetting an unknown UUID succeeds.
 	} else if err != nil {
 		return err
 	}
@@ -101,9 +107,11 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 	if n != nil || a.Flags.Serial != "" {
 		change.Hardware = cmdutil.MachineIdentity(uuid, r.Serial, r.Hostname)
 	}
-	var confirm string // without it, the control plane refuses if the machine has gained a node since
+	// Send a confirmation only if the user is warned about a node. If the machine gains a node in the
+	// meantime, the control plane then refuses the request.
+	var confirm string
 	if n != nil {
-		confirm = change.Hardware.DryRunAnswer() // the prompt checks what is typed
+		confirm = change.Hardware.DryRunAnswer() // Send has the user type this before the real request.
 		change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
 	}
 	if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid, confirm) }); err != nil {
@@ -122,10 +130,13 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 // registration, or nil.
 func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: uuid, Live: true})
+	if err != nil {
+		return nil, err
+	}
 	for _, n := range ns {
 		if n.State != api.NodeDecommissioned && api.SameUUID(n.ServerUUID, uuid) {
-			return &n, err
+			return &n, nil
 		}
 	}
-	return nil, err
+	return nil, nil
 }

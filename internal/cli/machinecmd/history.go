@@ -35,23 +35,29 @@ removed. Once entries are archived, only the changes of state remain.`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref, lookupErr := find.History.ID(c.Context(), f, args[0])
 			if api.IsCode(lookupErr, api.CodeNotFound) {
-				ref = args[0] // the audit log may remember the name
+				ref = args[0] // The audit log may still know the name of a machine that was deleted.
 			} else if lookupErr != nil {
 				return lookupErr
 			}
+
+			// Read pages, newest first, until there are enough entries.
 			var history []api.HistoryEntry
-			for filter.Paging = (api.Paging{Limit: limit}); len(history) < limit; {
+			filter.Paging = api.Paging{Limit: limit}
+			for len(history) < limit {
 				page, err := f.RegistrationHistory(c.Context(), ref, filter)
 				if api.IsCode(err, api.CodeNotFound) && find.IsOtherKind(lookupErr) {
-					return lookupErr
+					return lookupErr // This error says which other kind of object has the name.
 				}
 				if err != nil {
 					return err
 				}
-				if history, filter.After = append(history, page.Items...), page.Next; page.Next == "" {
+				history = append(history, page.Items...)
+				filter.After = page.Next
+				if page.Next == "" {
 					break
 				}
 			}
+
 			if len(history) > limit || filter.After != "" {
 				fmt.Fprintf(a.Stderr, "showing the newest %d events; --limit shows more\n", limit)
 				history = history[:limit]
@@ -70,8 +76,8 @@ removed. Once entries are archived, only the changes of state remain.`,
 	return c
 }
 
-// describePolicyChange says who cordoned or drained a node, why and when. It returns "" for any other machine, or
-// if the history cannot be read.
+// describePolicyChange says who cordoned, drained or began to remove a node, why and when. It returns ""
+// if the node is in none of these states, or if its history does not say or cannot be read.
 func describePolicyChange(ctx context.Context, f api.Fleet, m api.MachineView) string {
 	if !audit.IsOutOfService(m) {
 		return ""
@@ -87,9 +93,10 @@ func describePolicyChange(ctx context.Context, f api.Fleet, m api.MachineView) s
 	return e.Text + " (" + e.At.UTC().Format(time.DateTime) + " UTC)"
 }
 
-// formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.
+// formatHistoryEntry returns the EVENT cell for e, wrapped so that the table fits cmdutil.TableWidth.
+// withState adds the state of the machine's registration.
 func formatHistoryEntry(e api.HistoryEntry, withState bool) cmdutil.Styled {
-	const width = cmdutil.TableWidth - len(time.DateTime) - 2
+	const width = cmdutil.TableWidth - len(time.DateTime) - 2 // without the time column and its padding
 	parts := []string{e.Text}
 	if e.Rollout != "" {
 		parts = append(parts, "(rollout "+api.ShortID(e.Rollout)+")")

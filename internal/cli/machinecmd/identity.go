@@ -23,7 +23,7 @@ func machineIdentity(a *cmdutil.App) *cobra.Command {
 		identityResolution(a, lifecycle.Separate, "separate", "this is a different machine, which gets its own UUID"),
 		identityResolution(a, lifecycle.MoveNIC, "move-nic", "the NIC has moved to this machine"),
 		sharedCmd(a))
-	return a.Complete(c, completeHardware, "MACHINE")
+	return a.Complete(c, completeConflicts, "MACHINE")
 }
 
 // identityLong builds the help text from the table of identity conflict cases that the
@@ -69,6 +69,8 @@ func identityLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
+// identityResolution returns a command that resolves an identity conflict with the lifecycle event e.
+// meaning says what the operator asserts with that command.
 func identityResolution(a *cmdutil.App, e api.Event, name, meaning string) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " MACHINE",
@@ -88,13 +90,13 @@ func printResolution(a *cmdutil.App, m api.Machine) error {
 	return a.PrintResultf(m, "%s: %s", m.ID, cmp.Or(m.Reason, "done"))
 }
 
-// completeHardware completes the machines whose identity conflict the command can
+// completeConflicts completes the machines whose identity conflict the command can
 // resolve.
-func completeHardware(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+func completeConflicts(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
 	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	var words []string
 	for _, m := range ms {
-		if now.AllowedStates(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.Verb) {
+		if request.AllowedStates(lifecycle.Machines) != nil && !slices.Contains(m.Actions, request.Verb) {
 			continue
 		}
 		words = append(words, m.ID+"\t"+display.Clean(strings.TrimSpace(m.Serial+" "+string(m.State)+" "+m.Case)))

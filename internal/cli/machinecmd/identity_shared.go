@@ -61,12 +61,13 @@ func sharedAdd(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// sharedArgs validates the KIND and VALUE arguments and stores the kind in to.
-func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
+// sharedArgs returns a validator for the KIND and VALUE arguments, which stores the first in *kind.
+func sharedArgs(kind *api.SharedKind) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) (err error) {
-		if err = cmdutil.ExactArgs("KIND", "VALUE")(c, args); err == nil {
-			*to, err = cmdutil.ChoiceArg("KIND", args[0], api.SharedKinds)
+		if err := cmdutil.ExactArgs("KIND", "VALUE")(c, args); err != nil {
+			return err
 		}
+		*kind, err = cmdutil.ChoiceArg("KIND", args[0], api.SharedKinds)
 		return err
 	}
 }
@@ -88,8 +89,10 @@ func sharedRm(a *cmdutil.App) *cobra.Command {
 	return a.Complete(c, completeSharedValues, "VALUE")
 }
 
-func completeSharedValues(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+// completeSharedValues completes the shared identifiers that operators have added, of the kind that the
+// first argument names.
+func completeSharedValues(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
-	all = slices.DeleteFunc(all, func(s api.SharedIdentity) bool { return string(s.Kind) != now.Args[0] || s.AddedBy == "" })
+	all = slices.DeleteFunc(all, func(s api.SharedIdentity) bool { return string(s.Kind) != request.Args[0] || s.AddedBy == "" })
 	return cmdutil.Candidates(all, func(s api.SharedIdentity) (string, string) { return s.Value, s.Comment }), err
 }

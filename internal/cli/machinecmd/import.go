@@ -66,17 +66,22 @@ are updated. Use --dry-run to preview the result of each row.`,
 				fmt.Fprintln(a.Stderr, display.Clean(notice))
 			}
 			if len(table.Bad) > 0 {
-				return importParseError(a, name, table.Bad)
+				return importParseError(name, table.Bad)
 			}
+
 			req := api.MachineImport{Rows: table.Rows, DryRun: a.Flags.DryRun}
 			m, err := f.ImportMachines(c.Context(), req)
-			if change := (cmdutil.Change{Action: "import " + name, Gated: api.ImpactsOf(err)}); len(change.Gated) > 0 {
+			// Changed labels can affect modules. The control plane then refuses the import until the user
+			// has confirmed that impact.
+			if impacts := api.ImpactsOf(err); len(impacts) > 0 {
+				change := cmdutil.Change{Action: "import " + name, Gated: impacts}
 				change.Request = func(ctx context.Context) error {
 					return cmdutil.ErrorOf(f.ImportMachines(ctx, api.MachineImport{Rows: table.Rows}))
 				}
-				if req.Confirm, err = a.ConfirmKnownImpacts(c, change); err == nil {
-					m, err = f.ImportMachines(c.Context(), req)
+				if req.Confirm, err = a.ConfirmKnownImpacts(c, change); err != nil {
+					return err
 				}
+				m, err = f.ImportMachines(c.Context(), req)
 			}
 			if err != nil {
 				return err
@@ -95,11 +100,12 @@ are updated. Use --dry-run to preview the result of each row.`,
 }
 
 // importParseError returns an error that lists every row that could not be parsed.
-func importParseError(a *cmdutil.App, name string, bad []api.ImportedLine) error {
+func importParseError(name string, bad []api.ImportedLine) error {
 	p := api.Problemf(api.CodeInvalid, "nothing was imported: cannot parse %s", name)
 	for _, l := range bad {
 		for _, e := range l.Errors {
-			p.Errors = append(p.Errors, api.FieldError{Field: strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", "), Message: e.Message})
+			place := strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", ")
+			p.Errors = append(p.Errors, api.FieldError{Field: place, Message: e.Message})
 		}
 	}
 	return p
@@ -108,26 +114,27 @@ func importParseError(a *cmdutil.App, name string, bad []api.ImportedLine) error
 func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 	var rows [][]any
 	for _, l := range m.Lines {
-		what := slices.Clone(l.Notes)
+		details := slices.Clone(l.Notes)
 		for _, ch := range l.Changes {
-			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, cmdutil.OrDash(ch.From), cmdutil.OrDash(ch.To)))
+			details = append(details, fmt.Sprintf("%s: %s -> %s", ch.Field, cmdutil.OrDash(ch.From), cmdutil.OrDash(ch.To)))
 		}
 		for _, e := range l.Errors {
-			what = append(what, e.Field+": "+e.Message)
+			details = append(details, e.Field+": "+e.Message)
 		}
 		if l.ServerUUID != "" {
-			what = append(what, "matches machine "+l.ServerUUID)
+			details = append(details, "matches machine "+l.ServerUUID)
 		}
-		rows = append(rows, []any{l.Line, l.Name, display.Import(l.Outcome), cmdutil.Plain(strings.Join(what, "; "))})
+		rows = append(rows, []any{l.Line, l.Name, display.Import(l.Outcome), cmdutil.Plain(strings.Join(details, "; "))})
 	}
 	a.PrintTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
-	sum := display.ImportSummary(m)
+	summary := display.ImportSummary(m)
 	if m.DryRun {
-		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", m.Refused())
+		summary += fmt.Sprintf(", %d rejected; dry run: nothing was changed", m.Refused())
 	}
-	fmt.Fprintln(a.Stderr, sum)
+	fmt.Fprintln(a.Stderr, summary)
 }
 
+// printExpected prints the imported rows. titles maps the UUIDs of registered machines to their names.
 func printExpected(a *cmdutil.App, xs []api.ExpectedMachine, titles map[string]string) error {
 	return cmdutil.List[api.ExpectedMachine]{
 		Columns: []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "IMPORTED", "SEEN"},

@@ -8,7 +8,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,7 +23,7 @@ import (
 
 func machineInventory(a *cmdutil.App) *cobra.Command {
 	var history, diff, profile bool
-	var numbers [2]int64
+	var numbers [2]int64 // the arguments FROM and TO; zero selects the last two collections
 	c := &cobra.Command{
 		Use:   "inventory MACHINE [FROM TO]",
 		Short: "Show a node's hardware, its changes, or the system profile",
@@ -57,8 +56,8 @@ status of the node's pool, and the facts that file templates can use.`,
 				return cmdutil.Usagef("collection numbers require --diff")
 			}
 			for i, word := range args[1:] {
-				n, err := strconv.ParseInt(word, 10, 64)
-				if err != nil || n < 1 || n > cmdutil.MaxSeq {
+				n, err := cmdutil.ParseInt(word, 1, cmdutil.MaxSeq)
+				if err != nil {
 					return cmdutil.Usagef("%q is not a collection number (see muster machine inventory %s --history)", word, args[0])
 				}
 				numbers[i] = n
@@ -98,10 +97,14 @@ status of the node's pool, and the facts that file templates can use.`,
 // UUID.
 func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	m, err := find.Machine(ctx, f, ref)
-	if err == nil && m.NodeID == "" && m.ServerUUID == "" {
-		err = find.Lacking(ctx, f, m.MachineView, api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name))
+	if err != nil {
+		return "", err
 	}
-	return cmp.Or(m.NodeID, m.ServerUUID), err
+	if m.NodeID == "" && m.ServerUUID == "" {
+		missing := api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name)
+		return "", find.Lacking(ctx, f, m.MachineView, missing)
+	}
+	return cmp.Or(m.NodeID, m.ServerUUID), nil
 }
 
 func printCollections(a *cmdutil.App, cs []api.Collection) error {
@@ -115,24 +118,34 @@ func printCollections(a *cmdutil.App, cs []api.Collection) error {
 
 func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	h := c.Hardware
-	a.PrintFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.RelativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
-		"product", strings.TrimSpace(h.Vendor+" "+h.Product), "serial", h.Serial,
+	a.PrintFields(w,
+		"collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.RelativeTime(&c.CollectedAt)),
+		"machine", c.ServerUUID,
+		"product", strings.TrimSpace(h.Vendor+" "+h.Product),
+		"serial", h.Serial,
 		"firmware", strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date),
-		"BMC firmware", h.BMCFirmware, "secure boot", h.BIOS.SecureBoot, "memory", formatMemory(h.MemoryMiB))
+		"BMC firmware", h.BMCFirmware,
+		"secure boot", h.BIOS.SecureBoot,
+		"memory", formatMemory(h.MemoryMiB),
+	)
 	for _, p := range h.CPUs {
-		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), display.CPUSize(p))), " ")))
+		text := fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), display.CPUSize(p))
+		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(text), " ")))
 	}
+
 	var rows [][]any
 	for _, d := range h.DIMMs {
 		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), display.MemorySpeed(d.SpeedMTs), d.Vendor, d.Part,
 			d.Serial})
 	}
 	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "SPEED", "VENDOR", "PART", "SERIAL"}, rows)
+
 	rows = nil
 	for _, d := range h.PCI {
 		rows = append(rows, []any{d.Address, d.Kind, d.Part, d.Driver, display.PCIeLink(d.Link), display.PCIeLink(d.MaxLink)})
 	}
 	a.PrintSection(w, []string{"PCI DEVICE", "KIND", "PART", "DRIVER", "LINK", "BEST LINK"}, rows)
+
 	rows = nil
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
@@ -140,11 +153,14 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 			strings.Join(n.Tags, " "), device, port})
 	}
 	a.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "SPEED", "TAGS", "SWITCH", "PORT"}, rows)
+
 	rows = nil
 	for _, d := range h.Disks {
-		rows = append(rows, []any{d.Path, d.Slot, strings.TrimSpace(d.Vendor + " " + d.Model), d.Serial, display.Size(d.Size), d.Firmware, diskcmd.FormatDiskContents(d.Disk)})
+		rows = append(rows, []any{d.Path, d.Slot, strings.TrimSpace(d.Vendor + " " + d.Model), d.Serial, display.Size(d.Size),
+			d.Firmware, diskcmd.FormatDiskContents(d.Disk)})
 	}
 	a.PrintSection(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
+
 	for _, f := range h.Foreign {
 		a.Warn(w, "%s %s runs on this node and is not managed by muster", f.Kind, f.Name)
 	}
@@ -161,10 +177,10 @@ func formatMemory(mib int64) string {
 }
 
 func printHardwareDiff(a *cmdutil.App, w io.Writer, d api.HardwareDiff) {
-	of := func(c api.Collection) string {
+	describe := func(c api.Collection) string {
 		return fmt.Sprintf("%d (by %s, %s)", c.Number, display.Clean(string(c.Source)), a.RelativeTime(&c.CollectedAt))
 	}
-	fmt.Fprintf(w, "from collection %s to %s\n", of(d.From), of(d.To))
+	fmt.Fprintf(w, "from collection %s to %s\n", describe(d.From), describe(d.To))
 	if d.From.Source != d.To.Source {
 		fmt.Fprintln(w, "the collections have different sources: comparing only the data that both contain")
 	}
@@ -186,35 +202,37 @@ func printHardwareDiff(a *cmdutil.App, w io.Writer, d api.HardwareDiff) {
 	}
 }
 
-func prefixLocation(word, place string) string {
+// prefixLocation returns place after prefix, or "" if the place is unknown.
+func prefixLocation(prefix, place string) string {
 	if place == "" {
 		return ""
 	}
-	return word + display.Clean(place)
+	return prefix + display.Clean(place)
 }
 
-// formatDiskLocation describes the other machine that a disk came from or went to.
+// formatDiskLocation describes the other machine that a disk came from or went to. It returns "" if no
+// other machine has reported the disk.
 func formatDiskLocation(a *cmdutil.App, c api.HardwareChange) string {
-	e := c.OtherLocation
-	if e == nil {
+	other := c.OtherLocation
+	if other == nil {
 		return ""
 	}
-	name := display.Clean(cmp.Or(e.Hostname, e.NodeID, e.ServerUUID))
+	name := display.Clean(cmp.Or(other.Hostname, other.NodeID, other.ServerUUID))
 	switch {
-	case e.Until == nil && c.Change == "removed":
-		return "; it is in " + name + " now" + prefixLocation(", at ", e.Slot)
-	case e.Until == nil:
+	case other.Until == nil && c.Change == "removed":
+		return "; it is in " + name + " now" + prefixLocation(", at ", other.Slot)
+	case other.Until == nil:
 		return "; it was in " + name + ", which has not reported its removal"
 	case c.Change == "removed":
-		return "; it was in " + name + " until " + a.RelativeTime(e.Until)
+		return "; it was in " + name + " until " + a.RelativeTime(other.Until)
 	}
-	return "; it came from " + name + ", where it was until " + a.RelativeTime(e.Until)
+	return "; it came from " + name + ", where it was until " + a.RelativeTime(other.Until)
 }
 
 // completeCollections completes the numbers of the hardware snapshots (inventory
 // collections) of the node given as the first argument.
-func completeCollections(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	id, err := findNodeOrMachine(ctx, f, now.Args[0])
+func completeCollections(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
+	id, err := findNodeOrMachine(ctx, f, request.Args[0])
 	if err != nil {
 		return nil, err
 	}
@@ -231,14 +249,14 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 	}
 	return a.PrintResult(p, func(w io.Writer) {
 		var system inventory.Profile
-		_ = json.Unmarshal(p.Profile.Profile, &system) // an agent may have sent none
+		_ = json.Unmarshal(p.Profile.Profile, &system) // If the agent has sent no profile, system stays empty.
 		pairs := []any{"node", n.Name(), "reported", p.ProfiledAt, "operating system", strings.TrimSpace(system.OS + " " + system.OSVersion),
 			"kernel", system.Kernel}
 		if system.Pool != nil {
 			pairs = append(pairs, "pool", system.Pool.Health(), "scrub", inventory.DescribeScrub(system.Pool.Scrub))
 		}
-		for _, at := range slices.Sorted(maps.Keys(system.DiskScrubs)) {
-			pairs = append(pairs, "scrub", at+": "+inventory.DescribeScrub(system.DiskScrubs[at]))
+		for _, mount := range slices.Sorted(maps.Keys(system.DiskScrubs)) {
+			pairs = append(pairs, "scrub", mount+": "+inventory.DescribeScrub(system.DiskScrubs[mount]))
 		}
 		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
 			pairs = append(pairs, name, p.Facts[name])

@@ -15,13 +15,16 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Settings of "machine logs --setup --follow". A terminal polls more often, to update the
-// elapsed time.
+// These are the settings of "machine logs --setup --follow".
 const (
-	pollInterval  = time.Second
-	watchWait     = 20 * time.Second
-	watchTerminal = time.Second
-	barWidth      = 24
+	// setupLogRetryDelay is the pause between attempts while the control plane is unreachable.
+	setupLogRetryDelay = time.Second
+	// setupLogPollTimeout is how long a request waits for new lines. The timeout on a terminal is
+	// shorter, so that the elapsed time in the progress bar keeps advancing.
+	setupLogPollTimeout         = 20 * time.Second
+	setupLogTerminalPollTimeout = time.Second
+
+	progressBarWidth = 24
 )
 
 // followSetup prints the log of the machine's current or next setup until it ends.
@@ -37,14 +40,15 @@ func followSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) e
 	if err := watchSetup(ctx, a, f, r.ServerUUID, attempt); err != nil {
 		return err
 	}
-	if r.State != api.Approved && !a.Structured() { // otherwise the setup had ended before, possibly long ago
+	// If the machine was already approved, its setup may have ended long ago, so it need not be rebooting.
+	if r.State != api.Approved && !a.Structured() {
 		fmt.Fprintln(a.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
 	}
 	return nil
 }
 
-// attemptToWatch returns the attempt number of the running or completed setup, or
-// waits for the next one to be approved.
+// attemptToWatch returns the attempt number of the machine's running or completed setup. If the machine
+// awaits setup, it first waits until an operator approves a setup.
 func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Registration) (int64, error) {
 	switch r.State {
 	case api.SettingUp:
@@ -55,25 +59,29 @@ func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regi
 		}
 	case api.AwaitingSetup:
 		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", find.Argument(ctx, f, r))
-		before, away := r.SetupAttempt, ""
+		previousAttempt := r.SetupAttempt
+		printedReason := ""
 		err := a.Await(ctx, func(ctx context.Context) (string, error) {
-			now, err := f.Registration(ctx, r.ServerUUID)
+			current, err := f.Registration(ctx, r.ServerUUID)
 			switch {
 			case err == nil:
-				r = now
+				r = current
 			case !cmdutil.IsTransient(err):
 				return "", err
 			}
-			if r.State != api.AwaitingSetup || r.SetupAttempt != before {
+			if r.State != api.AwaitingSetup || r.SetupAttempt != previousAttempt {
 				return "", nil
 			}
-			away = printConnectivityChange(a, r.DisconnectReason, away)
+			if r.DisconnectReason != printedReason {
+				printConnectivity(a, r.DisconnectReason)
+				printedReason = r.DisconnectReason
+			}
 			return "approval", nil
 		})
 		if err != nil {
 			return 0, err
 		}
-		if r.SetupAttempt > before {
+		if r.SetupAttempt > previousAttempt {
 			return r.SetupAttempt, nil
 		}
 	}
@@ -82,96 +90,95 @@ func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regi
 	return 0, p
 }
 
-// printConnectivityChange prints a message when a machine disconnects from or
-// reconnects to the boot bus, and returns now.
-func printConnectivityChange(a *cmdutil.App, now, before string) string {
-	switch {
-	case now == before:
-	case now == "":
+// printConnectivity prints that a new machine has lost its connection to its booter or, if
+// disconnectReason is empty, that it has reconnected.
+func printConnectivity(a *cmdutil.App, disconnectReason string) {
+	if disconnectReason == "" {
 		fmt.Fprintln(a.Stderr, "the machine reconnected to the boot bus")
-	default:
-		fmt.Fprintf(a.Stderr, "the machine is disconnected and cannot be approved: %s\n", display.Clean(now))
+		return
 	}
-	return now
+	fmt.Fprintf(a.Stderr, "the machine is disconnected and cannot be approved: %s\n", display.Clean(disconnectReason))
 }
 
-// A setupWatcher displays the progress of one installation.
+// A setupWatcher displays the progress of one setup.
 type setupWatcher struct {
 	*cmdutil.App
 	w          io.Writer
-	barVisible bool // the last line holds a progress bar
-	last       int64
+	barVisible bool  // the terminal's last line holds a progress bar
+	last       int64 // the number of the last log line that was printed
 }
 
 // watchSetup follows one setup until it ends, across control plane restarts.
 func watchSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, uuid string, attempt int64) error {
-	v := &setupWatcher{App: a, w: a.Stdout}
-	defer v.clearBar()
+	s := &setupWatcher{App: a, w: a.Stdout}
+	defer s.clearBar()
 	defer a.BeginStage("waiting for the setup to end")()
-	away := false
+	wasUnreachable := false
 	for {
-		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Attempt: attempt, After: v.last, Wait: v.pollTimeout()})
+		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Attempt: attempt, After: s.last, Wait: s.pollTimeout()})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && cmdutil.IsTransient(err):
-			if !away {
-				v.clearBar()
+		case cmdutil.IsTransient(err):
+			if !wasUnreachable {
+				s.clearBar()
 				fmt.Fprintf(a.Stderr, "control plane unreachable; setup continues, and watching resumes when it is back (%v)\n", err)
 			}
-			away = true
-			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
+			wasUnreachable = true
+			if err := ctxtime.Sleep(ctx, setupLogRetryDelay); err != nil {
 				return err
 			}
 			continue
 		case err != nil:
 			return err
 		}
-		away = false
-		if err := v.update(l); err != nil {
+		wasUnreachable = false
+		if err := s.update(l); err != nil {
 			return err
 		}
 		if l.Outcome != api.InstallRunning {
-			return v.printOutcome(ctx, f, l)
+			return s.printOutcome(ctx, f, l)
 		}
 	}
 }
 
-func (v *setupWatcher) pollTimeout() time.Duration {
-	if v.Terminal && !v.Structured() {
-		return watchTerminal
+func (s *setupWatcher) pollTimeout() time.Duration {
+	if s.Terminal && !s.Structured() {
+		return setupLogTerminalPollTimeout
 	}
-	return watchWait
+	return setupLogPollTimeout
 }
 
-func (v *setupWatcher) update(l api.InstallLog) error {
-	if v.Structured() {
+// update prints the new lines in l. On a terminal, it also redraws the progress bar below them.
+func (s *setupWatcher) update(l api.InstallLog) error {
+	if s.Structured() {
 		for _, line := range l.Lines {
-			if err := v.WriteStreamItem(v.w, line); err != nil {
+			if err := s.WriteStreamItem(s.w, line); err != nil {
 				return err
 			}
-			v.last = line.N
+			s.last = line.N
 		}
 		return nil
 	}
-	v.clearBar()
-	v.printLines(l)
-	if v.Terminal && l.Outcome == api.InstallRunning {
-		fmt.Fprint(v.w, v.progressBar(l))
-		v.barVisible = true
+	s.clearBar()
+	s.printLines(l)
+	if s.Terminal && l.Outcome == api.InstallRunning {
+		fmt.Fprint(s.w, s.progressBar(l))
+		s.barVisible = true
 	}
 	return nil
 }
 
-func (v *setupWatcher) printLines(l api.InstallLog) {
+// printLines prints the lines of l, and marks each gap where the control plane has dropped lines.
+func (s *setupWatcher) printLines(l api.InstallLog) {
 	for _, line := range l.Lines {
-		if line.N > v.last+1 {
-			fmt.Fprintln(v.w, v.Colorize(cmdutil.Dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-v.last-1, "line"))))
+		if line.N > s.last+1 {
+			fmt.Fprintln(s.w, s.Colorize(cmdutil.Dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-s.last-1, "line"))))
 		}
-		v.last = line.N
-		fmt.Fprintln(v.w, formatLogLine(v.App, line))
+		s.last = line.N
+		fmt.Fprintln(s.w, formatLogLine(s.App, line))
 	}
-	v.last = max(v.last, l.Last)
+	s.last = max(s.last, l.Last)
 }
 
 // formatLogLine formats a log line: a step with its percentage, or indented script
@@ -181,41 +188,46 @@ func formatLogLine(a *cmdutil.App, l api.InstallLine) string {
 	if l.Step == "" {
 		return fmt.Sprintf("%s        %s", a.Colorize(cmdutil.Dim, at), display.Clean(l.Text))
 	}
-	paint := cmdutil.Bold
+	style := cmdutil.Bold
 	switch l.Step {
 	case "failed":
-		paint = cmdutil.Red
+		style = cmdutil.Red
 	case "complete":
-		paint = cmdutil.Green
+		style = cmdutil.Green
 	}
-	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.Colorize(cmdutil.Dim, at), l.Percent, a.Colorize(paint, fmt.Sprintf("%-10s", l.Step)), display.Clean(l.Text)), " ")
+	step := a.Colorize(style, fmt.Sprintf("%-10s", l.Step))
+	line := fmt.Sprintf("%s  %3d%%  %s  %s", a.Colorize(cmdutil.Dim, at), l.Percent, step, display.Clean(l.Text))
+	return strings.TrimRight(line, " ")
 }
 
-func (v *setupWatcher) progressBar(l api.InstallLog) string {
-	full := l.Percent * barWidth / 100
-	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", v.Colorize(cmdutil.Green, strings.Repeat("#", full)), strings.Repeat("-", barWidth-full), l.Percent,
-		display.Clean(l.Step), v.Colorize(cmdutil.Dim, display.ShortDuration(v.Now().Sub(l.StartedAt))))
+func (s *setupWatcher) progressBar(l api.InstallLog) string {
+	filled := l.Percent * progressBarWidth / 100
+	done := s.Colorize(cmdutil.Green, strings.Repeat("#", filled))
+	remaining := strings.Repeat("-", progressBarWidth-filled)
+	elapsed := s.Colorize(cmdutil.Dim, display.ShortDuration(s.Now().Sub(l.StartedAt)))
+	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", done, remaining, l.Percent, display.Clean(l.Step), elapsed)
 }
 
 // clearBar erases the progress bar.
-func (v *setupWatcher) clearBar() {
-	if v.barVisible {
-		fmt.Fprint(v.w, "\r\x1b[K")
-		v.barVisible = false
+func (s *setupWatcher) clearBar() {
+	if s.barVisible {
+		fmt.Fprint(s.w, "\r\x1b[K")
+		s.barVisible = false
 	}
 }
 
-func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.InstallLog) error {
-	if v.Structured() {
-		l.Lines = []api.InstallLine{}
-		if err := v.WriteStreamItem(v.w, l); err != nil {
+// printOutcome prints the result of a setup that has ended, and returns an error unless it succeeded.
+func (s *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.InstallLog) error {
+	if s.Structured() {
+		l.Lines = []api.InstallLine{} // update has already printed the lines.
+		if err := s.WriteStreamItem(s.w, l); err != nil {
 			return err
 		}
 	}
 	if l.Outcome == api.InstallComplete {
-		if !v.Structured() {
+		if !s.Structured() {
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
-				printRegistrationResult(v.w, r, "approved")
+				printRegistrationResult(s.w, r, "approved")
 			}
 		}
 		return nil
@@ -226,17 +238,19 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 	)
 }
 
-// showSetupLog prints the log of one setup, and fails if that setup did.
+// showSetupLog prints the log of one setup, and returns an error if that setup failed.
 func showSetupLog(ctx context.Context, a *cmdutil.App, f api.Fleet, q api.InstallQuery) error {
 	l, err := f.InstallLog(ctx, q)
 	if err != nil {
 		return err
 	}
-	err = a.PrintResult(l, func(w io.Writer) { printInstallLog(a, w, l) })
-	if err == nil && l.Outcome == api.InstallFailed {
+	if err := a.PrintResult(l, func(w io.Writer) { printInstallLog(a, w, l) }); err != nil {
+		return err
+	}
+	if l.Outcome == api.InstallFailed {
 		return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, cmp.Or(l.Reason, "no reason given"))
 	}
-	return err
+	return nil
 }
 
 func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {

@@ -86,8 +86,8 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
 			}
 			agent := formatLink(a, node)
-			if v.Status == api.StatusDisconnected { // the status says it, and SEEN since when
-				agent = "-"
+			if v.Status == api.StatusDisconnected {
+				agent = "-" // The STATUS and SEEN columns already show this.
 			}
 			return []any{
 				v.Name, v.Serial, statusLabel(v), v.Address, cmp.Or(v.RunningImage, v.Image), agent, v.LastSeen,
@@ -100,23 +100,25 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 	}.Print(a, views)
 }
 
-// formatHealth returns text such as "3/3" or "2/3, apply failed". It omits a problem that the
-// status or the agent's connection already shows.
+// formatHealth returns a machine's HEALTH cell: the number of healthy placements and the most urgent
+// problem, as in "2/3, apply failed". It omits a problem that the STATUS or AGENT column already shows.
 func formatHealth(a *cmdutil.App, v api.MachineView) cmdutil.Styled {
 	var parts []string
 	var style cmdutil.Style
 	switch {
 	case v.LastLinked.IsZero(), v.Placements == 0:
+		// The agent has never connected, or there is nothing to count.
 	case !v.Connected:
 		parts, style = []string{"unknown"}, cmdutil.Yellow
-	case v.HealthyPlacements < v.Placements:
-		style = cmdutil.Yellow
-		fallthrough
 	default:
 		parts = []string{fmt.Sprintf("%d/%d", v.HealthyPlacements, v.Placements)}
+		if v.HealthyPlacements < v.Placements {
+			style = cmdutil.Yellow
+		}
 	}
 	if x := v.Attention; x != nil && !display.StatusShows(v, x.Kind) {
-		parts, style = append(parts, strings.ReplaceAll(string(x.Kind), "_", " ")), cmdutil.Red
+		parts = append(parts, strings.ReplaceAll(string(x.Kind), "_", " "))
+		style = cmdutil.Red
 	}
 	return a.Colorize(style, cmp.Or(strings.Join(parts, ", "), "-"))
 }
@@ -159,8 +161,8 @@ func formatLink(a *cmdutil.App, n api.Node) cmdutil.Styled {
 	return a.Colorize(cmdutil.Red, "disconnected "+display.ShortDuration(a.Now().Sub(l.LastLinked)))
 }
 
-// formatNodePolicy returns a node's policy for display. It hides "expunged" if the machine has no
-// tombstone: forgetting a machine and a factory reset set that policy too.
+// formatNodePolicy returns a node's policy for display. "machine forget" and a factory reset also set the
+// policy "expunged", so it shows that policy only if the machine has the tombstone of a real expunge.
 func formatNodePolicy(n api.Node, hasTombstone bool) string {
 	if n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged && !hasTombstone {
 		return "-"

@@ -12,17 +12,21 @@ import (
 
 // Machine returns the command "muster machine".
 func Machine(a *cmdutil.App) *cobra.Command {
+	// node makes the shell complete a command's MACHINE argument with nodes only.
 	node := func(c *cobra.Command) *cobra.Command { return a.Complete(c, cmdutil.CompleteNodes, "MACHINE") }
-	each := func(r find.Record, c *cobra.Command, own ...string) *cobra.Command {
-		return a.WithTargets(c, "MACHINE", r.Finder(), own...)
+	// each lets a command take several machines or a selector, and runs it for the record r of each.
+	each := func(r find.Record, c *cobra.Command, singleTargetFlags ...string) *cobra.Command {
+		return a.WithTargets(c, "MACHINE", r.Finder(), singleTargetFlags...)
 	}
 	nodes := func(c *cobra.Command) *cobra.Command { return node(each(find.Nodes, c)) }
-	// These commands are for nodes that have left, which no selector matches.
+	// formerNodes is like nodes, without --selector, because a selector matches no node that has left.
 	formerNodes := func(c *cobra.Command) *cobra.Command {
 		return node(a.WithTargets(c, "MACHINE", cmdutil.Finder{ByName: find.Nodes.Finder().ByName}))
 	}
+
 	config := cmdutil.Group("config", "Set a node's own resources, and see how they were applied", "",
-		nodes(configcmd.Declare(a)), node(configcmd.Declaration(a)), nodes(configcmd.Report(a)), node(configcmd.Owned(a)), nodes(configcmd.Resolve(a)))
+		nodes(configcmd.Declare(a)), node(configcmd.Declaration(a)), nodes(configcmd.Report(a)),
+		node(configcmd.Owned(a)), nodes(configcmd.Resolve(a)))
 	credential := cmdutil.Group("credential", "Manage a node's keys, tickets and accounts at providers", "",
 		nodes(credentialGrant(a)), node(credentialLs(a)), nodes(credentialRevoke(a)), nodes(credentialRekey(a)), credentialTicket(a))
 	c := cmdutil.Group("machine", "Approve, inspect, maintain and remove servers", machineLong)

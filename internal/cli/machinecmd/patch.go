@@ -101,7 +101,8 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	})
 }
 
-// printSelectedUpdates lists what req selects on its first nodes, by their last reports. The rollout looks again.
+// printSelectedUpdates lists the updates that req would install on each node, for up to cmdutil.MaxRows
+// nodes. It relies on the nodes' last reports, so the rollout itself may find newer updates.
 func printSelectedUpdates(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet, req api.PatchRequest) {
 	var rows [][]any
 	for _, id := range req.NodeIDs[:min(len(req.NodeIDs), cmdutil.MaxRows)] {

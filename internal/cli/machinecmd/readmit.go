@@ -26,7 +26,9 @@ Exits with code 6 if the machine is not expunged.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enroll --again`); to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot enable MAC`, then reboot it",
+			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enroll --again`); "+
+				"to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot enable MAC`, "+
+				"then reboot it",
 				uuid)
 		}),
 	}

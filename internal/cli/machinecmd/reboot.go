@@ -72,12 +72,13 @@ first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 	f := c.Flags()
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	f.StringVar(&image, "image", "", "name or digest of the image to boot (default: each node's assigned image)")
-	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
+	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour,
+		"how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
 	return c
 }
 
-// describeNodes returns the IDs of nodes, and how a message names them.
+// describeNodes returns the IDs of nodes, and a phrase for messages, such as "node web1" or "3 nodes".
 func describeNodes(nodes []api.Node) (ids []string, subject string) {
 	for _, n := range nodes {
 		ids = append(ids, n.ID)
@@ -91,12 +92,13 @@ func describeNodes(nodes []api.Node) (ids []string, subject string) {
 // A nodesRequest sends a command's request for the nodes with the given IDs.
 type nodesRequest func(ctx context.Context, ids []string) error
 
-// leaveOutUnable returns the nodes for which a dry run of request is not refused, and warns about the
-// others. It fails if none is left. Any other error is left to the real request.
+// leaveOutUnable uses dry runs of request to find the nodes that the control plane would refuse. It warns
+// about those nodes and returns the rest, or fails if no node is left. It ignores errors that are not
+// about a particular node, because the real request reports them.
 func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, request nodesRequest) ([]api.Node, error) {
 	ids, _ := describeNodes(nodes)
-	all, _ := api.LeaveOutUnable(ids, func(ids []string) error { return request(api.WithDryRun(ctx), ids) })
-	for _, unable := range all {
+	refused, _ := api.LeaveOutUnable(ids, func(ids []string) error { return request(api.WithDryRun(ctx), ids) })
+	for _, unable := range refused {
 		nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.ID == unable.NodeID })
 		if len(nodes) == 0 {
 			return nil, api.Problemf(api.CodeConflict, "%s", unable.Detail)
@@ -106,8 +108,10 @@ func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, reque
 	return nodes, nil
 }
 
-// findRebootNodes returns the named nodes, or those matches of selector that can begin the request.
-func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string, request nodesRequest) (nodes []api.Node, err error) {
+// findRebootNodes returns the nodes to reboot or patch: those with the given names, or those that match
+// selector. It leaves out any match of the selector for which the control plane would refuse request.
+func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string,
+	request nodesRequest) (nodes []api.Node, err error) {
 	if selector != "" {
 		matches, err := a.SelectTargets(c, "MACHINE", selector, find.Nodes.Finder().BySelector)
 		if err != nil {

@@ -63,22 +63,28 @@ func (o *remover) checkArgs(c *cobra.Command, args []string) error {
 	return nil
 }
 
+// run confirms and requests the removal of one node. was is the node before the removal.
 func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err error) {
-	ctx, r, change := c.Context(), o.request, o.describe(c.Context(), f, was)
+	ctx := c.Context()
+	r := o.request // a copy, because run is called for each of several nodes
+	change := o.describe(ctx, f, was)
 	if o.erase {
 		if r.Erase, err = planMachineErasure(ctx, o.App, f, was, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
 			return err
 		}
 	}
-	kept, err := o.keptErasure(ctx, f, was)
+	earlierErasure, err := o.describeEarlierErasure(ctx, f, was)
 	if err != nil {
 		return err
-	} else if kept != "" {
-		change.Warning += "; " + kept
 	}
-	if !o.erase && !c.Flags().Changed("keep-boot-records") { // repeating a removal keeps its choice
+	if earlierErasure != "" {
+		change.Warning += "; " + earlierErasure
+	}
+	// If a removal is repeated without --keep-boot-records, the choice of the earlier removal stays.
+	if !o.erase && !c.Flags().Changed("keep-boot-records") {
 		r.KeepBootRecords = was.KeepBootRecords
 	}
+
 	n, err := cmdutil.Perform(o.App, c, &change, func(ctx context.Context) (api.Node, error) {
 		return f.RemoveNode(ctx, was.ID, r)
 	})
@@ -88,6 +94,7 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	if err := modulecmd.AbandonForRemoval(ctx, o.App, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
 		return err
 	}
+
 	conditions := []cmdutil.Condition{nodeReachesPolicy(f, &n)}
 	if o.erase {
 		conditions = append(conditions, machineIsErased(o.App, f, &api.NodeDetail{Node: n}))
@@ -101,20 +108,24 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 		printKeptBootRecords(w, n)
 		if o.erase {
 			fmt.Fprintln(w, "its machine will then be erased and powered off")
-		} else if kept != "" {
-			fmt.Fprintln(w, kept)
+		} else if earlierErasure != "" {
+			fmt.Fprintln(w, earlierErasure)
 		}
 	})
 }
 
-// keptErasure describes the erasure that an earlier removal of n approved and this one leaves in place, if any.
-func (o *remover) keptErasure(ctx context.Context, f cmdutil.Fleet, n api.Node) (string, error) {
+// describeEarlierErasure returns a warning if an earlier removal of n has approved an erasure, which stays
+// in effect although this command lacks --erase. Otherwise it returns "".
+func (o *remover) describeEarlierErasure(ctx context.Context, f cmdutil.Fleet, n api.Node) (string, error) {
 	if o.erase || n.Policy != api.PolicyGracefulRemove {
 		return "", nil
 	}
 	d, err := f.Node(ctx, n.ID)
-	if err != nil || !d.Erasure.IsOpen() {
+	if err != nil {
 		return "", err
+	}
+	if !d.Erasure.IsOpen() {
+		return "", nil
 	}
 	text := "its disks will still be erased, as approved earlier"
 	if n.State != api.NodeDecommissioned {
@@ -123,14 +134,20 @@ func (o *remover) keptErasure(ctx context.Context, f cmdutil.Fleet, n api.Node) 
 	return text, nil
 }
 
-// describe returns the removal of n, without its erasure.
+// describe returns the Change that describes the removal of n. It does not cover --erase.
 func (o *remover) describe(ctx context.Context, f cmdutil.Fleet, n api.Node) cmdutil.Change {
-	change := cmdutil.Change{Action: "remove node " + n.Title(), Warning: "the node will leave the fleet as soon as it has no placements",
-		Releases: api.ReleaseDataRequest{Node: n.ID}, Forced: o.request.Force, InTurn: true}
-	if !o.Flags.Yes || o.Flags.Serial != "" { // only --erase needs --serial
+	change := cmdutil.Change{
+		Action:   "remove node " + n.Title(),
+		Warning:  "the node will leave the fleet as soon as it has no placements",
+		Releases: api.ReleaseDataRequest{Node: n.ID},
+		Forced:   o.request.Force,
+		InTurn:   true,
+	}
+	// The prompt asks for the serial number. With --yes, --serial is checked if given, but not required.
+	if !o.Flags.Yes || o.Flags.Serial != "" {
 		change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	}
-	// Only used for the warning, and many nodes have no declaration.
+	// An error is ignored, because it only costs a warning, and many nodes have no declaration at all.
 	if d, _ := f.Declaration(ctx, n.ID); len(d.OwnResources()) > 0 && n.State != api.NodeDecommissioned {
 		change.Warning += "; first, " + explain.OwnRemoval
 	}

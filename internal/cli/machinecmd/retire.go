@@ -33,8 +33,11 @@ Requires confirmation of the machine's serial number.`,
   muster machine retire 8CX2P53 --yes --serial 8CX2P53`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			change := cmdutil.Change{Action: "retire node " + n.Title(), Warning: "the node's configuration will be undone and it will leave the fleet",
-				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)}
+			change := cmdutil.Change{
+				Action:   "retire node " + n.Title(),
+				Warning:  "the node's configuration will be undone and it will leave the fleet",
+				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname),
+			}
 			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
 			if err := a.ConfirmChange(c, change); err != nil {
 				return err

@@ -30,9 +30,10 @@ type settingFlags struct {
 // A settingsRequest is the request of "machine set" for one machine, and its description.
 type settingsRequest struct {
 	api.MachineChange
-	actions, results []string // one for each setting
+	actions, results []string // for each setting: what the prompt asks, and what is printed afterwards
 }
 
+// describe records the texts for one setting that the request changes.
 func (r *settingsRequest) describe(action, result string) {
 	r.actions, r.results = append(r.actions, action), append(r.results, result)
 }
@@ -87,7 +88,7 @@ and deleted when the machine is reset, forgotten or expunged.`,
 	cmdutil.FlagExcludes(c, "root-password", "root-password-hash", "no-root-password")
 	cmdutil.FlagExcludes(c, "root-password-hash", "no-root-password")
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
-		if o.name == "" && o.ownership == "" && !c.Flags().Changed("note") && !reservesCapacity(c) && !o.changesPassword() {
+		if !o.changesNode(c) && !o.changesRegistration() && !c.Flags().Changed("note") {
 			return cmdutil.Usagef("nothing to set: specify at least one flag")
 		}
 		return nil
@@ -103,13 +104,22 @@ func (o *settingFlags) changesPassword() bool {
 	return o.askPassword || o.readPasswordHash || o.noPassword
 }
 
+// changesNode reports whether the flags change a setting that only a node has.
+func (o *settingFlags) changesNode(c *cobra.Command) bool { return o.name != "" || reservesCapacity(c) }
+
+// changesRegistration reports whether the flags change a setting that only a registered machine has.
+func (o *settingFlags) changesRegistration() bool { return o.changesPassword() || o.ownership != "" }
+
+// apply changes the settings of the machine m in one request, and prints the results.
 func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) error {
 	switch {
-	case (o.name != "" || reservesCapacity(c)) && m.Node == nil:
+	case o.changesNode(c) && m.Node == nil:
 		return api.Problemf(api.CodeConflict, "machine %s is not a node yet, so it has no name or capacity to set", m.Name)
-	case (o.changesPassword() || o.ownership != "") && m.ServerUUID == "", c.Flags().Changed("note") && m.MachineID == "":
+	case o.changesRegistration() && m.ServerUUID == "", c.Flags().Changed("note") && m.MachineID == "":
 		return api.Problemf(api.CodeConflict, "machine %s has not registered, so it has no such setting yet", m.Name)
 	}
+
+	// Only a new name can restart placements, and only setOwnership can call for a prompt.
 	change := cmdutil.Change{Harmless: true, DisturbsNothing: o.name == ""}
 	r := settingsRequest{MachineChange: api.MachineChange{IDs: []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}}}
 	if o.name != "" {
@@ -132,12 +142,14 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 		r.setOwnership(m, was, o.ownership, &change)
 	}
 	if o.changesPassword() {
-		// This precedes every other prompt, because those echo a wrong answer.
+		// Read the password before any other prompt. Otherwise that prompt could take a piped password as
+		// its answer, and print it in an error.
 		if err := o.readPassword(c.Context(), a, m); err != nil {
 			return err
 		}
 		r.setPassword(m, o)
 	}
+
 	change.Action = strings.Join(r.actions, ", and ")
 	send := func(ctx context.Context) error { return cmdutil.ErrorOf(f.ChangeMachines(ctx, r.MachineChange)) }
 	if err := a.Send(c, change, send); err != nil {
@@ -183,7 +195,8 @@ func (o *settingFlags) reservoirChange(c *cobra.Command) (r api.ReservoirChange)
 	return r
 }
 
-// setOwnership makes change ask first if the machine stops belonging to the fleet.
+// setOwnership adds a change of ownership to the request. was has the machine's present ownership and BMC.
+// If the machine stops belonging to the fleet, setOwnership makes change ask for confirmation.
 func (r *settingsRequest) setOwnership(m api.MachineDetail, was api.MachinePower, to api.Ownership, change *cmdutil.Change) {
 	word := string(to)
 	if to == api.FleetOwned {
@@ -201,11 +214,13 @@ func (r *settingsRequest) setOwnership(m api.MachineDetail, was api.MachinePower
 	r.describe("mark machine "+m.Name+" as "+word, result)
 }
 
-// readPassword reads the root password, unless an earlier machine has needed it.
+// readPassword reads the new root password or its hash into o.password. If the command changes several
+// machines, it reads the password only for the first.
 func (o *settingFlags) readPassword(ctx context.Context, a *cmdutil.App, m api.MachineDetail) (err error) {
 	switch {
 	case o.noPassword, o.password != api.RootPassword{}:
-	case a.Flags.DryRun: // which never prompts
+		// No password is needed, or it has already been read.
+	case a.Flags.DryRun: // A dry run never prompts.
 		o.password.Password = "a stand-in for the dry run"
 	case o.readPasswordHash:
 		o.password.Hash, err = cmdutil.ReadInterruptibly(ctx, func() (string, error) { return cmdutil.ReadLine(a.Stdin) })

@@ -47,7 +47,10 @@ and "expected".`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, findWholeMachine, func(c *cobra.Command, f cmdutil.Fleet, m wholeMachine) error {
 			return a.PrintResult(m, func(w io.Writer) {
-				printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID()), describePolicyChange(c.Context(), f, m.MachineView))
+				power := describeLastPower(c.Context(), a, f, m.PowerID())
+				policyChange := describePolicyChange(c.Context(), f, m.MachineView)
+				printMachine(a, w, m, power, policyChange)
+				// A machine in its first network boot has little to show, so say why.
 				if booting := find.Lacking(c.Context(), f, m.MachineView, nil); booting != nil {
 					cmdutil.PrintLines(a.Stderr, "", "\n"+booting.Error()+"\n"+a.HintFor(booting))
 				}
@@ -56,44 +59,57 @@ and "expected".`,
 	}
 }
 
+// findWholeMachine returns the machine that ref names, and fetches each further record that it has.
 func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMachine, err error) {
-	m.MachineDetail, err = find.Machine(ctx, f, ref)
-	if err == nil && m.RegistrationRecord != nil {
-		*m.RegistrationRecord, err = f.Registration(ctx, m.ServerUUID)
+	if m.MachineDetail, err = find.Machine(ctx, f, ref); err != nil {
+		return m, err
 	}
-	if err == nil && m.RegistrationRecord != nil {
-		var found api.MachineConditions
-		found, err = f.MachineConditions(ctx, m.ServerUUID)
+	if m.RegistrationRecord != nil {
+		if *m.RegistrationRecord, err = f.Registration(ctx, m.ServerUUID); err != nil {
+			return m, err
+		}
+		found, err := f.MachineConditions(ctx, m.ServerUUID)
+		if err != nil {
+			return m, err
+		}
 		m.Conditions = found.Conditions
 	}
-	if err == nil && m.NodeID != "" {
-		m.Node = new(api.NodeDetail)
-		*m.Node, err = f.Node(ctx, m.NodeID)
+	if m.NodeID != "" {
+		node, err := f.Node(ctx, m.NodeID)
+		if err != nil {
+			return m, err
+		}
+		m.Node = &node
 	}
-	if err == nil && m.RegistrationRecord != nil {
-		if b, failure := f.BurnIn(ctx, m.ServerUUID); failure == nil {
-			m.BurnIn = &b
-		} else if !api.IsCode(failure, api.CodeNotFound) {
-			err = failure
+	if m.RegistrationRecord != nil {
+		if burnIn, err := f.BurnIn(ctx, m.ServerUUID); err == nil {
+			m.BurnIn = &burnIn
+		} else if !api.IsCode(err, api.CodeNotFound) {
+			return m, err
 		}
 	}
-	if err == nil && m.Kernel != "" {
-		var s api.NodeSoftware
-		s, err = f.NodeSoftware(ctx, m.NodeID)
-		m.Software = s.SoftwareSummary
+	if m.Kernel != "" { // The node has reported its software.
+		software, err := f.NodeSoftware(ctx, m.NodeID)
+		if err != nil {
+			return m, err
+		}
+		m.Software = software.SoftwareSummary
 	}
-	return m, err
+	return m, nil
 }
 
-// describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
-// or the request fails.
+// describeLastPower describes the power state that was last read from a machine's BMC. It returns "" if
+// the machine has no BMC, or if the request fails.
 func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id string) string {
 	if id == "" {
 		return ""
 	}
 	p, err := f.MachinePower(ctx, id)
+	if err != nil {
+		return ""
+	}
 	switch {
-	case err != nil || p.BMC == nil:
+	case p.BMC == nil:
 		return ""
 	case p.State == api.PowerUnknown:
 		return "unknown (see muster machine power status " + id + ")"
@@ -101,15 +117,30 @@ func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id stri
 	return display.Clean(string(p.State)) + " (observed " + a.RelativeTime(&p.ObservedAt) + ")"
 }
 
+// printMachine prints the output of "machine show". power describes the machine's power state, and
+// policyChange says who cordoned or drained it. Either may be empty.
 func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power, policyChange string) {
-	r, n, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Node), cmdutil.OrZero(v.Identity)
+	registration := cmdutil.OrZero(v.RegistrationRecord)
+	node := cmdutil.OrZero(v.Node)
+	identity := cmdutil.OrZero(v.Identity)
+
+	// Begin with one list of fields from all the records that the machine has.
 	idName, id := "uuid", status.FullID(&v.MachineView)
 	if id != v.UUID {
 		idName = "id"
 	}
-	fields := []any{"name", v.Name, "status", statusLabel(v.MachineView), "why", policyChange, "power", power,
+	fields := []any{
+		"name", v.Name,
+		"status", statusLabel(v.MachineView),
+		"why", policyChange,
+		"power", power,
 		"product", strings.TrimSpace(v.Vendor + " " + v.Product),
-		"serial", v.Serial, idName, id, "mac", strings.Join(v.MACs, ", "), "address", v.Address, "image", cmp.Or(v.RunningImage, v.Image)}
+		"serial", v.Serial,
+		idName, id,
+		"mac", strings.Join(v.MACs, ", "),
+		"address", v.Address,
+		"image", cmp.Or(v.RunningImage, v.Image),
+	}
 	for _, b := range v.BootRecords {
 		if b.Mode == api.RescueMode {
 			fields = append(fields, "next boot", describeBoot(a, b))
@@ -119,13 +150,13 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power, policyChan
 		fields = append(fields, "assigned image", v.Image)
 	}
 	if v.RegistrationRecord != nil {
-		fields = append(fields, registrationFields(a, r)...)
+		fields = append(fields, registrationFields(a, registration)...)
 	}
 	if v.Node != nil {
-		fields = append(fields, nodeFields(a, n)...)
+		fields = append(fields, nodeFields(a, node)...)
 	}
 	if v.NodeState == api.NodeDecommissioned {
-		fields = append(fields, "offered labels", cmdutil.FormatLabels(m.Kept.Labels))
+		fields = append(fields, "offered labels", cmdutil.FormatLabels(identity.Kept.Labels))
 	}
 	if b := v.BurnIn; b != nil {
 		fields = append(fields, "burn-in", burnin.Label(*b).Text+": "+burnin.Summary(*b))
@@ -133,41 +164,47 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power, policyChan
 	if v.Software.ListDigest != "" {
 		fields = append(fields, softwareFields(v.Software)...)
 	}
-	if m.State == api.MachineConflict {
-		fields = append(fields, "conflicts with", m.Incumbent, "source", strings.TrimSpace(m.BootMAC+" "+m.Source),
-			"disks", strings.Join(m.Disks, ", "))
+	if identity.State == api.MachineConflict {
+		fields = append(fields, "conflicts with", identity.Incumbent,
+			"source", strings.TrimSpace(identity.BootMAC+" "+identity.Source),
+			"disks", strings.Join(identity.Disks, ", "))
 	}
 	if a.Output == "wide" {
 		fields = append(fields, recordFields(a, v)...)
 	}
-	a.PrintFields(w, append(fields, "case", m.Case, "reason", m.Reason,
-		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", m.Note)...)
+	a.PrintFields(w, append(fields, "case", identity.Case, "reason", identity.Reason,
+		"conflicting machines", strings.Join(identity.ConflictingMachines, ", "), "seen", v.LastSeen, "note", identity.Note)...)
+
+	// Then print the imported row, any problems, and the tables.
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
-		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
-			"pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
+		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname,
+			"labels", cmdutil.FormatLabels(x.Labels), "pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
 		if x.ServerUUID == "" {
 			fmt.Fprintln(w, "\nits hardware is unchecked until it registers, even if its BMC is confirmed")
 		}
 	}
 	printConditionSummary(a, w, v.Conditions)
-	printInventoryWarnings(a, w, r.Warnings)
-	printTombstone(a, w, cmp.Or(n.Expunged, r.Tombstone))
-	for _, verb := range m.Actions {
-		fmt.Fprintf(w, "muster %s %s\n", lifecycle.Command(lifecycle.Machines, verb), m.ID)
+	printInventoryWarnings(a, w, registration.Warnings)
+	printTombstone(a, w, cmp.Or(node.Expunged, registration.Tombstone))
+	for _, verb := range identity.Actions {
+		fmt.Fprintf(w, "muster %s %s\n", lifecycle.Command(lifecycle.Machines, verb), identity.ID)
 	}
-	printRegistration(a, w, r, status.Argument(&v.MachineView, r.Serial), v.Node == nil || r.State == api.AwaitingSetup || r.State == api.SettingUp)
+	// A node has its own table of disks, so the disks from before its setup matter only for a new setup.
+	showDisks := v.Node == nil || registration.State == api.AwaitingSetup || registration.State == api.SettingUp
+	printRegistration(a, w, registration, status.Argument(&v.MachineView, registration.Serial), showDisks)
 	if v.Node != nil {
-		printNode(a, w, n)
+		printNode(a, w, node)
 	}
 }
 
-// recordFields returns the IDs and states of a machine's records, by their names in the API.
+// recordFields returns the fields that -o wide adds: the IDs and states of a machine's underlying records.
 func recordFields(a *cmdutil.App, v wholeMachine) []any {
 	r, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Identity)
 	var boots []string
 	for _, b := range v.BootRecords {
-		boots = append(boots, string(a.Cell(describeBoot(a, b))+cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))))
+		addresses := cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))
+		boots = append(boots, string(a.Cell(describeBoot(a, b))+addresses))
 	}
 	fields := []any{"machine id", m.ID, "boot", cmdutil.Styled(strings.Join(boots, ", ")), "registration", r.State,
 		"key", cmp.Or(r.BoundKeyID, m.KeyID)}
@@ -203,7 +240,8 @@ func registrationFields(a *cmdutil.App, r api.Registration) []any {
 }
 
 func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
-	if d.State == api.NodeDecommissioned { // these ended with it
+	// The labels and the reserved capacity of a decommissioned node no longer apply.
+	if d.State == api.NodeDecommissioned {
 		d.Labels, d.Reservoir = nil, module.Capacity{}
 	}
 	fields := []any{"created", d.CreatedAt}
@@ -225,8 +263,9 @@ func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.Inventor
 	}
 }
 
-// printRegistration prints what keeps a machine from being approved, and with surveyed its disks.
-func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument string, surveyed bool) {
+// printRegistration prints what keeps a machine from being approved, or how to approve it. With showDisks,
+// it also prints the disks that the machine has reported. argument names the machine in suggested commands.
+func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument string, showDisks bool) {
 	if r.EnrollmentOutcome != nil {
 		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
 	}
@@ -239,14 +278,15 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument
 	if r.State == api.AwaitingSetup && r.SurveyError != "" {
 		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError))
 		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", argument)
-	} else if surveyed && len(r.Disks) > 0 {
+	} else if showDisks && len(r.Disks) > 0 {
 		fmt.Fprintln(w)
 		printDisks(a, w, r.Disks, r.ServerUUID)
 	} else if r.State == api.AwaitingSetup {
 		fmt.Fprintln(w, "its disks have not been surveyed yet, so it cannot be approved")
 	}
 	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
-		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
+		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; "+
+			"it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
 		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", argument)
 	}

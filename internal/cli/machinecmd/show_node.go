@@ -39,29 +39,15 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		a.Warn(w, "%s", explain.DeliveryFailure(*d.DeliveryFailure))
 	}
 	if q := d.Quorum; q != nil {
-		fmt.Fprintln(w, display.Clean(strings.TrimSuffix(fmt.Sprintf("%s: %s; %s", strings.TrimSpace("quorum "+q.Quorum), q.State, q.Detail), "; ")))
+		line := fmt.Sprintf("%s: %s; %s", strings.TrimSpace("quorum "+q.Quorum), q.State, q.Detail)
+		fmt.Fprintln(w, display.Clean(strings.TrimSuffix(line, "; ")))
 	}
 	printNodeClaims(a, w, d)
 	printExpungeSteps(w, d.ExpungeSteps)
 	printErasureSteps(w, d.Erasure)
 	printLoad(a, w, d.Load)
-	if len(d.Disks) > 0 {
-		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
-		rows := make([][]any, len(d.Disks))
-		for i, k := range d.Disks {
-			health := k.Health.Condition
-			if health == api.DiskHealthy && !cmdutil.OrZero(d.Link).Linked {
-				health = api.DiskUnknown
-			}
-			rows[i] = []any{k.Disk.Path, k.Disk.Name(), api.ShortID(k.ID), display.Size(k.Disk.Size), diskcmd.FormatPoolMembership(k),
-				diskcmd.FormatDiskPolicy(k), diskcmd.DiskState(a, k), health, cmdutil.FormatLabels(k.Labels)}
-		}
-		fmt.Fprintln(w)
-		a.PrintTable(w, []string{"DISK", "SERIAL", "ID", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)
-		for _, k := range d.Disks {
-			diskcmd.WarnFailingDisk(a, w, k)
-		}
-	}
+	printNodeDisks(a, w, d)
+
 	rows := make([][]any, len(d.Placements))
 	for i, p := range d.Placements {
 		state := a.Cell(p.State)
@@ -80,12 +66,31 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	for _, v := range d.Moves {
 		fmt.Fprintf(w, "move %s: %s from %s to %s, started %s\n", v.ID, v.Placement, v.From, v.To, a.RelativeTime(&v.StartedAt))
 	}
+
 	for _, x := range d.Foreign {
 		if x.AcknowledgedAt == nil {
 			a.Warn(w, "%s %s runs on this node and is not managed by muster", x.Kind, x.Name)
 			continue
 		}
-		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", display.Clean(x.Kind), display.Clean(x.Name), display.Clean(x.AcknowledgedBy))
+		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n",
+			display.Clean(x.Kind), display.Clean(x.Name), display.Clean(x.AcknowledgedBy))
+	}
+}
+
+// printNodeDisks prints a table of a node's disks, and a warning for each faulty disk.
+func printNodeDisks(a *cmdutil.App, w io.Writer, n api.NodeDetail) {
+	slices.SortStableFunc(n.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
+	rows := cmdutil.Rows(n.Disks, func(d api.NodeDisk) []any {
+		health := d.Health.Condition
+		if health == api.DiskHealthy && !cmdutil.OrZero(n.Link).Linked {
+			health = api.DiskUnknown // The last report of a disconnected node may be out of date.
+		}
+		return []any{d.Disk.Path, d.Disk.Name(), api.ShortID(d.ID), display.Size(d.Disk.Size), diskcmd.FormatPoolMembership(d),
+			diskcmd.FormatDiskPolicy(d), diskcmd.DiskState(a, d), health, cmdutil.FormatLabels(d.Labels)}
+	})
+	a.PrintSection(w, []string{"DISK", "SERIAL", "ID", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)
+	for _, d := range n.Disks {
+		diskcmd.WarnFailingDisk(a, w, d)
 	}
 }
 
@@ -94,6 +99,7 @@ func healthCells(a *cmdutil.App, all []api.PlacementHealth, id string) []any {
 	for _, h := range all {
 		switch {
 		case h.ID != id:
+			continue
 		case h.Unknown != "":
 			return []any{a.Colorize(cmdutil.Yellow, "unknown"), "-"}
 		case !h.Healthy:
@@ -120,14 +126,18 @@ func printLoad(a *cmdutil.App, w io.Writer, l *api.Load) {
 		filesystems = append(filesystems, display.Clean(f.Mount)+" "+usage(f.Usage, display.Size))
 	}
 	fmt.Fprintln(w)
-	a.PrintFields(w, "load", fmt.Sprintf("%.2f, %.2f, %.2f (measured %s)", l.Load1, l.Load5, l.Load15, a.RelativeTime(&l.ObservedAt)),
-		"cpu", fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")), "memory", usage(l.Memory, display.BinarySize),
-		"filesystems", strings.Join(filesystems, ", "), "uptime", display.ShortDuration(time.Duration(l.UptimeSeconds)*time.Second))
+	a.PrintFields(w,
+		"load", fmt.Sprintf("%.2f, %.2f, %.2f (measured %s)", l.Load1, l.Load5, l.Load15, a.RelativeTime(&l.ObservedAt)),
+		"cpu", fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")),
+		"memory", usage(l.Memory, display.BinarySize),
+		"filesystems", strings.Join(filesystems, ", "),
+		"uptime", display.ShortDuration(time.Duration(l.UptimeSeconds)*time.Second),
+	)
 }
 
 func printNodeClaims(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	modulecmd.PrintClaims(a, w, d.Claims)
-	for _, k := range d.Disks {
-		modulecmd.PrintClaims(a, w, k.Claims, k)
+	for _, disk := range d.Disks {
+		modulecmd.PrintClaims(a, w, disk.Claims, disk)
 	}
 }

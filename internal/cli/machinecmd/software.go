@@ -40,7 +40,9 @@ Agents refresh their package lists daily, and on "muster machine config report -
 			if len(args) > 0 && filter != (api.SoftwareFilter{}) {
 				return cmdutil.Usagef("MACHINE cannot be combined with --package or --selector; write -l host=%s", args[0])
 			}
-			if c.Flags().Changed("package") && filter.Package == "" || c.Flags().Changed("below") && filter.Below == "" {
+			isPackageEmpty := c.Flags().Changed("package") && filter.Package == ""
+			isBelowEmpty := c.Flags().Changed("below") && filter.Below == ""
+			if isPackageEmpty || isBelowEmpty {
 				return cmdutil.Usagef("--package and --below cannot be empty")
 			}
 			return cobra.MaximumNArgs(1)(c, args)
@@ -58,7 +60,9 @@ Agents refresh their package lists daily, and on "muster machine config report -
 				return err
 			}
 			slices.SortStableFunc(nodes, func(x, y api.NodeSoftware) int { return strings.Compare(x.Hostname, y.Hostname) })
-			if len(nodes) == 0 && filter.Below != "" { // a misspelled name must not read as "all are up to date"
+			// If no node has an older version, check that any node has the package at all. Otherwise a
+			// misspelled name would suggest that all nodes are up to date.
+			if len(nodes) == 0 && filter.Below != "" {
 				anyVersion := filter
 				anyVersion.Below, anyVersion.Limit = "", 1
 				page, err := f.FleetSoftware(c.Context(), anyVersion)
@@ -123,8 +127,10 @@ func printPackageMatches(a *cmdutil.App, nodes []api.NodeSoftware, f api.Softwar
 	}.Print(a, nodes)
 }
 
+// joinDistinct joins the distinct words in sorted order, and omits the empty word.
 func joinDistinct(words []string, separator string) string {
-	return strings.TrimPrefix(strings.Join(slices.Compact(slices.Sorted(slices.Values(words))), separator), separator)
+	distinct := slices.Compact(slices.Sorted(slices.Values(words)))
+	return strings.TrimPrefix(strings.Join(distinct, separator), separator) // An empty word sorts first.
 }
 
 // softwareFields returns the fields that sum up a node's software.

@@ -48,11 +48,16 @@ accepts, and ssh checks the node's host key as usual.`,
 			if i < 0 {
 				return api.Problemf(api.CodeConflict, "cannot log in to node %s: it has left the fleet", n.Name())
 			}
-			// The node reported the address, so nothing but an IP address may reach ssh. A zone is free text.
+
+			// The address comes from the node, which may be compromised, so pass only a plain IP address to ssh.
+			unusable := cmdutil.WithHint(fmt.Errorf("cannot log in to node %s: it has reported no usable address", n.Name()),
+				"muster machine explain "+n.Ref())
 			address, err := netip.ParseAddr(all[i].Address)
-			if err != nil || address.Zone() != "" {
-				return cmdutil.WithHint(fmt.Errorf("cannot log in to node %s: it has reported no usable address", n.Name()),
-					"muster machine explain "+n.Ref())
+			if err != nil {
+				return unusable
+			}
+			if address.Zone() != "" { // An IPv6 zone can contain any text.
+				return unusable
 			}
 			return a.Exec("ssh", append([]string{"-l", user, address.String()}, args[1:]...)...)
 		}),

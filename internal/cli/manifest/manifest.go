@@ -28,15 +28,15 @@ type Set struct {
 	defined map[string]source // by kind and name
 }
 
-// A source is the text of one object.
+// A source records where in a file one object is defined.
 type source struct {
 	file   string
 	node   *yaml.Node
-	prefix string // the key that the object is nested under, if any
-	read   module.SourceReader
+	prefix string              // the key that the object is nested under, if any
+	read   module.SourceReader // reads the files that a module refers to; may be nil
 }
 
-// locate returns errs, whose fields are relative to the object, each as "FILE:LINE: FIELD".
+// locate rewrites the field of each error, which is a path within the object, as "FILE:LINE: FIELD".
 func (s source) locate(errs ...resource.FieldError) []api.FieldError {
 	for i, e := range errs {
 		errs[i].Field = strictjson.Join(s.prefix, e.Field)
@@ -71,6 +71,7 @@ func (s *Set) AddWithSources(file string, text []byte, read module.SourceReader)
 	return len(documents)
 }
 
+// addDocument adds the object in one document to s. The document's top-level keys decide its kind.
 func (s *Set) addDocument(at source) {
 	text, err := resource.NodeToJSON(at.node)
 	if err != nil {
@@ -95,14 +96,16 @@ func (s *Set) addDocument(at source) {
 		ok := s.decode(at, text, &d)
 		at.prefix = string(api.ObjectBootPolicy)
 		policy, _ := fields[at.prefix].(map[string]any)
-		// No default for these two would be safe at every site.
+		// These two settings are required, because no default for them would be safe at every site.
 		if ok && s.require(at, policy, "auto_enroll", "answer_only_pxe") && s.define(at, "the boot policy") {
-			s.sources[at.prefix], s.BootPolicy = at, &d.BootPolicy
+			s.sources[at.prefix] = at
+			s.BootPolicy = &d.BootPolicy
 		}
 	case has(api.ObjectExpectedMachine):
 		var d ExpectedMachineDocument
 		if s.decode(at, text, &d) {
-			at.prefix, d.Machine.Line = string(api.ObjectExpectedMachine), at.node.Line
+			at.prefix = string(api.ObjectExpectedMachine)
+			d.Machine.Line = at.node.Line
 			s.sources[fmt.Sprintf("expected_machines[%d]", len(s.ExpectedMachines))] = at
 			s.ExpectedMachines = append(s.ExpectedMachines, d.Machine)
 		}
@@ -123,20 +126,22 @@ type ExpectedMachineDocument struct {
 
 func (s *Set) addModule(at source, text []byte) {
 	m, errs := shipped.Decode(text, at.read)
-	if s.report(at, errs...); s.define(at, "module "+m.Name) {
+	s.report(at, errs...)
+	if s.define(at, "module "+m.Name) {
 		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
 		s.Modules = append(s.Modules, m)
 	}
 }
 
-// decode stores JSON text in the value that into points to, and reports whether it fits.
+// decode unmarshals JSON text into the value that into points to. It adds any errors to s.Errors, and
+// reports whether there were none.
 func (s *Set) decode(at source, text []byte, into any) bool {
 	errs, _ := resource.Decode(text, into)
 	s.report(at, errs...)
 	return len(errs) == 0
 }
 
-// require reports whether fields has a value for each of names.
+// require reports whether fields has a value for each of names, and adds an error for each missing value.
 func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 	before := len(s.Errors)
 	for _, name := range names {
@@ -147,7 +152,8 @@ func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 	return len(s.Errors) == before
 }
 
-// define reports whether this is the first definition of the named object.
+// define records that the named object is defined at the given source. If the object already has a
+// definition, it adds an error and returns false.
 func (s *Set) define(at source, name string) bool {
 	if first, found := s.defined[name]; found {
 		s.reportf(at, "", "%s is already defined at %s:%d", name, first.file, first.node.Line)

@@ -10,8 +10,8 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// splitDocuments returns the documents in text that are not empty. After an error, it
-// returns those that came before it.
+// splitDocuments parses text as a sequence of JSON values or else as a YAML stream, and returns the
+// documents that are not empty. With a YAML syntax error, it also returns the documents before the error.
 func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
 	if documents, err := resource.JSONToNodes(text); err == nil {
 		if err := checkText(text); err != nil {
@@ -19,7 +19,8 @@ func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
 		}
 		return documents, nil
 	}
-	for in := yaml.NewDecoder(bytes.NewReader(text)); ; {
+	in := yaml.NewDecoder(bytes.NewReader(text))
+	for {
 		var document yaml.Node
 		if err := in.Decode(&document); err == io.EOF {
 			return documents, nil
@@ -32,9 +33,12 @@ func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
 	}
 }
 
-// checkText refuses the strings in a sequence of JSON values that JSONToNodes has repaired.
+// checkText returns an error if a sequence of JSON values has a malformed string, such as one with invalid
+// UTF-8. resource.JSONToNodes silently repairs such strings.
 func checkText(text []byte) error {
-	for in := strictjson.NewReader(text, strictjson.Options{OnRepeat: func(string) {}}); !in.AtEnd(); {
+	// Repeated keys are ignored here, because resource.NodeToJSON reports them later.
+	in := strictjson.NewReader(text, strictjson.Options{OnRepeat: func(string) {}})
+	for !in.AtEnd() {
 		if _, flaws := in.Value(); len(flaws) > 0 {
 			return flaws[0]
 		}

@@ -16,7 +16,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// maxConcurrentBMCCalls keeps a few dead BMCs from stalling the confirmation of a rack.
+// maxConcurrentBMCCalls is how many BMCs are contacted at once. The calls run concurrently so that a few
+// dead BMCs do not stall a command for a whole rack.
 const maxConcurrentBMCCalls = 16
 
 // BMC returns the command "muster machine bmc".
@@ -26,7 +27,7 @@ func BMC(a *cmdutil.App) *cobra.Command {
 confirmed it. "muster machine power status" lists the confirmed ones.`, bmcConfirm(a), bmcRm(a))
 }
 
-// A bmcCandidate is one machine of "machine bmc confirm", and its result.
+// A bmcCandidate is a BMC that "machine bmc confirm" is asked to confirm, along with the result.
 type bmcCandidate struct {
 	ID          string         `json:"id"`
 	Name        string         `json:"name"`
@@ -36,11 +37,11 @@ type bmcCandidate struct {
 	State       api.PowerState `json:"state,omitempty"`
 	CipherSuite int            `json:"cipher_suite,omitempty"`
 	Identity    string         `json:"accepted_identity,omitempty"`
-	Clock       string         `json:"clock,omitempty"` // its skew, such as "3h0m0s behind"
+	Clock       string         `json:"clock,omitempty"` // the skew of the BMC's clock, such as "3h0m0s behind"
 	Error       string         `json:"error,omitempty"`
 
-	request api.ConfirmBMCRequest // without the address, the fingerprint and the password
-	cause   error                 // of Error, if a call failed
+	request api.ConfirmBMCRequest // the method confirm adds the address, the fingerprint and the password
+	cause   error                 // the error behind Error, if an API call failed
 }
 
 // confirm sends the password to the candidate's BMC, unless ctx is a dry run.
@@ -78,10 +79,11 @@ refused unless musterd runs with --bmc-allow.`,
   muster machine bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
 		Annotations: trait.Set(trait.Destructive),
 		Args: func(c *cobra.Command, args []string) error {
+			describesOneBMC := r.Address != "" || r.Fingerprint != "" || r.AcceptIdentity != ""
 			switch {
 			case r.Username == "":
 				return cmdutil.Usagef("--username is required")
-			case len(args) != 1 && (r.Address != "" || r.Fingerprint != "" || r.AcceptIdentity != ""):
+			case len(args) != 1 && describesOneBMC:
 				return cmdutil.Usagef("--address, --fingerprint and --accept-identity apply to a single machine")
 			}
 			return machinesOrSelector(&selector)(c, args)
@@ -95,19 +97,24 @@ refused unless musterd runs with --bmc-allow.`,
 			all := probeBMCs(a, c, f, machines, r, selector != "")
 			if a.Flags.DryRun {
 				forEachBMC(a, all, func(b *bmcCandidate) error {
-					return cmdutil.ValidateRequest(ctx, func(ctx context.Context) error { return cmdutil.ErrorOf(b.confirm(ctx, f, "not sent")) })
+					return cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
+						return cmdutil.ErrorOf(b.confirm(ctx, f, "not sent"))
+					})
 				})
 			}
 			if err := confirmBMCs(a, c, all); err != nil {
 				return err
 			}
+
 			if r.Password, err = a.ReadSecretValue(ctx, "the BMC password", passwordFile); err != nil {
 				return fmt.Errorf("cannot read the BMC password: %w", err)
 			}
 			forEachBMC(a, all, func(b *bmcCandidate) error {
 				m, err := b.confirm(ctx, f, r.Password)
 				stored := cmdutil.OrZero(m.BMC)
-				b.State, b.CipherSuite, b.Clock = m.State, stored.CipherSuite, stored.DescribeClock()
+				b.State = m.State
+				b.CipherSuite = stored.CipherSuite
+				b.Clock = stored.DescribeClock()
 				b.Identity = stored.AcceptedIdentity
 				return err
 			})
@@ -127,7 +134,8 @@ refused unless musterd runs with --bmc-allow.`,
 	return c
 }
 
-// forEachBMC calls do for the candidates that have not failed, and records its errors.
+// forEachBMC calls do concurrently for the candidates that have not failed yet, and stores any error in
+// its candidate.
 func forEachBMC(a *cmdutil.App, all []bmcCandidate, do func(*bmcCandidate) error) {
 	defer a.BeginStage("waiting for " + api.Count(len(all), "BMC"))()
 	callBMCs(len(all), func(i int) {
@@ -153,11 +161,24 @@ func callBMCs(n int, call func(i int)) {
 	calls.Wait()
 }
 
-// probeBMCs chooses each machine's address and reads the certificate there.
-func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower, r api.ConfirmBMCRequest, selected bool) []bmcCandidate {
-	all, pinned := make([]bmcCandidate, len(machines)), map[string]string{}
+// probeBMCs returns a candidate for each machine. It chooses the BMC's address and, unless --fingerprint
+// was given, fetches the certificate that the BMC presents. r holds the command's flags, and bySelector
+// is set if a selector chose the machines. A candidate that cannot be confirmed has its Error set.
+func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower,
+	r api.ConfirmBMCRequest, bySelector bool) []bmcCandidate {
+	all := make([]bmcCandidate, len(machines))
+	pinned := map[string]string{} // the fingerprints of earlier confirmations, by machine ID
 	for i, m := range machines {
-		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint, request: r}
+		b := bmcCandidate{
+			ID:          m.ID,
+			Name:        m.Name,
+			Address:     m.SuggestedAddress,
+			Source:      string(m.SuggestedBy),
+			Fingerprint: r.Fingerprint,
+			request:     r,
+		}
+
+		// The settings of an earlier confirmation stay, unless a flag replaces them.
 		if m.BMC != nil && !c.Flags().Changed("protocol") {
 			b.request.Protocol = m.BMC.Protocol
 		}
@@ -169,16 +190,22 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 		} else if m.BMC != nil {
 			b.Address, b.Source = m.BMC.Address, "confirmed"
 		}
+
+		// A machine can report any address as that of its BMC, and so could capture the password. Such an
+		// address is accepted only if the user names the machine and confirms at the prompt.
+		isSelfReported := b.Source == string(api.SuggestedByInventory)
 		switch {
 		case m.Ownership != api.FleetOwned:
 			b.Error = "it is shared; if it belongs to the fleet, run muster machine set " + m.ID + " --ownership fleet"
 		case b.Address == "":
 			b.Error = "no address is known; use --address, or the bmc column of muster machine import"
-		case selected && b.Source == string(api.SuggestedByInventory):
+		case bySelector && isSelfReported:
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and name the machine or import the address"
-		case a.Flags.Yes && b.Source == string(api.SuggestedByInventory):
+		case a.Flags.Yes && isSelfReported:
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
 		}
+
+		// The pinned certificate and the accepted identity carry over only at the same address.
 		if m.BMC != nil && m.BMC.Address == b.Address {
 			pinned[m.ID] = m.BMC.Fingerprint
 			if !c.Flags().Changed("accept-identity") && m.BMC.Protocol == b.request.Protocol {
@@ -187,15 +214,19 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 		}
 		all[i] = b
 	}
+
 	if r.Fingerprint == "" {
 		forEachBMC(a, all, func(b *bmcCandidate) error {
 			if b.request.Protocol != api.BMCRedfish {
-				return nil
+				return nil // IPMI has no certificates.
 			}
 			certificate, err := f.ProbeBMC(c.Context(), api.ProbeBMCRequest{Address: b.Address})
 			b.Fingerprint = certificate.Fingerprint
-			if err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
+			if err != nil {
 				return err
+			}
+			if pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
+				return nil
 			}
 			if a.Flags.Yes {
 				return errors.New("its certificate has changed to " + b.Fingerprint + "; check that, and give it with --fingerprint or run without --yes")
@@ -207,35 +238,40 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 	return all
 }
 
-// commonRefusal returns the error with which the control plane refused every candidate alike,
-// such as a missing permission, so that the command has its exit code. Otherwise it returns nil.
+// commonRefusal returns the error with which the control plane has refused all candidates alike, such as a
+// missing permission, so that the command can exit with that error's code. Otherwise it returns nil.
 func commonRefusal(all []bmcCandidate) error {
-	if code := cmdutil.ExitCode(all[0].cause); code == cmdutil.ExitConflict || code == cmdutil.ExitFailed ||
-		slices.ContainsFunc(all, func(b bmcCandidate) bool { return b.Error != all[0].Error }) {
+	first := all[0]
+	if code := cmdutil.ExitCode(first.cause); code == cmdutil.ExitConflict || code == cmdutil.ExitFailed {
+		return nil // Such errors are reported for each BMC.
+	}
+	if slices.ContainsFunc(all, func(b bmcCandidate) bool { return b.Error != first.Error }) {
 		return nil
 	}
-	return all[0].cause
+	return first.cause
 }
 
-// confirmBMCs shows where the password would go, and asks.
+// confirmBMCs lists the addresses and certificates of the BMCs that would receive the password, and asks
+// the user to confirm them. It fails if no candidate is usable.
 func confirmBMCs(a *cmdutil.App, c *cobra.Command, all []bmcCandidate) error {
 	if err := commonRefusal(all); err != nil {
 		return err
 	}
+	printsText := !a.Structured() || !a.Flags.Yes // A person at the prompt needs text, even with JSON output.
 	var rows [][]any
 	for _, b := range all {
 		if b.Error == "" {
 			rows = append(rows, []any{b.Name, b.Address, b.Source, b.Fingerprint})
 		} else if len(all) == 1 {
 			return fmt.Errorf("cannot confirm the BMC of %s: %s", b.Name, b.Error)
-		} else if !a.Structured() || !a.Flags.Yes {
+		} else if printsText {
 			a.Warn(a.Stderr, "skipping %s: %s", b.Name, b.Error)
 		}
 	}
 	if len(rows) == 0 {
 		return fmt.Errorf("none of the %d BMCs can be confirmed; for %s, %s", len(all), all[0].Name, all[0].Error)
 	}
-	if !a.Structured() || !a.Flags.Yes {
+	if printsText {
 		a.PrintTable(a.Stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
 	}
 	action := "send the password to " + api.Count(len(rows), "BMC")
@@ -266,10 +302,14 @@ func printConfirmedBMCs(a *cmdutil.App, all []bmcCandidate) error {
 			fmt.Fprintf(w, "%s: %s\n", display.Clean(b.Name), display.Clean(result))
 		}
 	})
-	if failed := slices.DeleteFunc(slices.Clone(all), func(b bmcCandidate) bool { return b.Error == "" }); err == nil && len(failed) > 0 {
+	if err != nil {
+		return err
+	}
+	failed := slices.DeleteFunc(slices.Clone(all), func(b bmcCandidate) bool { return b.Error == "" })
+	if len(failed) > 0 {
 		return fmt.Errorf("%d of %s not confirmed", len(failed), api.Count(len(all), "BMC"))
 	}
-	return err
+	return nil
 }
 
 func bmcRm(a *cmdutil.App) *cobra.Command {

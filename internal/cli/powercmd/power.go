@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
+	// maxPowerLookups is the most machines that fetchPower requests one by one. For more, it lists all.
 	maxPowerLookups = 10
 	// maxPowerReadings is the most BMCs that "machine power status" reads; for more, it shows stored readings.
 	maxPowerReadings = 64
@@ -46,9 +46,10 @@ it failed on any machine. Interrupting the command does not cancel the action.
 			Annotations: trait.Set(trait.Previewable),
 		}),
 		powerAction(a, api.PowerActionOff, &cobra.Command{
-			Use:         "off [MACHINE...]",
-			Short:       "Cut the power of machines",
-			Long:        "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
+			Use:   "off [MACHINE...]",
+			Short: "Cut the power of machines",
+			Long: "Cut the power of machines, in place of any action that has not finished. The operating\n" +
+				"system is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
 			Example:     "  muster machine drain web1 --wait\n  muster machine power off web1 --graceful",
 			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		}),
@@ -81,7 +82,8 @@ func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.Machine
 	return f.MachinePower(ctx, id)
 }
 
-// findPowerTargets returns the named machines, or the registered and expected ones that match selector.
+// findPowerTargets returns the machines with the given names, or the registered and imported machines
+// that match selector.
 func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector string) (all []api.MachinePower, err error) {
 	for _, name := range names {
 		m, err := findMachinePower(ctx, f, name)
@@ -137,6 +139,7 @@ func fetchPower(ctx context.Context, f api.Fleet, ids []string) ([]api.MachinePo
 	return all, nil
 }
 
+// machinesOrSelector returns a validator that requires either arguments or a selector, but not both.
 func machinesOrSelector(selector *string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if (*selector == "") == (len(args) == 0) {
@@ -169,13 +172,13 @@ is more than 3 minutes old; unknown never means off.`,
 				all, err = api.All(c.Context(), f.PowerStates, api.PowerFilter{})
 				slices.SortFunc(all, func(x, y api.MachinePower) int { return strings.Compare(x.Name, y.Name) })
 			}
-			if err == nil && len(all) <= maxPowerReadings {
-				end := a.BeginStage("waiting for the BMCs")
-				err = readPower(c.Context(), f, all)
-				end()
-			}
 			if err != nil {
 				return err
+			}
+			if len(all) <= maxPowerReadings {
+				if err := readPower(c.Context(), a, f, all); err != nil {
+					return err
+				}
 			}
 			return printPowerStates(a, all)
 		}),
@@ -184,8 +187,10 @@ is more than 3 minutes old; unknown never means off.`,
 	return c
 }
 
-// readPower replaces the last observations in all with new ones.
-func readPower(ctx context.Context, f api.Fleet, all []api.MachinePower) error {
+// readPower has the control plane read each machine's BMC now, and replaces the elements of all with the
+// results. It returns the first error.
+func readPower(ctx context.Context, a *cmdutil.App, f api.Fleet, all []api.MachinePower) error {
+	defer a.BeginStage("waiting for the BMCs")()
 	errs := make([]error, len(all))
 	callBMCs(len(all), func(i int) {
 		if all[i].BMC != nil {
@@ -199,14 +204,17 @@ func printPowerStates(a *cmdutil.App, all []api.MachinePower) error {
 	return cmdutil.List[api.MachinePower]{
 		Columns: []string{"MACHINE", "POWER", "OBSERVED", "OWNERSHIP", "BMC", "LAST ACTION", "ERROR"},
 		Row: func(m api.MachinePower) []any {
-			address, observed, action, failure := "-", "-", "-", m.Error
+			address, observed, action := "-", "-", "-"
+			failure := m.Error
 			if b := m.BMC; b != nil {
-				address, observed = display.Clean(string(b.Protocol)+" "+b.Address), a.RelativeTime(&m.ObservedAt)
+				address = display.Clean(string(b.Protocol) + " " + b.Address)
+				observed = a.RelativeTime(&m.ObservedAt)
 			} else if m.SuggestedAddress != "" {
 				address = display.Clean(m.SuggestedAddress) + " (not confirmed)"
 			}
 			if o := m.Operation; o != nil {
-				action, failure = display.Clean(string(o.Action)+" "+string(o.Outcome)), cmp.Or(failure, o.Error)
+				action = display.Clean(string(o.Action) + " " + string(o.Outcome))
+				failure = cmp.Or(failure, o.Error)
 			}
 			return []any{m.Name, m.State, observed, m.Ownership, address, action, failure}
 		},
@@ -215,12 +223,13 @@ func printPowerStates(a *cmdutil.App, all []api.MachinePower) error {
 	}.Print(a, all)
 }
 
-// powerAction adds to c the flags and the implementation of an action.
+// powerAction makes c the command for a power action, by adding the action's flags and implementation.
 func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobra.Command {
 	var selector string
 	var stagger cmdutil.DurationFlag
 	var lightOff, graceful bool
-	r, flags := api.PowerRequest{Action: action}, c.Flags()
+	r := api.PowerRequest{Action: action}
+	flags := c.Flags()
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	if action.PowersOn() {
 		cmdutil.DurationVar(flags, &stagger, "stagger", time.Second, 10*time.Minute, "time between two machines (default: 2s)")
@@ -237,6 +246,7 @@ func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobr
 	case action == api.PowerActionIdentifyOn:
 		flags.BoolVar(&lightOff, "off", false, "switch the light off")
 	}
+
 	c.Args = func(c *cobra.Command, args []string) error {
 		if action == api.PowerActionNextBoot && r.Device == "" {
 			return cmdutil.Usagef("--device is required: %s", cmdutil.JoinOr(api.BootDevices))
@@ -251,20 +261,22 @@ func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobr
 			r.Action = api.PowerActionShutdown
 		}
 		machines, err := findPowerTargets(c.Context(), f, args, selector)
-		if err == nil && selector != "" {
-			machines, err = confirmPowerSelection(a, c, machines)
-		}
 		if err != nil {
 			return err
+		}
+		if selector != "" {
+			if machines, err = selectControllable(a, machines); err != nil {
+				return err
+			}
 		}
 		return requestPower(a, c, f, machines, r)
 	})
 	return c
 }
 
-// confirmPowerSelection leaves out the matches of a selector that muster cannot control, and
-// lists the others.
-func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.MachinePower) (selected []api.MachinePower, err error) {
+// selectControllable returns the matches of a selector whose power muster can control, and lists them for
+// the user to confirm. It warns about each of the other matches.
+func selectControllable(a *cmdutil.App, matches []api.MachinePower) (selected []api.MachinePower, err error) {
 	var targets []cmdutil.Target
 	for _, m := range matches {
 		switch {
@@ -273,17 +285,20 @@ func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.Machi
 		case m.BMC == nil:
 			a.Warn(a.Stderr, "skipping %s: it has no confirmed BMC", m.Name)
 		default:
-			selected, targets = append(selected, m), append(targets, cmdutil.Target{ID: m.ID, Name: m.Name})
+			selected = append(selected, m)
+			targets = append(targets, cmdutil.Target{ID: m.ID, Name: m.Name})
 		}
 	}
 	if len(selected) == 0 {
-		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster machine bmc confirm --help")
+		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"),
+			"muster machine bmc confirm --help")
 	}
 	a.ListSelection(targets)
 	return selected, nil
 }
 
-// describePowerAction completes the sentence "Would ...".
+// describePowerAction returns the Change.Action for a power request, such as "power off web1". It names up
+// to three machines, and gives only the number of machines if there are more.
 func describePowerAction(r api.PowerRequest, machines []api.MachinePower) string {
 	subject := api.Count(len(machines), "machine")
 	if len(machines) <= 3 {
@@ -307,6 +322,8 @@ func describePowerAction(r api.PowerRequest, machines []api.MachinePower) string
 	return "power " + string(r.Action) + " " + subject
 }
 
+// requestPower confirms and requests a power action, waits until it has ended on all the machines, and
+// prints the result for each.
 func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower, r api.PowerRequest) (err error) {
 	for _, m := range machines {
 		r.Machines = append(r.Machines, m.ID)
@@ -322,6 +339,7 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 	if machines, err = waitForPower(c.Context(), a, f, r.Machines, requested.OperationID); err != nil {
 		return cmdutil.WithHint(fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster machine power status")
 	}
+
 	failed := 0
 	for _, m := range machines {
 		if powerFailure(m, requested.OperationID) != "" {
@@ -330,17 +348,22 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 	}
 	err = a.PrintResult(machines, func(w io.Writer) {
 		for _, m := range machines {
-			fmt.Fprintf(w, "%s: %s\n", display.Clean(m.Name), display.Clean(cmp.Or(powerFailure(m, requested.OperationID), describePowerResult(r))))
+			result := cmp.Or(powerFailure(m, requested.OperationID), describePowerResult(r))
+			fmt.Fprintf(w, "%s: %s\n", display.Clean(m.Name), display.Clean(result))
 		}
 	})
-	if err == nil && failed > 0 {
+	if err != nil {
+		return err
+	}
+	if failed > 0 {
 		return fmt.Errorf("the action failed on %d of %s", failed, api.Count(len(machines), "machine"))
 	}
-	return err
+	return nil
 }
 
-// waitForPower returns the machines once none of them has the operation pending. The control
-// plane gives every operation a deadline.
+// waitForPower waits until the operation is no longer pending on any of the machines, and returns their
+// final states in the order of ids. It needs no timeout, because the control plane gives every operation
+// a deadline.
 func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []string, operation string) ([]api.MachinePower, error) {
 	finished, waiting := map[string]api.MachinePower{}, ids
 	err := a.Await(ctx, func(ctx context.Context) (string, error) {
@@ -348,15 +371,17 @@ func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []st
 		if err != nil {
 			return "", err
 		}
-		var still, names []string
-		for i, m := range machines { // m.ID changes when an expected machine appears
+		// Keep using the ID in waiting, because m.ID changes when an imported machine boots and registers.
+		var stillWaiting, names []string
+		for i, m := range machines {
 			if m.Operation.IsPending() && m.Operation.ID == operation {
-				still, names = append(still, waiting[i]), append(names, m.Name)
+				stillWaiting = append(stillWaiting, waiting[i])
+				names = append(names, m.Name)
 			} else {
 				finished[waiting[i]] = m
 			}
 		}
-		waiting = still
+		waiting = stillWaiting
 		if len(waiting) == 0 {
 			return "", nil
 		}
@@ -372,7 +397,8 @@ func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []st
 	return all, nil
 }
 
-// AwaitLatestAction waits for the action that was last requested for a machine. Its error reads like "failed: REASON".
+// AwaitLatestAction waits for the power action that was last requested for a machine. Its errors have no
+// subject, as in "failed: REASON", so that the caller can put the action's name in front.
 func AwaitLatestAction(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, id string) error {
 	m, err := f.MachinePower(ctx, id)
 	if err != nil {
@@ -389,7 +415,7 @@ func AwaitLatestAction(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, id 
 	return nil
 }
 
-// powerFailure returns why an operation did not succeed on m, or "".
+// powerFailure returns why the operation with the given ID did not succeed on m, or "" if it succeeded.
 func powerFailure(m api.MachinePower, operation string) string {
 	switch o := m.Operation; {
 	case o == nil:

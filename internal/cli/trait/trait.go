@@ -25,25 +25,28 @@ const (
 	Async
 	// Watchable commands accept --watch. Every "ls" command has this trait.
 	Watchable
-	// ImpactChecked commands ask for confirmation if the control plane wants an api.Impact
-	// confirmed. They accept --yes and --abandon-data.
+	// ImpactChecked commands prompt if the control plane refuses their change until its impact on
+	// modules is confirmed. They accept --yes and --abandon-data.
 	ImpactChecked
-	// Paced commands wait for each match of --selector by default, because no budget paces them.
+	// Paced commands by default wait for each match of --selector before they change the next match,
+	// because the disruption budget does not limit their changes.
 	Paced
-	// ReadOnly commands only display data, so they also complete objects that have ended, as Watchable
-	// commands do. They also accept a name of another kind that stands for one object; see find.OtherKind.
+	// ReadOnly commands only display data, so their shell completion also offers decommissioned objects.
+	// They also accept the name of a related object of another kind; see find.OtherKind.
 	ReadOnly
-	// Removal commands are in the table of "muster help removal", and refer to it.
+	// Removal commands are listed in "muster help removal", and their own help points to that topic.
 	Removal
 	// Permanent commands remove machines for good, and so refuse --yes with --selector. SerialRequired
-	// commands need not declare it.
+	// commands need not have this trait, because they already refuse that combination.
 	Permanent
+	// showsImpact is the bit that distinguishes Disruptive from Previewable.
 	showsImpact
 
 	// Disruptive commands can stop, move or remove workloads. They print their impact, for the
 	// whole selection, before they ask.
 	Disruptive = Previewable | showsImpact
-	// Destructive commands ask before they change anything, and refuse a name that an unapproved machine has too.
+	// Destructive commands ask before they change anything. They also refuse a machine's name if an
+	// unapproved machine reports the same name.
 	Destructive = Previewable | Prompting
 	// DestroysData commands ask for the serial number of the machine or disk.
 	DestroysData = Destructive | SerialRequired
