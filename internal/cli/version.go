@@ -55,5 +55,8 @@ func serverVersion(a *cmdutil.App, c *cobra.Command) (*api.Version, error) {
 		return nil, err
 	}
 	v, err := f.Version(c.Context())
-	return &v, err
+	if err != nil {
+		return nil, err
+	}
+	return &v, nil
 }

@@ -48,6 +48,30 @@ func TestOutputWriteFailure(t *testing.T) {
 	}
 }
 
+// A versionlessFleet is a control plane that does not tell its version.
+type versionlessFleet struct{ cmdutil.Fleet }
+
+func (versionlessFleet) Version(context.Context) (api.Version, error) {
+	return api.Version{}, api.Problemf(api.CodeUnavailable, "try again later")
+}
+
+// If the server does not answer, "muster version" prints only the client's version.
+func TestVersionWithoutServer(t *testing.T) {
+	t.Parallel()
+	var stdout bytes.Buffer
+	e := cmdutil.Env{
+		Stdout: &stdout,
+		Stderr: io.Discard,
+		Getenv: func(string) string { return "" },
+		Dial:   func(cmdutil.Connection) (cmdutil.Fleet, error) { return versionlessFleet{}, nil },
+	}
+	code := cli.Run(t.Context(), e, []string{"version", "--url", "https://muster.example:8443"})
+	output := stdout.String()
+	if code != cmdutil.ExitUnreachable || !strings.HasPrefix(output, "muster ") || strings.Contains(output, "musterd") {
+		t.Errorf("exit %d, %q", code, output)
+	}
+}
+
 // A policy file with two YAML documents is rejected, not truncated to the first.
 func TestPolicyRejectsMultipleDocuments(t *testing.T) {
 	t.Parallel()
