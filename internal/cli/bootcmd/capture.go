@@ -199,7 +199,7 @@ func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 	for _, s := range x.Servers {
 		kind := "not muster"
 		if s.Muster {
-			kind = "a muster boot booter"
+			kind = "a muster booter"
 		}
 		line := fmt.Sprintf("%s (frames from %s): %s, %s; last: %s", s.Address, s.MAC, kind, api.Count(s.Answers, "answer"), display.Clean(s.Gives))
 		fmt.Fprintf(w, "  %s\n", wrapText(line, 2, "    "))
