@@ -1,9 +1,9 @@
 // Package bmc controls a machine through its baseboard management controller, by Redfish
 // or IPMI 2.0.
 //
-// A BMC is not trusted to be the right one or to do what it accepts. Every action first
-// checks the machine's identity, and returns only after its effect was read back. Failures that
-// may pass are repeated under one policy, which retry.go defines.
+// A BMC may belong to another machine than expected, and may accept a request without carrying it
+// out. So every action first checks the machine's identity, and returns only after its effect was
+// read back. Temporary failures are retried under one policy, which retry.go defines.
 package bmc
 
 import (
@@ -26,19 +26,20 @@ type Endpoint struct {
 	Username, Password string
 	// Fingerprint is the hex SHA-256 of the BMC's certificate. Redfish requires it.
 	Fingerprint string
-	// Dialect is what worked when the BMC was confirmed (see Info).
+	// Dialect holds the protocol options that worked when an admin confirmed the BMC (see Info).
 	Dialect
-	// AcceptedIdentity, if set, is what the BMC must report in place of the machine's identity. The
-	// error ErrWrongMachine lists the possible values.
+	// AcceptedIdentity, if set, is the identity that the BMC must report instead of the machine's own.
+	// The message of ErrUnacceptedIdentity lists the values that an admin can accept.
 	AcceptedIdentity string
 	// AllowCipherSuite3 permits IPMI's SHA-1 suite for BMCs that lack suite 17.
 	AllowCipherSuite3 bool
-	// LegacyBoot says that the machine boots by BIOS, not UEFI. A boot device is selected
-	// together with one of the two.
+	// LegacyBoot says that the machine boots by BIOS, not UEFI. A request for a boot device has to
+	// name the boot mode as well.
 	LegacyBoot bool
 	// Confirmed says that the address and the password have worked before.
 	Confirmed bool
-	// Logins counts the account's refused logins. Without it, only those of this connection are limited.
+	// Logins counts the account's refused logins across connections. If it is nil, only the refused
+	// logins of this connection are limited.
 	Logins LoginRecord
 	// BeforeRequest, if set, is called before each attempt to change something. If it fails, nothing
 	// is sent, and the action ends unless the error is Temporary. This lets the caller cancel an
@@ -47,17 +48,17 @@ type Endpoint struct {
 	// BeforeRead, if set, is called before each request that only reads. It may call Controller.Power, so
 	// that the power state stays current during a long check.
 	BeforeRead func(context.Context)
-	// RequestTimeout bounds one request, and ActionTimeout one call of this package with all its
-	// repetitions. Zero selects 30 seconds and 2 minutes.
+	// RequestTimeout bounds one request, and defaults to 30 seconds. ActionTimeout bounds one call of
+	// this package with all its retries, and defaults to 2 minutes.
 	RequestTimeout, ActionTimeout time.Duration
 
 	speedup int // divides the pauses of the retry policy, in tests
 }
 
-// A Dialect is what muster has found out about talking to a BMC.
+// A Dialect holds the protocol options that were found to work with a BMC.
 type Dialect struct {
-	CipherSuite int    // of IPMI
-	SystemPath  string // of the machine's Redfish system
+	CipherSuite int    // the number of the IPMI cipher suite
+	SystemPath  string // the Redfish path of the machine's ComputerSystem
 	Sessions    bool   // Redfish needs a session, because the BMC lacks Basic authentication
 }
 
@@ -88,8 +89,8 @@ type Controller interface {
 	SetNextBoot(ctx context.Context, device api.BootDevice) error
 	// SetIdentify switches the identify light.
 	SetIdentify(ctx context.Context, on bool) error
-	// Health reads the BMC's ratings, sensors, drives and event log. What it cannot read is reported as
-	// unchecked. logCursor is from the last Health that was stored, or empty.
+	// Health reads the BMC's health ratings, sensors, drives and event log. Parts that cannot be read are
+	// reported as unchecked. logCursor is the LogCursor of the last stored result, or empty.
 	Health(ctx context.Context, logCursor string) Health
 	// Inventory reads the BIOS settings and the versions of the firmware.
 	Inventory(ctx context.Context) Inventory
@@ -100,7 +101,7 @@ type Controller interface {
 	Close() error
 }
 
-// Errors wrap one of these causes where it applies. None contains a credential.
+// The errors of this package wrap one of these causes where one applies. No error contains a credential.
 var (
 	ErrUnreachable  = errors.New("the BMC does not answer")
 	ErrCertificate  = errors.New("the BMC's certificate is not the pinned one")
@@ -118,14 +119,14 @@ var ErrUnacceptedIdentity = fmt.Errorf("%w", ErrWrongMachine)
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
 // expected identity, or the accepted one.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
-	c := &controller{caller: newCaller(e)}
-	claim := claim{expected, e.AcceptedIdentity}
+	c := &controller{retrier: newRetrier(e)}
+	want := expectation{machine: expected, accepted: e.AcceptedIdentity}
 	var err error
 	switch e.Protocol {
 	case api.BMCRedfish:
-		c.driver, err = connectRedfish(ctx, c.caller, claim)
+		c.driver, err = connectRedfish(ctx, c.retrier, want)
 	case api.BMCIPMI:
-		c.driver, err = connectIPMI(ctx, c.caller, e.Address, claim)
+		c.driver, err = connectIPMI(ctx, c.retrier, e.Address, want)
 	default:
 		err = fmt.Errorf("protocol %q is %w; use redfish or ipmi", e.Protocol, ErrUnsupported)
 	}
@@ -135,10 +136,10 @@ func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, er
 	return c, nil
 }
 
-func newCaller(e Endpoint) *caller {
+func newRetrier(e Endpoint) *retrier {
 	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
 	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
-	return &caller{Endpoint: e}
+	return &retrier{Endpoint: e}
 }
 
 // splitAddress is like api.SplitBMCAddress, but fills in a missing port.

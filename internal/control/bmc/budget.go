@@ -12,17 +12,19 @@ import (
 // Limits on what Redfish services can make this process read and keep. IPMI needs none: its
 // messages fit in a packet, and each of its lists has a maximum length.
 const (
-	// TaskMemory and TaskBytes limit what one connection keeps and reads. A connection serves one
-	// task, such as a health check, a power action or a confirmation.
+	// TaskMemory limits the memory that one connection uses, and TaskBytes the bytes that it reads. A
+	// connection serves one task, such as a health check, a power action or a confirmation.
 	TaskMemory = 16 << 20
 	TaskBytes  = 64 << 20
-	// TotalMemory limits what all connections keep. Beyond it, the one that keeps the most is ended.
+	// TotalMemory limits the memory of all connections together. When they exceed it, the connection
+	// that uses the most is ended.
 	TotalMemory = 80 << 20
 
-	maxDepth = 32 // of JSON
-	// largeDecode is the memory above which responses are decoded one at a time.
+	maxDepth = 32 // the deepest nesting of JSON that is accepted
+	// Responses that may need more than largeDecode bytes of memory are decoded one at a time.
 	largeDecode = 1 << 20
-	// The most that decoding takes for a JSON object and for each of its properties, which is when it becomes a map.
+	// objectCost and propertyCost are the bytes that a JSON object and each of its properties take in
+	// the worst case, which is when the object is decoded into a map.
 	objectCost, propertyCost = 384, 96
 )
 
@@ -31,15 +33,15 @@ var (
 	errCrowdedOut = fmt.Errorf("all BMCs together sent over %d MiB at once, and this one the most; try again", TotalMemory>>20)
 )
 
-// A memoryPool is the memory that budgets share. Ending the largest keeps hostile BMCs from starving
-// the others: a power action needs little, and so always has room.
+// A memoryPool is the memory that the budgets of all connections share. When it is full, it ends the
+// largest budget. So a hostile BMC cannot starve a power action on another BMC, which needs little memory.
 type memoryPool struct {
 	limit      int
-	decodeTurn chan struct{}
+	decodeTurn chan struct{} // a semaphore, held while a large response is decoded
 
 	mu   sync.Mutex
-	used int
-	kept map[*budget]int
+	used int             // the sum of kept
+	kept map[*budget]int // the bytes of memory that each budget uses
 }
 
 func newMemoryPool(limit int) *memoryPool {
@@ -48,15 +50,16 @@ func newMemoryPool(limit int) *memoryPool {
 
 var sharedPool = newMemoryPool(TotalMemory)
 
-// A budget is charged with every response of one connection. Once it has ended, the connection sends nothing more.
+// A budget counts the bytes and the memory of all responses on one connection. It ends when it exceeds
+// a limit, and the connection then sends no more requests.
 type budget struct {
 	pool   *memoryPool
-	ended  context.Context // its cause is the reason
+	ended  context.Context // canceled when the budget ends, with the reason as its cause
 	cancel context.CancelCauseFunc
 
 	read    int // bytes in all responses
 	body    int // memory of the latest response
-	decoded int // memory of all that was decoded
+	decoded int // memory of all decoded responses
 }
 
 func (p *memoryPool) newBudget() *budget {
@@ -68,7 +71,8 @@ func (p *memoryPool) newBudget() *budget {
 // err returns the reason why b has ended, or nil.
 func (b *budget) err() error { return context.Cause(b.ended) }
 
-// end gives the memory of b back, and returns the first reason for which it ended.
+// end ends b and returns its memory to the pool. The result is reason, or the earlier reason if b had
+// already ended.
 func (b *budget) end(reason error) error {
 	b.pool.mu.Lock()
 	defer b.pool.mu.Unlock()
@@ -76,14 +80,16 @@ func (b *budget) end(reason error) error {
 	return b.err()
 }
 
+// remove ends b and frees its share of the pool. The caller holds p.mu.
 func (p *memoryPool) remove(b *budget, reason error) {
 	b.cancel(reason)
 	p.used -= p.kept[b]
 	delete(p.kept, b)
 }
 
-// settle checks the limits after b has been charged.
-func (b *budget) settle() error {
+// enforceLimits is called after b has grown. It ends b if b is over its own limits, and ends the largest
+// budgets while the pool is over its limit. It returns an error if b has ended.
+func (b *budget) enforceLimits() error {
 	kept, p := b.body+b.decoded, b.pool
 	if kept > TaskMemory || b.read > TaskBytes {
 		return b.end(errOverBudget)
@@ -107,12 +113,14 @@ func (b *budget) settle() error {
 	return b.err()
 }
 
-// readBody reads a response, and charges it as it arrives, because a BMC may stall before its end.
+// readBody reads the body of a response. It counts the bytes as they arrive, because a BMC may stall
+// in the middle of a large body.
 func (b *budget) readBody(r io.Reader) ([]byte, error) {
 	b.body = 0
 	return io.ReadAll(chargedReader{r, b})
 }
 
+// A chargedReader adds the bytes that it reads to a budget, and fails once the budget has ended.
 type chargedReader struct {
 	io.Reader
 	budget *budget
@@ -122,13 +130,14 @@ func (r chargedReader) Read(p []byte) (int, error) {
 	n, err := r.Reader.Read(p)
 	r.budget.read += n
 	r.budget.body += n
-	if ended := r.budget.settle(); ended != nil {
+	if ended := r.budget.enforceLimits(); ended != nil {
 		return n, ended
 	}
 	return n, err
 }
 
-// decode decodes a response if the budget has room for the most that this can take, and charges what it took.
+// decode decodes a JSON response, unless the worst-case memory for that exceeds the budget. Afterwards it
+// adds the memory that the decoded value really uses to the budget.
 func (b *budget) decode(ctx context.Context, body []byte, into any) error {
 	shape := measureJSON(body)
 	if shape.depth > maxDepth {
@@ -138,12 +147,12 @@ func (b *budget) decode(ctx context.Context, body []byte, into any) error {
 	if _, isLog := into.(*logPage); isLog {
 		itemSize = reflect.TypeFor[logEntry]().Size()
 	}
-	// A list exists twice while it grows.
-	most := len(body) + shape.items*2*int(itemSize) + shape.objects*objectCost + shape.properties*propertyCost
-	if b.decoded+most > TaskMemory {
+	// Items count twice, because a slice and its copy both exist while the slice grows.
+	worstCase := len(body) + shape.items*2*int(itemSize) + shape.objects*objectCost + shape.properties*propertyCost
+	if b.decoded+worstCase > TaskMemory {
 		return b.end(errOverBudget)
 	}
-	if most > largeDecode {
+	if worstCase > largeDecode {
 		select {
 		case b.pool.decodeTurn <- struct{}{}:
 			defer func() { <-b.pool.decodeTurn }()
@@ -158,15 +167,16 @@ func (b *budget) decode(ctx context.Context, body []byte, into any) error {
 	}
 	b.body = 0
 	b.decoded += referencedBytes(reflect.ValueOf(into))
-	return b.settle()
+	return b.enforceLimits()
 }
 
-// A jsonShape counts the parts of a JSON text. items are those of lists, and an empty list counts as one.
+// A jsonShape counts the parts of a JSON text. items is the number of array elements, where an empty
+// array counts as one element.
 type jsonShape struct{ items, objects, properties, depth int }
 
-// measureJSON stops at a depth above maxDepth.
+// measureJSON counts the parts of text without decoding it. It stops once the nesting exceeds maxDepth.
 func measureJSON(text []byte) (s jsonShape) {
-	var open []byte // brackets and braces
+	var open []byte // the stack of brackets and braces that are not closed yet
 	inString := false
 	for i := 0; i < len(text) && s.depth <= maxDepth; i++ {
 		switch c := text[i]; {

@@ -16,7 +16,7 @@ import (
 )
 
 // A driver speaks one protocol. Its methods that change something check the machine's
-// identity first. It sends every request through caller.read or caller.write.
+// identity first. A driver sends every request through retrier.read or retrier.write.
 type driver interface {
 	info() Info
 	power(ctx context.Context) (api.PowerState, error)
@@ -30,7 +30,7 @@ type driver interface {
 	close(ctx context.Context) error
 }
 
-// A powerRequest names a change of the power state, as in "cannot shut down".
+// A powerRequest is a change of the power state. Its value is the verb in errors such as "cannot shut down".
 type powerRequest string
 
 const (
@@ -42,7 +42,7 @@ const (
 // A readBack returns nil if a request has had its effect, and a mismatch if it has not.
 type readBack func(context.Context) error
 
-// A mismatch describes a state that was read, and is not the wanted one.
+// A mismatch is the error for a state that was read successfully, but differs from the requested state.
 type mismatch string
 
 func (m mismatch) Error() string { return string(m) }
@@ -53,7 +53,7 @@ const logoutTimeout = 5 * time.Second
 
 // controller adds to a driver the rules that hold for both protocols.
 type controller struct {
-	*caller
+	*retrier
 	driver driver
 	closed bool
 }
@@ -61,7 +61,7 @@ type controller struct {
 func (c *controller) Info() Info { return c.driver.info() }
 
 func (c *controller) Power(ctx context.Context) (state api.PowerState, err error) {
-	if err := c.persist(ctx, func(ctx context.Context) (err error) {
+	if err := c.retryOperation(ctx, func(ctx context.Context) (err error) {
 		state, err = c.driver.power(ctx)
 		return err
 	}); err != nil {
@@ -89,15 +89,19 @@ func (c *controller) Clock(ctx context.Context) time.Time { return c.driver.cloc
 func (c *controller) changePower(ctx context.Context, r powerRequest, want api.PowerState) error {
 	reached := func(ctx context.Context) error {
 		state, err := c.driver.power(ctx)
-		if err == nil && state != want {
-			err = mismatchf("the power is still %s", state)
+		if err != nil {
+			return err
 		}
-		return err
+		if state != want {
+			return mismatchf("the power is still %s", state)
+		}
+		return nil
 	}
-	// A shutdown is a press of the power button, which could start a machine that has just stopped.
-	return c.wrapError(string(r), c.drive(ctx, goal{
-		reached: reached, sendOnce: r == shutDown,
+	return c.wrapError(string(r), c.reachGoal(ctx, goal{
+		reached: reached,
 		request: func(ctx context.Context) (readBack, error) { return reached, c.driver.requestPower(ctx, r) },
+		// A shutdown presses the power button, so a second one could start a machine that has just stopped.
+		sendOnce: r == shutDown,
 	}))
 }
 
@@ -105,13 +109,13 @@ func (c *controller) SetNextBoot(ctx context.Context, device api.BootDevice) err
 	if !slices.Contains(api.BootDevices, device) {
 		return api.OneOf("boot device", device, api.BootDevices)
 	}
-	return c.wrapError("set the next boot device to "+string(device), c.drive(ctx, goal{
+	return c.wrapError("set the next boot device to "+string(device), c.reachGoal(ctx, goal{
 		request: func(ctx context.Context) (readBack, error) { return c.driver.requestNextBoot(ctx, device) },
 	}))
 }
 
 func (c *controller) SetIdentify(ctx context.Context, on bool) error {
-	return c.wrapError("switch the identify light", c.drive(ctx, goal{
+	return c.wrapError("switch the identify light", c.reachGoal(ctx, goal{
 		request: func(ctx context.Context) (readBack, error) { return c.driver.requestIdentify(ctx, on) },
 	}))
 }
@@ -129,8 +133,8 @@ func (c *controller) Close() error {
 	return c.wrapError("log out", logOut(c.driver))
 }
 
-// logOut has a deadline of its own, because a BMC has few sessions and the caller's
-// context has often ended.
+// logOut ends the driver's session, which matters because a BMC has only a few. It uses a context of
+// its own, because the caller's context has often ended by now.
 func logOut(d driver) error {
 	ctx, cancel := context.WithTimeout(context.Background(), logoutTimeout)
 	defer cancel()
@@ -139,7 +143,8 @@ func logOut(d driver) error {
 
 // A goal is the state that an action must bring about.
 type goal struct {
-	// reached, if set, is read first: some BMCs refuse a request for the state that they are in.
+	// reached, if set, is called before the first request, because some BMCs refuse a request for the
+	// state that they are already in.
 	reached readBack
 	// request asks for the state, and returns how to read it back.
 	request func(context.Context) (readBack, error)
@@ -147,44 +152,48 @@ type goal struct {
 	sendOnce bool
 }
 
-// drive sends a request until its effect is read back. A BMC may refuse it for a while, lose its
-// answer, or accept it and do nothing.
-func (c *controller) drive(ctx context.Context, g goal) error {
-	var acceptedAt time.Time
-	var withdrawn error
+// reachGoal sends the goal's request until its effect is read back. Retries are needed because a BMC
+// may refuse the request for a while, fail to answer, or accept the request and do nothing.
+func (c *controller) reachGoal(ctx context.Context, g goal) error {
+	var acceptedAt time.Time // zero until the BMC has accepted the request
+	var withdrawn error      // set once BeforeRequest has canceled an action whose request may have been sent
 	c.mayHaveWritten = false
-	err := c.persist(ctx, func(ctx context.Context) error {
+	err := c.retryOperation(ctx, func(ctx context.Context) error {
 		for {
 			if g.reached != nil {
 				err := g.reached(ctx)
 				if !errors.As(err, new(mismatch)) {
-					return err
+					return err // the goal is reached, or the state could not be read
 				}
 				if withdrawn != nil {
 					return Temporary(withdrawn)
 				}
 				if !acceptedAt.IsZero() && (g.sendOnce || time.Since(acceptedAt) < c.scaled(resendInterval)) {
-					return Temporary(err)
+					return Temporary(err) // wait for the accepted request to take effect
 				}
 			}
+
 			reached, err := g.request(ctx)
+			isCanceled := errors.Is(err, errWithdrawn) && !isTemporary(err)
 			switch {
 			case err == nil:
 				g.reached, acceptedAt = reached, time.Now()
-			case errors.Is(err, errWithdrawn) && !isTemporary(err) && c.mayHaveWritten && g.reached != nil:
-				// What was sent may still take effect, and would undo the action that comes next.
+			case isCanceled && c.mayHaveWritten && g.reached != nil:
+				// An earlier attempt may still take effect, and would then undo the caller's next action.
+				// So keep reading the state, but send no more requests.
 				withdrawn = err
 				return Temporary(err)
 			case isRefusal(err) && !acceptedAt.IsZero(): // the BMC may still be working on the first request
 				acceptedAt = time.Now()
 				return Temporary(err)
 			case isRefusal(err) && g.reached != nil && g.reached(ctx) == nil:
-				return nil
+				return nil // the machine has reached the state since it was last read
 			default:
 				return err
 			}
 		}
 	})
+
 	wasAccepted := !acceptedAt.IsZero() && withdrawn == nil
 	switch {
 	case err == nil:
@@ -206,11 +215,12 @@ func (c *controller) redact(text string) string {
 		return text
 	}
 	quoted := strconv.Quote(c.Password)
-	r := strings.NewReplacer(quoted[1:len(quoted)-1], "[redacted]", url.QueryEscape(c.Password), "[redacted]")
+	escaped := quoted[1 : len(quoted)-1] // the password as %q writes it, without the quotes
+	r := strings.NewReplacer(escaped, "[redacted]", url.QueryEscape(c.Password), "[redacted]")
 	return quotedText.ReplaceAllStringFunc(text, r.Replace)
 }
 
-// wrapError adds the operation and the BMC's address to err, and redacts it.
+// wrapError adds the operation and the BMC's address to err, and removes the password from its text.
 func (c *controller) wrapError(operation string, err error) error {
 	if err == nil {
 		return nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -20,10 +21,10 @@ const (
 	keyLog    = "log/"
 )
 
-// Health is what a BMC says about its machine.
+// Health is the result of one check of the hardware faults that a BMC reports.
 type Health struct {
 	condition.Report
-	// LogCursor is the argument for the next check, once Report is stored.
+	// LogCursor marks how far the event log was read. Pass it to the next check once Report is stored.
 	LogCursor string
 }
 
@@ -48,7 +49,7 @@ func (c *controller) Health(ctx context.Context, logCursor string) Health {
 
 func (c *controller) Inventory(ctx context.Context) Inventory { return c.driver.inventory(ctx) }
 
-// A healthCheck collects what a driver finds.
+// A healthCheck collects a driver's findings during one call of Controller.Health.
 type healthCheck struct {
 	Health
 	redact func(string) string
@@ -59,7 +60,8 @@ func (h *healthCheck) add(f condition.Finding) {
 	h.Findings = append(h.Findings, f)
 }
 
-// skip records that the part with a key prefix could not be read. It keeps the first reason.
+// skip marks the conditions whose keys start with prefix as unchecked, because reading part failed with
+// err. If it is called again for the same prefix, the first reason stays.
 func (h *healthCheck) skip(prefix, part string, err error) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = errors.New("the BMC is too slow")
@@ -67,7 +69,7 @@ func (h *healthCheck) skip(prefix, part string, err error) {
 	h.Unchecked[prefix] = cmp.Or(h.Unchecked[prefix], h.redact(fmt.Sprintf("cannot read %s: %v", part, err)))
 }
 
-// A partKind is a kind of hardware. Its value is used in keys.
+// A partKind is a kind of hardware. Its value is used in the keys of conditions.
 type partKind string
 
 const (
@@ -103,8 +105,8 @@ func (h *healthCheck) addSensor(key string, kind partKind, severity api.Severity
 
 // An event is an entry of an event log that reports a fault.
 type event struct {
-	key      string // the same for entries about one part and one fault
-	id       string
+	key      string // equal for all entries about the same fault of the same part
+	id       string // identifies this entry
 	kind     partKind
 	severity api.Severity // as the BMC or the IPMI specification rates it
 	text     string
@@ -120,16 +122,19 @@ func (e event) isCritical() bool { return e.mayCorrupt() && e.severity == api.Se
 
 // addEvents reports the newest event of each key. events are in the order in which they happened.
 //
-// An event is critical only if it may have corrupted data. Any other fault that lasts is also shown by a
-// sensor or by the BMC's rating, which outrank an entry that may be years old.
+// An event is reported as critical only if it may have corrupted data. Other events become warnings,
+// because a log entry may be years old, and a fault that persists also shows in a sensor or health rating.
 func (h *healthCheck) addEvents(events []event) {
 	seen := map[string]bool{}
-	for i := len(events) - 1; i >= 0; i-- {
-		e := events[i]
-		if seen[e.key] || e.ends && e.mayCorrupt() {
+	for _, e := range slices.Backward(events) {
+		if seen[e.key] {
 			continue
 		}
-		if seen[e.key] = true; e.ends {
+		if e.ends && e.mayCorrupt() {
+			continue // the data may still be corrupt, so the entry that began the fault is reported
+		}
+		seen[e.key] = true
+		if e.ends {
 			continue
 		}
 		if !e.isCritical() {
@@ -152,7 +157,8 @@ func (h *healthCheck) addFullLog() {
 
 // withReading returns a sentence such as `"CPU1 Temp" is critical at 95 C`.
 func withReading(name, state, reading string) string {
-	if reading = strings.TrimSpace(reading); reading != "" {
+	reading = strings.TrimSpace(reading)
+	if reading != "" {
 		state += " at " + reading
 	}
 	return fmt.Sprintf("%q %s", name, state)

@@ -25,8 +25,9 @@ import (
 
 const (
 	maxResponseSize = 1 << 20
-	maxValues       = maxResponseSize / 20 // because each can become a whole resource in memory
 	maxRedirects    = 3
+	// maxValues limits the JSON values in a response, because each can become a whole resource in memory.
+	maxValues = maxResponseSize / 20
 )
 
 // A Certificate describes the certificate of a Redfish service.
@@ -43,9 +44,9 @@ func Probe(ctx context.Context, address string) (Certificate, error) {
 	if err != nil {
 		return Certificate{}, fmt.Errorf("cannot read the BMC's certificate: %w", err)
 	}
-	c := newCaller(Endpoint{})
+	c := newRetrier(Endpoint{})
 	var found Certificate
-	if err := c.persist(ctx, func(ctx context.Context) error {
+	if err := c.retryOperation(ctx, func(ctx context.Context) error {
 		conn, err := c.dialTLS(ctx, net.JoinHostPort(host, port), tlsConfig())
 		if err != nil {
 			return err
@@ -65,8 +66,9 @@ func fingerprint(c *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// tlsConfig verifies no chain, name or date: BMCs sign their own certificates, and the pin
-// replaces those checks. Older BMCs offer only RSA key exchange, which Go chooses last.
+// tlsConfig returns a configuration that verifies no chain, name or date. BMCs sign their own
+// certificates, so the pinned fingerprint replaces those checks. The configuration also enables RSA key
+// exchange, because older BMCs offer nothing else; Go still prefers the other suites.
 func tlsConfig() *tls.Config {
 	suites := []uint16{
 		tls.TLS_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_RSA_WITH_AES_256_GCM_SHA384,
@@ -78,7 +80,7 @@ func tlsConfig() *tls.Config {
 	return &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, CipherSuites: suites}
 }
 
-func (c *caller) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
+func (c *retrier) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout)
 	defer cancel()
 	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -93,8 +95,8 @@ func (c *caller) dialTLS(ctx context.Context, address string, config *tls.Config
 	return conn, nil
 }
 
-// handshakeError names the cause of a failed handshake. Package tls has no types for most causes.
-// Its text can be quoted, because nothing secret has been sent yet.
+// handshakeError explains why a TLS handshake failed. It matches the text of err, because package tls
+// has no types for most causes. Quoting that text is safe, because nothing secret has been sent yet.
 func handshakeError(err error) error {
 	var cause string
 	switch text := err.Error(); {
@@ -110,8 +112,8 @@ func handshakeError(err error) error {
 	case strings.Contains(text, "protocol version"):
 		cause = "the BMC has no TLS version above 1.1; enable TLS 1.2, update its firmware, or use IPMI"
 	case strings.Contains(text, "x509: "):
-		_, why, _ := strings.Cut(text, "x509: ")
-		cause = fmt.Sprintf("the BMC's certificate is invalid (%q); give the BMC a new one", cleanText(why))
+		_, reason, _ := strings.Cut(text, "x509: ")
+		cause = fmt.Sprintf("the BMC's certificate is invalid (%q); give the BMC a new one", cleanText(reason))
 	case strings.Contains(text, "handshake failure"), strings.Contains(text, "insufficient security"),
 		strings.Contains(text, "cipher suite"):
 		cause = "the BMC accepts none of muster's cipher suites; enable one with ECDHE and AES, or use IPMI"
@@ -121,6 +123,7 @@ func handshakeError(err error) error {
 	return fmt.Errorf("%w: %s", ErrTLS, cause)
 }
 
+// isClosed reports whether err means that the peer closed the connection.
 func isClosed(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
@@ -147,16 +150,17 @@ func unreachable(err error) error {
 	return fmt.Errorf("%w (%s); check its address and the route from musterd", ErrUnreachable, cause)
 }
 
-// A pinnedTransport sends requests to one address with one certificate, never through a
-// proxy. It bounds each response in size and time, charges it to the budget, and turns error statuses into errors.
+// A pinnedTransport sends requests to one address, never through a proxy, and accepts only the pinned
+// certificate. It limits the size and duration of each response, counts the response against the
+// connection's budget, and turns HTTP error statuses into errors.
 type pinnedTransport struct {
-	caller     *caller
+	retrier    *retrier
 	host, port string
 	next       *http.Transport
 	budget     *budget
 }
 
-func newPinnedTransport(e *caller) (*pinnedTransport, error) {
+func newPinnedTransport(e *retrier) (*pinnedTransport, error) {
 	host, port, err := splitAddress(e.Address, "443")
 	if err != nil {
 		return nil, err
@@ -168,13 +172,15 @@ func newPinnedTransport(e *caller) (*pinnedTransport, error) {
 	config := tlsConfig()
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		if got := fingerprint(s.PeerCertificates[0]); got != pin {
-			return fmt.Errorf("%w: its SHA-256 fingerprint is %s; if the certificate was replaced on purpose, confirm the BMC again", ErrCertificate, got)
+			return fmt.Errorf("%w: its SHA-256 fingerprint is %s; "+
+				"if the certificate was replaced on purpose, confirm the BMC again", ErrCertificate, got)
 		}
 		return nil
 	}
-	// The transport dials in a goroutine that can outlast its request, and so with a caller of its own.
-	dialer := newCaller(e.Endpoint)
-	return &pinnedTransport{caller: e, host: host, port: port, budget: sharedPool.newBudget(), next: &http.Transport{
+	// http.Transport dials in a goroutine that can outlast its request. That goroutine gets a retrier of
+	// its own, because a retrier is not safe for concurrent use.
+	dialer := newRetrier(e.Endpoint)
+	return &pinnedTransport{retrier: e, host: host, port: port, budget: sharedPool.newBudget(), next: &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			conn, err := dialer.dialTLS(ctx, address, config)
 			if err != nil {
@@ -204,10 +210,10 @@ type response struct {
 var errOtherAddress = errors.New(
 	"the BMC refers to another address, which muster does not follow; use the BMC's own address")
 
-// send makes one attempt. It follows redirects, which keep the method and the body, and cannot
-// leave the BMC.
+// send makes one attempt at a request. It follows redirects with the same method and body, but never
+// to another address than the BMC's.
 func (t *pinnedTransport) send(ctx context.Context, r request) (response, error) {
-	ctx, cancel := context.WithTimeout(ctx, t.caller.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.retrier.RequestTimeout)
 	defer cancel()
 	if err := t.budget.err(); err != nil {
 		return response{}, err
@@ -227,8 +233,8 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 			return response{}, errNotRedfish
 		}
 		u := req.URL
-		if u.Scheme != "https" || u.User != nil || !strings.EqualFold(u.Hostname(), t.host) ||
-			cmp.Or(u.Port(), "443") != t.port {
+		isSameAddress := strings.EqualFold(u.Hostname(), t.host) && cmp.Or(u.Port(), "443") == t.port
+		if u.Scheme != "https" || u.User != nil || !isSameAddress {
 			return response{}, errOtherAddress
 		}
 		maps.Copy(req.Header, r.header)
@@ -243,8 +249,11 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 		if resp.StatusCode < 300 {
 			return response{resp.Header, data}, nil
 		}
+		if resp.StatusCode >= 400 {
+			return response{}, newStatusError(resp, data)
+		}
 		location, err := resp.Location()
-		if resp.StatusCode >= 400 || err != nil {
+		if err != nil {
 			return response{}, newStatusError(resp, data)
 		}
 		address = location.String()
@@ -255,18 +264,21 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 var errTooLarge = errors.New(
 	"the BMC's response is larger than 1 MiB, or has too many values; check that the address is a BMC's")
 
+// exchange makes one HTTP round trip, and returns the response and its whole body.
 func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, error) {
 	resp, err := t.next.RoundTrip(req)
-	var dial dialError
-	if failed := errors.As(err, &dial); failed && t.caller.answered && errors.Is(dial.error, ErrUnreachable) {
-		return nil, nil, Temporary(dial.error)
-	} else if failed {
+	if dial, ok := errors.AsType[dialError](err); ok {
+		// The address is right if the BMC has answered before, so the failure may be temporary.
+		if t.retrier.answered && errors.Is(dial.error, ErrUnreachable) {
+			return nil, nil, Temporary(dial.error)
+		}
 		return nil, nil, dial.error
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, nil, Temporary(unreachable(err))
 	}
 	defer resp.Body.Close()
-	t.caller.answered = true
+	t.retrier.answered = true
 	body, err := t.budget.readBody(io.LimitReader(resp.Body, maxResponseSize+1))
 	if err != nil {
 		return nil, nil, Temporary(unreachable(err))

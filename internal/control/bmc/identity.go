@@ -14,8 +14,8 @@ import (
 
 // usable returns id in canonical form, without the values that many machines share.
 func (id Identity) usable() Identity {
-	uuid, err := api.ParseUUID(id.UUID)
-	if err != nil || inventory.SharedUUID(uuid) {
+	uuid, _ := api.ParseUUID(id.UUID) // empty if it is invalid
+	if inventory.SharedUUID(uuid) {
 		uuid = ""
 	}
 	return Identity{uuid, inventory.RealSerial(cleanText(id.Serial))}
@@ -29,36 +29,43 @@ func (id Identity) describe() string {
 	return fmt.Sprintf("UUID %s and serial number %q", cmp.Or(id.UUID, "(none)"), id.Serial)
 }
 
-// matches reports whether a BMC's system is the expected machine: one value must agree,
-// and none may differ. Blades can share a serial number, and cloned boards a UUID.
+// matches reports whether id, which a BMC reports, is the expected machine. The UUID or the serial
+// number must agree, and neither may differ, because blades can share a serial number and cloned boards a UUID.
 // otherSerials are further fields in which vendors put the SMBIOS serial number.
 func (id Identity) matches(expected Identity, otherSerials ...string) bool {
 	got, want := id.usable(), expected.usable()
-	if want.Serial != "" && slices.ContainsFunc(otherSerials, func(s string) bool { return strings.EqualFold(inventory.RealSerial(s), want.Serial) }) {
+	isWantedSerial := func(s string) bool { return strings.EqualFold(inventory.RealSerial(s), want.Serial) }
+	if want.Serial != "" && slices.ContainsFunc(otherSerials, isWantedSerial) {
 		got.Serial = want.Serial
 	}
-	haveUUIDs, haveSerials := got.UUID != "" && want.UUID != "", got.Serial != "" && want.Serial != ""
-	if haveUUIDs && !api.SameUUID(got.UUID, want.UUID) || haveSerials && !strings.EqualFold(got.Serial, want.Serial) {
+	haveUUIDs := got.UUID != "" && want.UUID != ""
+	if haveUUIDs && !api.SameUUID(got.UUID, want.UUID) {
+		return false
+	}
+	haveSerials := got.Serial != "" && want.Serial != ""
+	if haveSerials && !strings.EqualFold(got.Serial, want.Serial) {
 		return false
 	}
 	return haveUUIDs || haveSerials
 }
 
-// isComparableTo reports whether both have a UUID, or both a serial number.
+// isComparableTo reports whether both identities have a UUID, or both have a serial number.
 func (id Identity) isComparableTo(other Identity) bool {
 	a, b := id.usable(), other.usable()
-	return a.UUID != "" && b.UUID != "" || a.Serial != "" && b.Serial != ""
+	haveUUIDs := a.UUID != "" && b.UUID != ""
+	haveSerials := a.Serial != "" && b.Serial != ""
+	return haveUUIDs || haveSerials
 }
 
 // A system is one of the computers that a BMC reports.
 type system struct {
 	name string // the last part of its Redfish path, or "ipmi"
 	Identity
-	sku string // Dell puts the SMBIOS serial number there
+	sku string // Dell reports the SMBIOS serial number as the SKU
 }
 
-// String returns the value by which an admin accepts s, such as "Node0/QC36430183". It needs no
-// quotes in a shell.
+// String returns the value that an admin passes to --accept-identity to accept s, such as
+// "Node0/QC36430183". The value needs no quotes in a shell.
 func (s system) String() string {
 	id := s.usable()
 	parts := slices.DeleteFunc([]string{s.name, id.UUID, id.Serial}, func(part string) bool { return part == "" })
@@ -68,21 +75,22 @@ func (s system) String() string {
 	return strings.Join(parts, "/")
 }
 
-// A claim says which system a BMC must report.
-type claim struct {
+// An expectation says which system a BMC must report.
+type expectation struct {
 	machine  Identity
-	accepted string // if set, it replaces machine
+	accepted string // the system.String that an admin accepted; if set, machine is ignored
 }
 
-func (c claim) admits(s system) bool {
+func (c expectation) admits(s system) bool {
 	if c.accepted != "" {
 		return strings.EqualFold(s.String(), c.accepted)
 	}
 	return s.matches(c.machine, s.sku)
 }
 
-// refuse explains why none of the systems, or more than one, is the machine.
-func (c claim) refuse(reported ...system) error {
+// wrongMachineError returns the error for a BMC on which none of the reported systems matches the
+// machine, or several do.
+func (c expectation) wrongMachineError(reported ...system) error {
 	var values []string
 	for _, s := range reported[:min(len(reported), 4)] {
 		values = append(values, strconv.Quote(s.String()))

@@ -38,33 +38,42 @@ const (
 	codeUnspecified   = 0xff
 )
 
-// busyCodes are the completion codes for a busy BMC, a timeout, a response that could not be provided,
-// an update of its sensors or firmware, its start, and the wrong state.
-var busyCodes = []uint8{0xc0, 0xc3, 0xce, 0xd0, 0xd1, 0xd2, 0xd5}
+// busyCodes are the completion codes of failures that may be temporary.
+var busyCodes = []uint8{
+	0xc0, // the BMC is busy
+	0xc3, // the command timed out
+	0xce, // the response could not be provided
+	0xd0, // the sensor repository is being updated
+	0xd1, // the firmware is being updated
+	0xd2, // the BMC is starting
+	0xd5, // the command is not supported in the present state
+}
 
-// ipmiPort is a variable for tests.
+// ipmiPort is the default port of IPMI. It is a variable so that tests can change it.
 var ipmiPort = "623"
 
 var errCipherSuite = errors.New("the BMC refused the cipher suite")
 
-// An identityCheck decides whether a BMC's system is the machine. A claim is one.
+// An identityCheck decides whether the system that IPMI reports is the expected machine. It is an
+// expectation, or the Redfish driver when that opens a console over IPMI.
 type identityCheck interface {
-	// checkIPMI gets the system with its GUID in each of the two byte orders, and returns the right one.
+	// checkIPMI receives the same system twice, with its GUID read in each of the two byte orders. It
+	// returns the version that matches the machine, or an error if neither does.
 	checkIPMI(ctx context.Context, smbios, reversed system) (system, error)
 }
 
-func (c claim) checkIPMI(_ context.Context, smbios, reversed system) (system, error) {
+func (c expectation) checkIPMI(_ context.Context, smbios, reversed system) (system, error) {
 	switch {
 	case c.admits(smbios):
 		return smbios, nil
 	case c.admits(reversed):
 		return reversed, nil
 	}
-	return system{}, c.refuse(smbios)
+	return system{}, c.wrongMachineError(smbios)
 }
 
 type ipmiDriver struct {
-	*caller
+	*retrier
 	address  string
 	identity identityCheck
 	conn     *sessionConn
@@ -74,13 +83,14 @@ type ipmiDriver struct {
 	sol      *solConsole
 }
 
-func connectIPMI(ctx context.Context, c *caller, address string, identity identityCheck) (driver, error) {
+func connectIPMI(ctx context.Context, c *retrier, address string, identity identityCheck) (driver, error) {
 	if len(c.Username) > 16 || len(c.Password) > 20 {
-		return nil, fmt.Errorf("a user name above 16 bytes or a password above 20 is %w by IPMI; shorten it in the BMC, and confirm the BMC again", ErrUnsupported)
+		return nil, fmt.Errorf("a user name above 16 bytes or a password above 20 is %w by IPMI; "+
+			"shorten it in the BMC, and confirm the BMC again", ErrUnsupported)
 	}
-	d := &ipmiDriver{caller: c, address: address, identity: identity}
+	d := &ipmiDriver{retrier: c, address: address, identity: identity}
 	d.found.CipherSuite = c.CipherSuite
-	if err := c.persist(ctx, d.verify); err != nil {
+	if err := c.retryOperation(ctx, d.verify); err != nil {
 		logOut(d)
 		return nil, err
 	}
@@ -92,7 +102,7 @@ func (d *ipmiDriver) query(ctx context.Context, command func(context.Context) er
 	return d.read(ctx, func(ctx context.Context) error { return d.send(ctx, command) })
 }
 
-// exchange is query for a single request.
+// exchange sends one request that changes nothing, and decodes the answer into response.
 func (d *ipmiDriver) exchange(ctx context.Context, request types.Request, response types.Response) error {
 	return d.query(ctx, func(ctx context.Context) error { return d.client.Exchange(ctx, request, response) })
 }
@@ -111,8 +121,8 @@ func (d *ipmiDriver) change(ctx context.Context, command func(context.Context) e
 	})
 }
 
-// send runs a command in the session that verify opened. A BMC that has restarted ignores that
-// session, so silence ends it.
+// send runs a command in the session that verify opened. If the BMC does not answer, send drops the
+// session, because a BMC that has restarted ignores the packets of its old sessions.
 func (d *ipmiDriver) send(ctx context.Context, command func(context.Context) error) error {
 	if d.client == nil {
 		return Temporary(fmt.Errorf("%w (its session has ended)", ErrUnreachable))
@@ -125,7 +135,8 @@ func (d *ipmiDriver) send(ctx context.Context, command func(context.Context) err
 	return err
 }
 
-// openSession logs in with the best cipher suite that the BMC has and may use.
+// openSession logs in with cipher suite 17, or with the weaker suite 3 if the endpoint allows that.
+// It tries the suite that has worked before first.
 func (d *ipmiDriver) openSession(ctx context.Context) error {
 	known, suites := d.found.CipherSuite, []int{17}
 	if d.AllowCipherSuite3 && known == 3 {
@@ -133,16 +144,18 @@ func (d *ipmiDriver) openSession(ctx context.Context) error {
 	} else if d.AllowCipherSuite3 {
 		suites = []int{17, 3}
 	}
-	var silent bool // to a suite that has worked before
+	var ignoredKnownSuite bool // the BMC did not answer for the suite that has worked before
 	for _, suite := range suites {
 		err := d.withPassword(ctx, func(bool) error { return d.logIn(ctx, suite) })
 		if !errors.Is(err, errCipherSuite) {
 			return err
 		}
-		silent = silent || suite == known && errors.Is(err, ErrUnreachable)
+		if suite == known && errors.Is(err, ErrUnreachable) {
+			ignoredKnownSuite = true
+		}
 	}
 	switch {
-	case silent:
+	case ignoredKnownSuite:
 		return Temporary(fmt.Errorf("%w (it opens no session); reset it if this persists", ErrUnreachable))
 	case !d.AllowCipherSuite3:
 		return fmt.Errorf("cipher suite 17 is %w by this BMC; update its firmware, use Redfish, "+
@@ -169,6 +182,7 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 			d.client = nil
 		}
 	}()
+
 	interval := min(ipmiRetryInterval, e.RequestTimeout)
 	attempts := int(e.RequestTimeout / interval)
 	if err := checkReachable(ctx, udp, interval, attempts); err != nil {
@@ -181,7 +195,9 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	}
 	d.client.WithUDPProxy(d.conn).WithTimeout(interval).WithRetry(min(attempts-1, 2)).
 		WithCipherSuiteID(types.CipherSuiteID(suite)).WithMaxPrivilegeLevel(types.PrivilegeLevelAdministrator)
-	// A BMC refuses a suite with one of several codes, by silence, or by naming another.
+
+	// Agree on the cipher suite. A BMC that refuses the suite may return one of several status codes,
+	// not answer at all, or answer with another suite.
 	opened, err := d.client.OpenSession(ctx)
 	var status *types.RmcpStatusError
 	switch {
@@ -191,9 +207,13 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 		return errNoFreeSession
 	case err != nil && status == nil:
 		return errors.Join(errCipherSuite, ErrUnreachable)
-	case err != nil || !d.conn.agreesWith(opened):
+	case err != nil:
+		return errCipherSuite
+	case !d.conn.agreesWith(opened):
 		return errCipherSuite
 	}
+
+	// Authenticate with the RAKP handshake.
 	d.client.WithRetry(attempts - 1)
 	if _, err = d.client.RAKPMessage1(ctx); err == nil {
 		_, err = d.client.RAKPMessage3(ctx)
@@ -209,7 +229,8 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	return ipmiError(err)
 }
 
-// busyStatuses end a login for lack of room, or because the BMC has dropped the half-open session.
+// busyStatuses are the statuses with which a login fails if the BMC has no free session, or has dropped
+// the half-open session.
 var busyStatuses = []types.RmcpStatusCode{
 	types.RmcpStatusCodeNoResToCreateSess, types.RmcpStatusCodeNoResToCreateSessAtRole,
 	types.RmcpStatusCodeInvalidSessionID, types.RmcpStatusCodeInactiveSessionID,
@@ -235,27 +256,37 @@ func (e completionError) Error() string {
 }
 
 func (e completionError) Is(target error) bool {
-	return target == errBusy && slices.Contains(busyCodes, uint8(e)) || target == ErrUnsupported && e == codeInvalid
+	switch target {
+	case errBusy:
+		return slices.Contains(busyCodes, uint8(e))
+	case ErrUnsupported:
+		return e == codeInvalid
+	}
+	return false
 }
 
 func hasCode(err error, code completionError) bool { return errors.Is(err, code) }
 
-// ipmiError classifies an error of go-ipmi.
+// ipmiError converts an error of go-ipmi to a completionError if the BMC answered, and otherwise to a
+// network failure. It returns nil for nil.
 func ipmiError(err error) error {
-	var response *types.ResponseError
 	if err == nil {
 		return nil
-	} else if !errors.As(err, &response) {
+	}
+	response, answered := errors.AsType[*types.ResponseError](err)
+	if !answered {
 		return Temporary(unreachable(err))
 	}
-	if err = completionError(response.CompletionCode()); errors.Is(err, errBusy) {
+	err = completionError(response.CompletionCode())
+	if errors.Is(err, errBusy) {
 		return Temporary(err)
 	}
 	return err
 }
 
-// verify logs in unless it has a session, and checks the system GUID and the product's serial number.
-// A BMC may lack either, but one that fails to answer could be hiding a difference.
+// verify logs in if there is no session, and compares the system GUID and the product's serial number
+// with those of the expected machine. A BMC may lack either value. A temporary failure to read a value
+// is an error, though, because the unread value could differ.
 func (d *ipmiDriver) verify(ctx context.Context) error {
 	if d.client == nil {
 		if err := d.openSession(ctx); err != nil {
@@ -268,10 +299,12 @@ func (d *ipmiDriver) verify(ctx context.Context) error {
 		})
 		if isTemporary(err) {
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("the account needs the Administrator privilege: %w", err)
 		}
 	}
+
 	var guid app.GetSystemGUIDResponse
 	if err := d.exchange(ctx, &app.GetSystemGUIDRequest{}, &guid); isTemporary(err) {
 		return err
@@ -281,19 +314,23 @@ func (d *ipmiDriver) verify(ctx context.Context) error {
 		return err
 	}
 	smbios, reversed := guidOrders(guid.GUID)
-	s, err := d.identity.checkIPMI(ctx, system{name: "ipmi", Identity: Identity{smbios, found.Serial}},
+	matched, err := d.identity.checkIPMI(ctx,
+		system{name: "ipmi", Identity: Identity{smbios, found.Serial}},
 		system{name: "ipmi", Identity: Identity{reversed, found.Serial}})
-	if d.verified = err == nil; d.verified {
-		found.Identity = s.Identity
-		d.found = found
+	if err != nil {
+		d.verified = false
+		return err
 	}
-	return err
+	found.Identity = matched.Identity
+	d.found, d.verified = found, true
+	return nil
 }
 
+// errorOf returns the error of a call with two results, and discards the value.
 func errorOf[T any](_ T, err error) error { return err }
 
-// guidOrders returns the two readings of a system GUID. Most BMCs use the byte order of SMBIOS; the
-// IPMI specification reverses all 16 bytes.
+// guidOrders formats a system GUID in both possible byte orders. Most BMCs use the order of SMBIOS, but
+// the IPMI specification reverses all 16 bytes. Both results are empty if the GUID is a placeholder.
 func guidOrders(guid [16]byte) (smbios, reversed string) {
 	smbios = api.SwapUUID(uuid.UUID(guid).String())
 	if (Identity{UUID: smbios}).UniqueUUID() == "" {
@@ -305,28 +342,42 @@ func guidOrders(guid [16]byte) (smbios, reversed string) {
 
 // readProduct fills info from the product area of the BMC's FRU inventory.
 func (d *ipmiDriver) readProduct(ctx context.Context, info *Info) error {
+	const unit = 8 // the offset and the length of an area are given in multiples of 8 bytes
 	header, err := d.readFRU(ctx, 0, 8)
-	if err != nil || header[0] != 1 || header[4] == 0 {
-		return err
-	}
-	offset := int(header[4]) * 8
-	start, err := d.readFRU(ctx, offset, 2)
-	if err != nil || start[1] == 0 {
-		return err
-	}
-	area, err := d.readFRU(ctx, offset, int(start[1])*8)
 	if err != nil {
 		return err
 	}
-	// After three bytes come the manufacturer, name, part number, version and serial
-	// number. Each starts with its encoding in two bits and its length in six.
+	version, offset := header[0], int(header[4])*unit
+	if version != 1 || offset == 0 {
+		return nil // the format is unknown, or there is no product area
+	}
+	start, err := d.readFRU(ctx, offset, 2)
+	if err != nil {
+		return err
+	}
+	length := int(start[1]) * unit
+	if length == 0 {
+		return nil
+	}
+	area, err := d.readFRU(ctx, offset, length)
+	if err != nil {
+		return err
+	}
+
+	// After three bytes come five fields: the manufacturer, name, part number, version and serial
+	// number. The first byte of a field has the encoding in its top two bits and the length in the rest.
+	const endOfFields, textEncoding = 0xc1, 3
 	var fields [5]string
-	for i, rest := 0, area[3:]; i < len(fields) && len(rest) > 0 && rest[0] != 0xc1; i++ {
-		end := 1 + int(rest[0]&0x3f)
+	rest := area[3:]
+	for i := range fields {
+		if len(rest) == 0 || rest[0] == endOfFields {
+			break
+		}
+		encoding, end := rest[0]>>6, 1+int(rest[0]&0x3f)
 		if end > len(rest) {
 			break
 		}
-		if isText := rest[0]>>6 == 3; isText {
+		if encoding == textEncoding {
 			fields[i] = cleanText(string(bytes.TrimRight(rest[1:end], "\xff")))
 		}
 		rest = rest[end:]
@@ -335,7 +386,7 @@ func (d *ipmiDriver) readProduct(ctx context.Context, info *Info) error {
 	return nil
 }
 
-// readFRU reads in pieces that are small enough for every BMC.
+// readFRU reads length bytes of the FRU inventory, in pieces that are small enough for every BMC.
 func (d *ipmiDriver) readFRU(ctx context.Context, offset, length int) (data []byte, _ error) {
 	for len(data) < length {
 		var piece storage.ReadFRUDataResponse
@@ -354,9 +405,9 @@ func (d *ipmiDriver) readFRU(ctx context.Context, offset, length int) (data []by
 
 func (d *ipmiDriver) info() Info { return d.found }
 
-// inspect is like query, but first replaces a session that has ended. It needs no other identity
-// check: the session's keys tie it to the BMC that was verified.
-func (d *ipmiDriver) inspect(ctx context.Context, command func(context.Context) error) error {
+// queryVerified is like query, but first opens and verifies a new session if the old one has ended.
+// Within a session the identity is not checked again, because the session's keys tie it to the verified BMC.
+func (d *ipmiDriver) queryVerified(ctx context.Context, command func(context.Context) error) error {
 	if !d.verified {
 		if err := d.verify(ctx); err != nil {
 			return err
@@ -366,7 +417,7 @@ func (d *ipmiDriver) inspect(ctx context.Context, command func(context.Context) 
 }
 
 func (d *ipmiDriver) chassisStatus(ctx context.Context) (status *chassis.GetChassisStatusResponse, _ error) {
-	err := d.inspect(ctx, func(ctx context.Context) (err error) {
+	err := d.queryVerified(ctx, func(ctx context.Context) (err error) {
 		status, err = d.client.GetChassisStatus(ctx)
 		return err
 	})
@@ -406,18 +457,22 @@ var ipmiBootDevices = map[api.BootDevice]types.BootDeviceSelector{
 func (d *ipmiDriver) requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error) {
 	want := ipmiBootDevices[device]
 	err := d.change(ctx, func(ctx context.Context) error {
-		// By default a BMC forgets the device after 60 seconds. Not all let that be changed.
+		// By default a BMC clears the boot device after 60 seconds. Some BMCs refuse to turn that timeout
+		// off, so the error is ignored.
 		d.client.SetSystemBootOptionsParamFor(ctx,
 			&types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
 		return d.client.SetBootDevice(ctx, want, types.BIOSBootType(!d.LegacyBoot), false)
 	})
 	return func(ctx context.Context) error {
 		var flags types.BootOptionParam_BootFlags
-		err := d.inspect(ctx, func(ctx context.Context) error { return d.client.GetSystemBootOptionsParamFor(ctx, &flags) })
-		if err == nil && flags.BootDeviceSelector != want {
+		err := d.queryVerified(ctx, func(ctx context.Context) error { return d.client.GetSystemBootOptionsParamFor(ctx, &flags) })
+		if err != nil {
+			return err
+		}
+		if flags.BootDeviceSelector != want {
 			return mismatchf("the boot device is still %v", flags.BootDeviceSelector)
 		}
-		return err
+		return nil
 	}, err
 }
 
@@ -425,17 +480,21 @@ func (d *ipmiDriver) requestIdentify(ctx context.Context, on bool) (readBack, er
 	err := d.change(ctx, func(ctx context.Context) error { return errorOf(d.client.ChassisIdentify(ctx, 0, on)) })
 	return func(ctx context.Context) error {
 		status, err := d.chassisStatus(ctx)
+		if err != nil {
+			return err
+		}
 		// Reporting the light is optional in IPMI.
-		if err == nil && status.ChassisIdentifySupported && (status.ChassisIdentifyState != chassis.ChassisIdentifyStateOff) != on {
+		isOn := status.ChassisIdentifyState != chassis.ChassisIdentifyStateOff
+		if status.ChassisIdentifySupported && isOn != on {
 			return errLightUnchanged
 		}
-		return err
+		return nil
 	}, err
 }
 
 func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
-	err := d.persist(ctx, func(ctx context.Context) error {
-		return d.inspect(ctx, func(ctx context.Context) error {
+	err := d.retryOperation(ctx, func(ctx context.Context) error {
+		return d.queryVerified(ctx, func(ctx context.Context) error {
 			return errorOf(d.client.ActivatePayload(ctx, &transport.ActivatePayloadRequest{
 				PayloadType: types.PayloadTypeSOL, PayloadInstance: 1, EnableEncryption: true, EnableAuthentication: true,
 			}))
@@ -465,7 +524,7 @@ func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 		cancel()
 		<-done
 	})
-	// A write to a pipe that nobody reads does not watch ctx.
+	// A write to a pipe that nobody reads blocks even after ctx has ended, until the pipe is closed.
 	safego.OnDone(ctx, func() { screenOut.Close() })
 	safego.Go(nil, func() {
 		defer close(done)
@@ -489,11 +548,11 @@ func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 	return c
 }
 
-// keepAlive sends a command now and then, because some BMCs let a session expire that carries
-// only the console. The BMC repeats any output that arrives meanwhile.
+// keepAlive sends a command at intervals, because some BMCs let a session expire that carries only the
+// console. Console output that arrives during the command is not lost, because the BMC sends it again.
 func (d *ipmiDriver) keepAlive(ctx context.Context) {
 	for ctxtime.Sleep(ctx, ipmiKeepalive) == nil {
-		d.client.GetDeviceID(ctx) // the console reports a failure
+		d.client.GetDeviceID(ctx) // if the session has failed, the console's stream reports that
 	}
 }
 

@@ -22,15 +22,16 @@ import (
 
 const (
 	maxSensorRecords = 1024
-	maxNewLogEntries = 1000 // in one check; the next goes on from there
+	maxNewLogEntries = 1000 // read in one check; the next check continues from there
 	lastRecord       = 0xffff
 	bmcAddress       = 0x20
 	codeNotPresent   = 0xcb
 )
 
-// faultStates are the states of a sensor that are faults, as bits by their offsets.
+// faultStates says which states of a sensor are faults. In each mask, bit n stands for the state with offset n.
 type faultStates struct{ critical, warning uint16 }
 
+// states returns the mask of the sensor states with the given offsets.
 func states(offsets ...int) (mask uint16) {
 	for _, offset := range offsets {
 		mask |= 1 << offset
@@ -39,17 +40,18 @@ func states(offsets ...int) (mask uint16) {
 }
 
 // worst returns the offset and the severity of the worst fault among the active states. The severity
-// is "" if there is none.
+// is "" if there is no fault. Among equally severe faults, the highest offset is returned.
 func (f faultStates) worst(active uint16) (offset uint8, _ api.Severity) {
 	if found := active & f.critical; found != 0 {
 		return uint8(bits.Len16(found) - 1), api.SeverityCritical
-	} else if found := active & f.warning; found != 0 {
+	}
+	if found := active & f.warning; found != 0 {
 		return uint8(bits.Len16(found) - 1), api.SeverityWarning
 	}
 	return 0, ""
 }
 
-// sensorTypes follows table 42-3 of IPMI 2.0.
+// sensorTypes gives the kind of part and the fault states for each type of sensor in table 42-3 of IPMI 2.0.
 var sensorTypes = map[types.SensorType]struct {
 	kind partKind
 	faultStates
@@ -73,15 +75,17 @@ var sensorTypes = map[types.SensorType]struct {
 	0x29: {kindOther, faultStates{warning: states(0, 1)}},     // a battery
 }
 
-// genericStates follows table 42-2, whose states mean the same for every type of sensor.
+// genericStates gives the faults among the states in table 42-2 of IPMI 2.0, which mean the same for every
+// type of sensor. The threshold entry is for logged events; a current reading uses thresholdReading.
 var genericStates = map[types.EventReadingType]faultStates{
-	types.EventReadingTypeThreshold:          {states(2, 4, 9, 11), states(0, 7)}, // events; a reading has other bits
+	types.EventReadingTypeThreshold:          {states(2, 4, 9, 11), states(0, 7)},
 	types.EventReadingTypePredictiveFailure:  {warning: states(1)},
 	types.EventReadingTypeTransitionSeverity: {states(2, 3, 5, 6), states(1, 4)},
 	types.EventReadingTypeRedundancy:         {states(5), states(1, 2, 3, 4, 6, 7)},
 }
 
-// thresholdReading has the bits of a reading: three lower thresholds, and then three upper ones.
+// thresholdReading gives the faults in the reading of a threshold sensor. Offsets 0 to 2 are the lower
+// thresholds and 3 to 5 the upper ones, each in the order non-critical, critical, non-recoverable.
 var thresholdReading = faultStates{states(1, 2, 4, 5), states(0, 3)}
 
 // A sensor is a record of the BMC's sensor repository, or the source of an event.
@@ -132,10 +136,13 @@ func (d *ipmiDriver) checkHealth(ctx context.Context, h *healthCheck) {
 		}
 	}
 	sensors, err := d.listSensors(ctx)
-	if err == nil && len(sensors) == 0 {
-		err = errNotOffered
+	if err != nil {
+		h.skip(keySensor, "the sensors", err)
+	} else if len(sensors) == 0 {
+		h.skip(keySensor, "the sensors", errNotOffered)
 	}
-	if err := cmp.Or(err, d.checkSensors(ctx, h, sensors)); err != nil {
+	// Even if the list is incomplete, the sensors in it are checked.
+	if err := d.checkSensors(ctx, h, sensors); err != nil {
 		h.skip(keySensor, "the sensors", err)
 	}
 	if err := d.checkLog(ctx, h, sensors); err != nil {
@@ -143,6 +150,7 @@ func (d *ipmiDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	}
 }
 
+// listSensors reads the BMC's sensor repository. With an error, it returns the sensors read so far.
 func (d *ipmiDriver) listSensors(ctx context.Context) (all []sensor, _ error) {
 	for id, n := uint16(0), 0; id != lastRecord; n++ {
 		if n == maxSensorRecords {
@@ -150,8 +158,9 @@ func (d *ipmiDriver) listSensors(ctx context.Context) (all []sensor, _ error) {
 		}
 		record, next, err := d.readSensorRecord(ctx, id)
 		if id == 0 && hasCode(err, codeNotPresent) {
-			return nil, nil
-		} else if err != nil {
+			return nil, nil // the repository is empty
+		}
+		if err != nil {
 			return all, err
 		}
 		if s, ok := parseSensor(record); ok {
@@ -168,9 +177,14 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 	var r storage.GetSDRResponse
 	request := &storage.GetSDRRequest{RecordID: id, ReadBytes: 0xff}
 	err = d.exchange(ctx, request, &r)
-	if err == nil || !errors.As(err, new(completionError)) || hasCode(err, codeNotPresent) {
-		return r.RecordData, r.NextRecordID, err
+	if err == nil {
+		return r.RecordData, r.NextRecordID, nil
 	}
+	if !errors.As(err, new(completionError)) || hasCode(err, codeNotPresent) {
+		return nil, 0, err
+	}
+
+	// The BMC refused to send the whole record. Reading in pieces needs a reservation.
 	var reservation storage.ReserveSDRRepoResponse
 	if err := d.exchange(ctx, &storage.ReserveSDRRepoRequest{}, &reservation); err != nil {
 		return nil, 0, err
@@ -180,10 +194,13 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 		request.ReadOffset, request.ReadBytes = uint8(len(record)), uint8(min(size-len(record), pieceSize))
 		if err := d.exchange(ctx, request, &r); err != nil {
 			return nil, 0, err
-		} else if len(r.RecordData) == 0 {
+		}
+		if len(r.RecordData) == 0 {
 			return nil, 0, completionError(0)
 		}
-		if record = append(record, r.RecordData...); len(record) >= headerSize {
+		record = append(record, r.RecordData...)
+		if len(record) >= headerSize {
+			// The last byte of the header is the length of the rest of the record.
 			size = min(headerSize+int(record[headerSize-1]), 0xff)
 		}
 	}
@@ -192,7 +209,7 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 
 // parseSensor returns false for a record that describes no sensor with a reading.
 func parseSensor(record []byte) (_ sensor, ok bool) {
-	defer func() { recover() }() // go-ipmi trusts the lengths in a record
+	defer func() { recover() }() // go-ipmi panics if a length in the record is wrong
 	switch r, err := types.ParseSDR(record, 0); {
 	case err != nil:
 	case r.Full != nil:
@@ -209,11 +226,13 @@ func parseSensor(record []byte) (_ sensor, ok bool) {
 	return sensor{}, false
 }
 
-// checkSensors reports the states that the BMC has determined. It compares no reading with a threshold.
+// checkSensors reports the sensors that the BMC says are in a fault state. It does not compare readings
+// with thresholds itself. If the BMC refuses one reading, the other sensors are still checked.
 func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors []sensor) (failure error) {
 	names := map[string]int{}
 	for _, s := range sensors {
-		if names[s.name]++; names[s.name] > 1 { // Dell calls many of them "Temp" or "Status"
+		names[s.name]++
+		if names[s.name] > 1 { // Dell calls many sensors "Temp" or "Status"
 			s.name = fmt.Sprintf("%s %d", s.name, names[s.name])
 		}
 		// The sensors of other controllers, such as Intel's Management Engine, would need bridged requests.
@@ -225,38 +244,46 @@ func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors [
 		err := d.query(ctx, func(ctx context.Context) error {
 			unit := new(ipmi.CommandContext).WithResponderAddr(bmcAddress).WithResponderLUN(uint8(s.owner.LUN()))
 			r, err := d.client.GetSensorReading(ipmi.WithCommandContext(ctx, unit), s.number)
-			if err == nil && !r.ReadingUnavailable && !r.SensorScanningDisabled {
-				value, active = r.Reading, uint16(r.OptionalData2&0x7f)<<8|uint16(r.OptionalData1)
+			if err != nil {
+				return err
 			}
-			return err
+			if !r.ReadingUnavailable && !r.SensorScanningDisabled {
+				value = r.Reading
+				active = uint16(r.OptionalData2&0x7f)<<8 | uint16(r.OptionalData1) // states 8 to 14, and 0 to 7
+			}
+			return nil
 		})
 		if err != nil && !errors.As(err, new(completionError)) {
 			return err
-		} else if err != nil && !isAbsent(err) {
+		}
+		if err != nil && !isAbsent(err) {
 			failure = err
 		}
-		if severity, message := s.judge(value, active); severity != "" {
+		if severity, message := s.rate(value, active); severity != "" {
 			h.addSensor(s.name, s.kind(), severity, message)
 		}
 	}
 	return failure
 }
 
-// isAbsent reports whether a BMC refused a reading because the part is absent or off, or the sensor has none.
+// isAbsent reports whether a BMC refused a reading because the part is absent or off, or because the
+// sensor has no readings.
 func isAbsent(err error) bool {
 	const invalidData, illegalForSensor, notInThisState = 0xcc, 0xcd, 0xd5
 	codes := []completionError{codeNotPresent, invalidData, illegalForSensor, notInThisState}
 	return slices.ContainsFunc(codes, func(code completionError) bool { return hasCode(err, code) })
 }
 
-func (s sensor) judge(value uint8, active uint16) (_ api.Severity, message string) {
+// rate returns the severity and a description of the sensor's worst fault, given its raw value and the
+// mask of its active states. The severity is "" if there is no fault.
+func (s sensor) rate(value uint8, active uint16) (_ api.Severity, message string) {
 	if !s.readingType.IsThreshold() {
 		offset, severity := s.faults().worst(active)
 		return severity, withReading(s.name, "reports: "+s.describe(offset), "")
 	}
 	offset, severity := thresholdReading.worst(active)
 	state, reading := "is too low", ""
-	if offset >= 3 {
+	if offset >= 3 { // an upper threshold
 		state = "is too high"
 	}
 	if s.full != nil && s.full.HasAnalogReading() {
@@ -265,8 +292,9 @@ func (s sensor) judge(value uint8, active uint16) (_ api.Severity, message strin
 	return severity, withReading(s.name, state, reading)
 }
 
-// checkLog reads the entries that follow h.LogCursor, which is the last one read. Times are no cursor,
-// because they may count from the BMC's start. IDs alone are none, because clearing the log resets them.
+// checkLog reads the new entries of the system event log. h.LogCursor is the whole last entry that was
+// read, in hex. A timestamp would not do as the cursor, because it may count from the BMC's start, and
+// neither would an ID, because clearing the log resets the IDs.
 func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sensor) error {
 	const entrySize = 16
 	var info storage.GetSELInfoResponse
@@ -284,15 +312,20 @@ func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sen
 		err = d.exchange(ctx, &storage.GetSELEntryRequest{RecordID: id, ReadBytes: 0xff}, &r)
 		return r, err
 	}
+
+	// Continue after the cursor's entry if the log still has it, and otherwise from the start.
 	var next uint16 // 0 is the first entry
 	if last, _ := hex.DecodeString(h.LogCursor); len(last) == entrySize {
 		r, err := read(binary.LittleEndian.Uint16(last))
-		if err == nil && string(r.Data) == string(last) {
-			next = r.NextRecordID
-		} else if err != nil && !hasCode(err, codeNotPresent) {
+		switch {
+		case hasCode(err, codeNotPresent):
+		case err != nil:
 			return err
+		case string(r.Data) == string(last):
+			next = r.NextRecordID
 		}
 	}
+
 	var events []event
 	defer func() { h.addEvents(events) }()
 	for range maxNewLogEntries {
@@ -317,7 +350,10 @@ func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sen
 // parseEvent returns false for an entry that is not about a fault, or has a vendor's own format.
 func parseEvent(entry []byte, sensors []sensor) (_ event, ok bool) {
 	parsed, err := types.ParseSEL(entry)
-	if err != nil || parsed.Standard == nil {
+	if err != nil {
+		return event{}, false
+	}
+	if parsed.Standard == nil {
 		return event{}, false
 	}
 	e := parsed.Standard
@@ -330,27 +366,34 @@ func parseEvent(entry []byte, sensors []sensor) (_ event, ok bool) {
 	}
 	offset, severity := source.faults().worst(1 << e.EventData.EventReadingOffset())
 	found := event{
-		key: fmt.Sprintf("%02x.%d", source.number, offset), id: hex.EncodeToString(entry), kind: source.kind(),
-		severity: severity, text: fmt.Sprintf("%q for %s", source.describe(offset), source.name),
-		ends: e.EventDir == types.EventDirDeassertion,
+		key:      fmt.Sprintf("%02x.%d", source.number, offset),
+		id:       hex.EncodeToString(entry),
+		kind:     source.kind(),
+		severity: severity,
+		text:     fmt.Sprintf("%q for %s", source.describe(offset), source.name),
+		ends:     e.EventDir == types.EventDirDeassertion,
 	}
-	if e.SensorType == types.SensorTypeMemory && e.EventData.EventData1&0x30 == 0x30 { // the third byte is the module
+	// If these bits of a memory event are set, its third data byte is the number of the memory module.
+	const hasModule = 0x30
+	if e.SensorType == types.SensorTypeMemory && e.EventData.EventData1&hasModule == hasModule {
 		found.key += fmt.Sprintf(".%d", e.EventData.EventData3)
 		found.text += fmt.Sprintf(", module %d", e.EventData.EventData3)
 	}
 	return found, severity != ""
 }
 
-// inventory has only the BMC's own version: IPMI has no standard commands for the rest.
+// inventory returns only the BMC's own firmware version. IPMI has no standard commands for BIOS settings
+// or other firmware.
 func (d *ipmiDriver) inventory(ctx context.Context) Inventory {
 	found := Inventory{Settings: map[string]string{}}
-	d.inspect(ctx, func(ctx context.Context) error {
+	d.queryVerified(ctx, func(ctx context.Context) error {
 		r, err := d.client.GetDeviceID(ctx)
-		if err == nil {
-			version := fmt.Sprintf("%d.%02d", r.MajorFirmwareRevision, r.MinorFirmwareRevision)
-			found.Firmware = []inventory.Firmware{{Name: "BMC", Version: version}}
+		if err != nil {
+			return err
 		}
-		return err
+		version := fmt.Sprintf("%d.%02d", r.MajorFirmwareRevision, r.MinorFirmwareRevision)
+		found.Firmware = []inventory.Firmware{{Name: "BMC", Version: version}}
+		return nil
 	})
 	return found
 }

@@ -74,7 +74,7 @@ func TestMalformedSensorRecords(t *testing.T) {
 				record[i] = 0xff
 			}
 			if s, ok := parseSensor(record); ok {
-				s.judge(0xff, 0x7fff) // must not panic
+				s.rate(0xff, 0x7fff) // must not panic
 			}
 		}
 	}

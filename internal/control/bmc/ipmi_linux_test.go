@@ -363,7 +363,7 @@ func TestIPMICipherSuite17(t *testing.T) {
 func TestGUIDOrders(t *testing.T) {
 	for _, guid := range []string{"d7419e3bc4126f4a8e550cc47a000001", "3b9e41d712c44a6f8e550cc47a000001", "0100007ac40c558e6f4ac412d7419e3b"} {
 		smbios, reversed := guidOrders(uuid.MustParse(guid))
-		got, err := claim{machine: machine}.checkIPMI(t.Context(),
+		got, err := expectation{machine: machine}.checkIPMI(t.Context(),
 			system{Identity: Identity{UUID: smbios}}, system{Identity: Identity{UUID: reversed}})
 		if err != nil || !api.SameUUID(got.UUID, machine.UUID) {
 			t.Errorf("%s: got %s, %v", guid, got, err)

@@ -24,8 +24,8 @@ const (
 )
 
 type redfishDriver struct {
-	*caller
-	claim     claim
+	*retrier
+	expected  expectation
 	transport *pinnedTransport
 	ipmi      driver    // for the console
 	found     *resource // the system as Connect read it
@@ -35,40 +35,41 @@ type redfishDriver struct {
 	sessionPath, token string
 }
 
-func connectRedfish(ctx context.Context, c *caller, claim claim) (driver, error) {
+func connectRedfish(ctx context.Context, c *retrier, expected expectation) (driver, error) {
 	transport, err := newPinnedTransport(c)
 	if err != nil {
 		return nil, err
 	}
-	d := &redfishDriver{caller: c, claim: claim, transport: transport, useSessions: c.Sessions}
-	if err := safego.Call(func() error { return c.persist(ctx, d.findSystem) }); err != nil {
+	d := &redfishDriver{retrier: c, expected: expected, transport: transport, useSessions: c.Sessions}
+	if err := safego.Call(func() error { return c.retryOperation(ctx, d.findSystem) }); err != nil {
 		logOut(d)
 		return nil, err
 	}
 	return d, nil
 }
 
-// whileStarting marks as temporary the errors of a BMC that is starting, and has not built its
-// resources yet. Only one that has worked before gets that benefit of the doubt.
-func (d *redfishDriver) whileStarting(err error) error {
-	if (d.Confirmed || d.found != nil) &&
-		(hasStatus(err, http.StatusBadRequest, http.StatusNotFound) || errors.Is(err, errNotRedfish)) {
+// temporaryIfStarting marks err as temporary if it is typical of a BMC that is starting and has not built
+// its resources yet. It does so only for a BMC that has worked before; otherwise the address may be wrong.
+func (d *redfishDriver) temporaryIfStarting(err error) error {
+	workedBefore := d.Confirmed || d.found != nil
+	mayBeStarting := hasStatus(err, http.StatusBadRequest, http.StatusNotFound) || errors.Is(err, errNotRedfish)
+	if workedBefore && mayBeStarting {
 		return Temporary(err)
 	}
 	return err
 }
 
-// listSystems returns the systems that could be read, and the error of one that could not: a GPU
-// baseboard may fail while the host is off.
+// listSystems returns the BMC's systems that could be read. If a single system could not be read, as
+// happens to a GPU baseboard while the host is off, its error is returned in unread.
 func (d *redfishDriver) listSystems(ctx context.Context) (systems []*resource, unread, _ error) {
 	list, err := d.get(ctx, systemsPath)
 	switch {
 	case err != nil:
-		return nil, nil, d.whileStarting(err)
+		return nil, nil, d.temporaryIfStarting(err)
 	case len(list.Members) == 0:
 		return nil, nil, Temporary(errors.New("the BMC lists no system, as one does while it starts; try again later"))
 	case slices.ContainsFunc(list.Members, func(r resource) bool { return len(r.Path) > maxSystemPath || !api.Printable(r.Path) }):
-		return nil, nil, errNotRedfish // the path is stored
+		return nil, nil, errNotRedfish // a system's path will be stored, so it must be short and printable
 	case len(list.Members) > maxSystems:
 		return nil, nil, fmt.Errorf("a service with more than %d systems is %w; use the machine's own BMC",
 			maxSystems, ErrUnsupported)
@@ -79,7 +80,7 @@ func (d *redfishDriver) listSystems(ctx context.Context) (systems []*resource, u
 		case err == nil:
 			systems = append(systems, r)
 		case concernsOneResource(err):
-			unread = d.whileStarting(err)
+			unread = d.temporaryIfStarting(err)
 		default:
 			return nil, nil, err
 		}
@@ -89,47 +90,55 @@ func (d *redfishDriver) listSystems(ctx context.Context) (systems []*resource, u
 
 // concernsOneResource reports whether other resources may still be readable after err.
 func concernsOneResource(err error) bool {
-	return statusOf(err) != nil && !errors.Is(err, ErrCredentials) ||
-		errors.Is(err, errNotRedfish) || errors.Is(err, errTooLarge) || errors.Is(err, errOtherAddress)
+	if statusOf(err) != nil && !errors.Is(err, ErrCredentials) {
+		return true
+	}
+	return errors.Is(err, errNotRedfish) || errors.Is(err, errTooLarge) || errors.Is(err, errOtherAddress)
 }
 
-// findSystem selects the machine among the BMC's systems. A GPU baseboard is a system too,
-// and may come first.
+// findSystem sets d.found to the machine's system. It tries the stored path first, and then all of the
+// BMC's systems. The first one in the list need not be the machine: a GPU baseboard is a system too.
 func (d *redfishDriver) findSystem(ctx context.Context) error {
 	if d.SystemPath != "" {
 		r, err := d.get(ctx, d.SystemPath)
-		if err == nil && d.isMachine(r) {
+		if err != nil {
+			if isTemporary(err) || !concernsOneResource(err) {
+				return err
+			}
+		} else if d.isMachine(r) {
 			d.found = r
 			return nil
-		} else if err != nil && (isTemporary(err) || !concernsOneResource(err)) {
-			return err
 		}
 	}
+
 	systems, unread, err := d.listSystems(ctx)
 	if err != nil {
 		return err
 	}
 	matches := slices.DeleteFunc(slices.Clone(systems), func(r *resource) bool { return !d.isMachine(r) })
-	// The system that was not read may have the same serial number.
-	if len(matches) == 1 &&
-		(unread == nil || d.claim.accepted != "" || Identity{UUID: matches[0].UUID}.matches(d.claim.machine)) {
-		d.found = matches[0]
-		return nil
+	if len(matches) == 1 {
+		// If a system could not be read, a match by serial number is not enough: that system may share it.
+		matchesByUUID := Identity{UUID: matches[0].UUID}.matches(d.expected.machine)
+		if unread == nil || d.expected.accepted != "" || matchesByUUID {
+			d.found = matches[0]
+			return nil
+		}
 	}
 	if len(matches) > 1 {
-		return d.refuse(matches...)
+		return d.wrongMachineError(matches...)
 	}
-	return cmp.Or(unread, d.refuse(systems...))
+	return cmp.Or(unread, d.wrongMachineError(systems...))
 }
 
-// isMachine reports whether a system is the machine. An empty slot may keep the identity of its last blade,
-// and reports that it is off.
+// isMachine reports whether a system is the expected machine. An empty slot never is: it may keep the
+// identity of its last blade, and would report that blade as off while the blade runs elsewhere.
 func (d *redfishDriver) isMachine(r *resource) bool {
-	return !r.Status.isAbsent() && d.claim.admits(r.asSystem())
+	return !r.Status.isAbsent() && d.expected.admits(r.asSystem())
 }
 
-// refuse returns ErrWrongMachine. A BMC that is starting may report its system without an identity.
-func (d *redfishDriver) refuse(systems ...*resource) error {
+// wrongMachineError returns an ErrWrongMachine that describes the systems. The error is temporary if the
+// system at the stored path has no identity at all, because a BMC may report it so while starting.
+func (d *redfishDriver) wrongMachineError(systems ...*resource) error {
 	var reported []system
 	isBlank := false
 	for _, r := range systems {
@@ -137,31 +146,39 @@ func (d *redfishDriver) refuse(systems ...*resource) error {
 			continue
 		}
 		s := r.asSystem()
-		reported, isBlank = append(reported, s), isBlank || r.Path == d.SystemPath && s.usable() == Identity{}
+		reported = append(reported, s)
+		if r.Path == d.SystemPath && s.usable() == (Identity{}) {
+			isBlank = true
+		}
 	}
 	if len(reported) == 0 {
 		return fmt.Errorf("%w: it reports an empty slot; check where the machine is", ErrWrongMachine)
 	}
 	if isBlank {
-		return Temporary(d.claim.refuse(reported...))
+		return Temporary(d.expected.wrongMachineError(reported...))
 	}
-	return d.claim.refuse(reported...)
+	return d.expected.wrongMachineError(reported...)
 }
 
 // system reads the system and checks that it is still the expected machine: a blade can be
 // swapped behind the same path.
 func (d *redfishDriver) system(ctx context.Context) (*resource, error) {
 	r, err := d.get(ctx, d.found.Path)
-	if err == nil && !d.isMachine(r) {
-		return nil, d.refuse(r)
+	if err != nil {
+		return nil, d.temporaryIfStarting(err)
 	}
-	return r, d.whileStarting(err)
+	if !d.isMachine(r) {
+		return nil, d.wrongMachineError(r)
+	}
+	return r, nil
 }
 
 func (d *redfishDriver) info() Info {
 	return Info{
-		Identity: d.found.asSystem().Identity, Manufacturer: cleanText(d.found.Manufacturer), Model: cleanText(d.found.Model),
-		Dialect: Dialect{SystemPath: d.found.Path, Sessions: d.useSessions},
+		Identity:     d.found.asSystem().Identity,
+		Manufacturer: cleanText(d.found.Manufacturer),
+		Model:        cleanText(d.found.Model),
+		Dialect:      Dialect{SystemPath: d.found.Path, Sessions: d.useSessions},
 	}
 }
 
@@ -171,7 +188,7 @@ func (d *redfishDriver) clock(ctx context.Context) time.Time {
 	return t
 }
 
-// findIPMIPort returns the port that the BMC names for IPMI, or else the usual one.
+// findIPMIPort returns the port that the BMC names for IPMI, or else the default port.
 func (d *redfishDriver) findIPMIPort(ctx context.Context) string {
 	w := d.newWalk(ctx)
 	manager, _ := w.manager()
@@ -181,15 +198,15 @@ func (d *redfishDriver) findIPMIPort(ctx context.Context) string {
 	return ipmiPort
 }
 
-// console uses IPMI on the same host, because Redfish carries no console. That needs no pin:
-// IPMI never sends the password, and the BMC must prove that it knows it first.
+// console opens the serial console over IPMI on the same host, because Redfish carries no console. IPMI
+// needs no pinned certificate: the password is never sent, and the BMC must first prove that it knows it.
 func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err error) {
-	if err := d.persist(ctx, func(ctx context.Context) error { return errorOf(d.system(ctx)) }); err != nil {
+	if err := d.retryOperation(ctx, func(ctx context.Context) error { return errorOf(d.system(ctx)) }); err != nil {
 		return nil, err
 	}
 	if d.ipmi == nil {
 		// This IPMI service was never confirmed, so a refused login is not repeated.
-		c, port := newCaller(d.Endpoint), d.findIPMIPort(ctx)
+		c, port := newRetrier(d.Endpoint), d.findIPMIPort(ctx)
 		c.Confirmed = false
 		if d.ipmi, err = connectIPMI(ctx, c, net.JoinHostPort(d.transport.host, port), d); err != nil {
 			if errors.Is(err, ErrCredentials) {
@@ -202,11 +219,12 @@ func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err 
 }
 
 // checkIPMI decides whether the IPMI service at the BMC's address has the console of the system that
-// Redfish has verified. Its GUID need not be related to the system's UUID.
+// Redfish has verified. The GUID that IPMI reports need not be related to that system's UUID. If it is
+// not, the BMC must have only one host, and the serial number must match or an admin must have accepted it.
 func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) (system, error) {
-	own, machine := d.found.asSystem(), d.claim.machine
+	verified, machine := d.found.asSystem(), d.expected.machine
 	for _, s := range []system{smbios, reversed} {
-		if uuid := (Identity{UUID: s.UUID}); uuid.matches(own.Identity) || uuid.matches(machine) {
+		if uuid := (Identity{UUID: s.UUID}); uuid.matches(verified.Identity) || uuid.matches(machine) {
 			return s, nil
 		}
 	}
@@ -214,7 +232,7 @@ func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) 
 	if err != nil {
 		return system{}, err
 	}
-	// Systems that cannot be switched, such as a GPU baseboard, have no console.
+	// Systems that have no reset action, such as a GPU baseboard, have no console.
 	hosts := slices.DeleteFunc(systems, func(r *resource) bool { return r.Actions.Reset.Target == "" })
 	serial := Identity{Serial: smbios.Serial}
 	switch {
@@ -223,9 +241,9 @@ func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) 
 			"which does not say whose console it has", ErrWrongMachine, smbios)
 	case unread != nil:
 		return system{}, unread
-	case d.claim.accepted != "" || serial.matches(own.Identity) || serial.matches(machine):
+	case d.expected.accepted != "" || serial.matches(verified.Identity) || serial.matches(machine):
 		return smbios, nil
 	}
 	return system{}, fmt.Errorf("%w: IPMI reports %q; if that is the same BMC, confirm it with --accept-identity %q",
-		ErrUnacceptedIdentity, smbios, own)
+		ErrUnacceptedIdentity, smbios, verified)
 }

@@ -34,14 +34,15 @@ func (d *redfishDriver) power(ctx context.Context) (api.PowerState, error) {
 		"the BMC reports the power state as %q, which is neither on nor off; check the machine", cleanText(system.PowerState))
 }
 
-// redfishResets lacks PushPowerButton: it toggles, so a repeated request would undo itself.
+// redfishResets lists the reset types to try for each request. PushPowerButton is left out because it
+// toggles the power, so a repeated request would undo the first.
 var redfishResets = map[powerRequest][]string{
 	powerOn:  {"On", "ForceOn"},
 	powerOff: {"ForceOff"},
 	shutDown: {"GracefulShutdown"},
 }
 
-// allows reports whether a list of allowable values, which may be missing, has value.
+// allows reports whether value is in a Redfish list of allowable values. An empty list allows everything.
 func allows(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 
 func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error {
@@ -86,8 +87,8 @@ type patch struct {
 	change   map[string]any
 }
 
-// patchAny sends the patches until the BMC accepts one, and returns that. If it refuses all, the error
-// is that of a refusal that may pass, or else of the first.
+// patchAny sends the patches in order until the BMC accepts one, and returns that patch. If the BMC
+// refuses them all, the error is the first temporary refusal, or else the first refusal.
 func (d *redfishDriver) patchAny(ctx context.Context, patches []patch) (_ patch, refusal error) {
 	for _, p := range patches {
 		err := d.patch(ctx, p)
@@ -101,8 +102,8 @@ func (d *redfishDriver) patchAny(ctx context.Context, patches []patch) (_ patch,
 	return patch{}, refusal
 }
 
-// patch tries each form of If-Match. Some BMCs require the ETag, some refuse the weak one that they
-// sent themselves, and some refuse the header.
+// patch sends p, trying each form of the If-Match header. Some BMCs require the ETag, some refuse the
+// weak ETag that they sent themselves, and some refuse the header altogether.
 func (d *redfishDriver) patch(ctx context.Context, p patch) (err error) {
 	etags := []string{"", "*"}
 	if etag := p.resource.ETag; etag != "" {
@@ -113,7 +114,8 @@ func (d *redfishDriver) patch(ctx context.Context, p patch) (err error) {
 		if etag != "" {
 			r.header = http.Header{"If-Match": {etag}}
 		}
-		if err = d.change(ctx, r); statusOf(err) == nil || !statusOf(err).concernsETag() {
+		err = d.change(ctx, r)
+		if s := statusOf(err); s == nil || !s.concernsETag() {
 			break
 		}
 	}
@@ -124,8 +126,9 @@ var redfishBootTargets = map[api.BootDevice]string{
 	api.BootDeviceNetwork: "Pxe", api.BootDeviceDisk: "Hdd", api.BootDeviceSetup: "BiosSetup",
 }
 
-// bootPlaces returns the resources that may take a boot override. A system with pending settings
-// takes it either there (DGX) or directly (Lenovo). The settings come first if they have the property.
+// bootPlaces returns the resources on which to try a boot override, in order. If a system has a resource
+// for pending settings, some vendors take the override there (DGX) and others on the system (Lenovo).
+// The pending settings come first if they have a boot target.
 func (d *redfishDriver) bootPlaces(ctx context.Context, system *resource) ([]*resource, error) {
 	path := system.Settings.SettingsObject.Path
 	if path == "" {
@@ -143,7 +146,7 @@ func (d *redfishDriver) bootPlaces(ctx context.Context, system *resource) ([]*re
 	}
 }
 
-// bootMode returns the mode in which the override must boot.
+// bootMode returns the value of BootSourceOverrideMode for an override that is set on place.
 func (d *redfishDriver) bootMode(place, system *resource) string {
 	want, current := "UEFI", cmp.Or(place.Boot.Mode, system.Boot.Mode)
 	if d.LegacyBoot {
@@ -170,15 +173,20 @@ func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevi
 	if len(allowed) == 0 {
 		allowed = system.Boot.Allowed
 	}
-	if first.Boot.Target == nil && first.Boot.Enabled == "" && len(allowed) == 0 || !allows(allowed, target) {
+	hasOverride := first.Boot.Target != nil || first.Boot.Enabled != "" || len(allowed) > 0
+	if !hasOverride || !allows(allowed, target) {
 		return nil, fmt.Errorf("boot target %s is %w by this BMC; change the boot order in the firmware",
 			target, ErrUnsupported)
 	}
-	// Some BMCs refuse a request that names the mode, and others one that does not.
+
+	// Some BMCs refuse a request that names the boot mode, and others require the mode. So both forms are
+	// tried, unless the mode has to change.
 	plain := map[string]string{"BootSourceOverrideTarget": target, "BootSourceOverrideEnabled": "Once"}
-	withMode, mode := maps.Clone(plain), d.bootMode(first, system)
+	mode := d.bootMode(first, system)
+	withMode := maps.Clone(plain)
 	withMode["BootSourceOverrideMode"] = mode
-	forms, current := []map[string]string{plain, withMode}, cmp.Or(first.Boot.Mode, system.Boot.Mode)
+	forms := []map[string]string{plain, withMode}
+	current := cmp.Or(first.Boot.Mode, system.Boot.Mode)
 	changesMode := current != "" && current != mode
 	if changesMode {
 		forms = forms[1:]
@@ -194,29 +202,36 @@ func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevi
 		return nil, fmt.Errorf("the BMC's boot mode is %q, and it refuses %s (%s); change the mode in the firmware",
 			cleanText(current), mode, statusOf(err).status())
 	}
+
 	return func(ctx context.Context) error {
 		r, err := d.get(ctx, accepted.resource.Path)
 		if err != nil {
-			return d.whileStarting(err)
+			return d.temporaryIfStarting(err)
 		}
 		b, got := r.Boot, strings.Trim(string(r.Boot.Target), `"`)
-		if got != target || b.Enabled != "Once" || b.Mode != "" && b.Mode != mode {
+		hasWrongMode := b.Mode != "" && b.Mode != mode
+		if got != target || b.Enabled != "Once" || hasWrongMode {
 			return mismatchf("the boot override is %q", cleanText(got+" "+b.Enabled+" "+b.Mode))
 		}
 		return nil
 	}, err
 }
 
-// requestIdentify uses the system's light, or else that of its chassis. IndicatorLED is the
-// older property, and vendors accept only one of its two values for on.
+// requestIdentify switches the identify light of the system, or of its chassis if the system has none.
+// It tries the property LocationIndicatorActive, and then the older IndicatorLED. The latter has two values
+// that mean on, and a vendor may accept only one of them.
 func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack, error) {
 	r, err := d.system(ctx)
-	if err == nil && r.LocationIndicatorActive == nil && r.IndicatorLED == "" && len(r.Links.Chassis) > 0 {
-		r, err = d.get(ctx, r.Links.Chassis[0].Path)
-	}
 	if err != nil {
 		return nil, err
 	}
+	hasLight := r.LocationIndicatorActive != nil || r.IndicatorLED != ""
+	if !hasLight && len(r.Links.Chassis) > 0 {
+		if r, err = d.get(ctx, r.Links.Chassis[0].Path); err != nil {
+			return nil, err
+		}
+	}
+
 	var patches []patch
 	add := func(property string, value any) { patches = append(patches, patch{r, map[string]any{property: value}}) }
 	if r.LocationIndicatorActive != nil {
@@ -232,10 +247,11 @@ func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack,
 		return nil, fmt.Errorf("an identify light is %w by this BMC", ErrUnsupported)
 	}
 	accepted, err := d.patchAny(ctx, patches)
+
 	return func(ctx context.Context) error {
 		now, err := d.get(ctx, r.Path)
 		if err != nil {
-			return d.whileStarting(err)
+			return d.temporaryIfStarting(err)
 		}
 		done := now.IndicatorLED == accepted.change["IndicatorLED"]
 		if !on && d.isDell() {

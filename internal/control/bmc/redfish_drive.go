@@ -13,11 +13,14 @@ import (
 // maxDrives limits the drives of one check, each of which takes a request.
 const maxDrives = 128
 
-// checkDrives reads the drives that the BMC knows. Nothing else sees those behind a RAID controller.
+// checkDrives reports the faulty drives and storage controllers that the BMC knows. The BMC is muster's
+// only source for the drives behind a RAID controller.
 func (w *walk) checkDrives(h *healthCheck, system resource) {
 	subsystems, err := w.members(system.Storage, nil)
-	if !slices.ContainsFunc(subsystems, func(s resource) bool { return len(s.Drives) > 0 }) &&
-		(err == nil || isMissing(err)) {
+	listsDrives := slices.ContainsFunc(subsystems, func(s resource) bool { return len(s.Drives) > 0 })
+	readFailed := err != nil && !isMissing(err)
+	if !listsDrives && !readFailed {
+		// Some BMCs list their drives only in SimpleStorage.
 		var simple []resource
 		simple, err = w.members(system.SimpleStorage, nil)
 		subsystems = append(subsystems, simple...)
@@ -25,13 +28,16 @@ func (w *walk) checkDrives(h *healthCheck, system resource) {
 	if err != nil && !errors.Is(err, errNotOffered) {
 		h.skip(keyDrive, "the drives", err)
 	}
+
 	seen, listed := map[link]bool{}, 0
 	for _, s := range subsystems {
-		key, drives, found := keyDrive+baseName(s.Path)+"/", s.Devices, len(h.Findings)
+		key := keyDrive + baseName(s.Path) + "/"
+		drives := s.Devices // SimpleStorage contains its drives, whereas Storage links to them
 		for _, l := range s.Drives {
 			if seen[l] {
 				continue
-			} else if len(seen) == maxDrives {
+			}
+			if len(seen) == maxDrives {
 				h.skip(key, "some drives", fmt.Errorf("the BMC lists more than %d", maxDrives))
 				break
 			}
@@ -42,11 +48,14 @@ func (w *walk) checkDrives(h *healthCheck, system resource) {
 				drives = append(drives, drive)
 			}
 		}
+		findingsBefore := len(h.Findings)
 		for i, drive := range drives {
 			h.addDrive(key+baseName(cmp.Or(drive.Path, fmt.Sprint(i)))+"/", drive)
 		}
-		// An array whose drive was pulled out shows only here.
-		if severity := s.Status.severity(); severity != "" && s.Status.isInUse() && len(h.Findings) == found {
+		// Report the subsystem's own rating if no drive explains it. That is the only sign of an array
+		// from which a drive was pulled.
+		hasFaultyDrive := len(h.Findings) > findingsBefore
+		if severity := s.Status.severity(); severity != "" && s.Status.isInUse() && !hasFaultyDrive {
 			name := cleanText(cmp.Or(s.Name, baseName(s.Path)))
 			h.add(condition.Finding{
 				Key: key + "controller", Severity: severity,
@@ -61,12 +70,14 @@ func (w *walk) checkDrives(h *healthCheck, system resource) {
 	}
 }
 
-// addDrive reports a drive that has failed or expects to. key is the prefix of its conditions.
+// addDrive reports drive d if it is faulty or predicts its failure. key is the prefix of the keys of the
+// drive's conditions.
 func (h *healthCheck) addDrive(key string, d resource) {
 	severity := d.Status.severity()
 	state := "is " + describeSeverity(severity)
 	switch predicted := d.FailurePredicted != nil && *d.FailurePredicted; {
-	case d.Status.isAbsent(): // a controller may disable a drive because it has failed
+	case d.Status.isAbsent():
+		// A disabled drive is still checked, because a controller may disable a drive that has failed.
 		return
 	case d.Status.Health == "" && d.FailurePredicted == nil:
 		h.skip(key, "some drives", errors.New("the BMC does not rate them"))
@@ -81,7 +92,7 @@ func (h *healthCheck) addDrive(key string, d resource) {
 	if serial != "" {
 		message += fmt.Sprintf("; its serial number is %q", serial)
 	}
-	// Another drive in the same bay withdraws an acknowledgement.
+	// The serial number is the occurrence, so that an acknowledgement does not carry over to a replacement drive.
 	h.add(condition.Finding{
 		Key: key + "health", Severity: severity, Occurrence: serial, Message: message, Remedy: remedies[kindDrive],
 	})

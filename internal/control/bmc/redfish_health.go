@@ -25,11 +25,11 @@ type ratedSystem struct {
 	}
 }
 
-// severityOf returns the worst of some values of Redfish's type Health, or "" if none is bad.
+// severityOf returns the severity of the worst of the given Redfish health ratings, or "" if all are fine.
 func severityOf(ratings ...string) (worst api.Severity) {
 	for _, rating := range ratings {
 		switch strings.ToLower(rating) {
-		case "critical", "error": // the second is Dell's
+		case "critical", "error": // Dell uses "error"
 			return api.SeverityCritical
 		case "warning":
 			worst = api.SeverityWarning
@@ -40,7 +40,7 @@ func severityOf(ratings ...string) (worst api.Severity) {
 
 func (s status) severity() api.Severity { return severityOf(s.Health, s.HealthRollup) }
 
-// isInUse is false for an empty bay or an unused sensor, which vendors rate as anything.
+// isInUse is false for an empty bay or an unused sensor, whose health rating is meaningless.
 func (s status) isInUse() bool { return !s.isAbsent() && s.State != "Disabled" }
 
 func (s status) isAbsent() bool { return s.State == "Absent" }
@@ -52,7 +52,7 @@ func describeSeverity(s api.Severity) string {
 	return "degraded"
 }
 
-// faultyParts returns the subsystems that explain a system's rating, as far as it names them.
+// faultyParts returns the sorted names of the system's subsystems that have a bad health rating.
 func (s ratedSystem) faultyParts() []string {
 	ratings := map[string]api.Severity{
 		"Processors": s.ProcessorSummary.Status.severity(), "Memory": s.MemorySummary.Status.severity(),
@@ -69,6 +69,8 @@ func (s ratedSystem) faultyParts() []string {
 	return slices.Sorted(maps.Keys(ratings))
 }
 
+// addRating reports the bad health rating s of the part that what names. The message lists the given
+// causes and the conditions in s.
 func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 	for _, c := range s.Conditions {
 		causes = append(causes, cleanText(c.Message))
@@ -77,17 +79,19 @@ func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 		Key: keyHealth + key, Severity: s.severity(), Remedy: remedies[kindOther],
 		Message: fmt.Sprintf("the BMC rates %s as %s", what, describeSeverity(s.severity())),
 	}
-	if len(causes) > 0 { // a further cause withdraws an acknowledgement
+	if len(causes) > 0 {
+		// The causes are the occurrence, so that an operator must acknowledge the fault again if they change.
 		f.Occurrence = api.JoinList(causes)
 		f.Message += fmt.Sprintf(": %q", cleanText(f.Occurrence))
 	}
 	h.add(f)
 }
 
-// addWorseRating reports a part whose fault the rating of its system does not include.
+// addWorseRating reports a part if its health rating s is worse than the rating of the whole system.
 func (h *healthCheck) addWorseRating(key, what string, s, system status) {
 	own, overall := s.severity(), system.severity()
-	if own != "" && s.isInUse() && own != overall && overall != api.SeverityCritical {
+	isWorse := own != "" && own != overall && overall != api.SeverityCritical
+	if isWorse && s.isInUse() {
 		h.addRating(key, what, s, nil)
 	}
 }
@@ -103,14 +107,16 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 		}
 	}()
 	w, err := d.startWalk(ctx)
-	var system ratedSystem
-	if err == nil {
-		err = w.load(d.found.Path, &system)
-	}
 	if err != nil {
 		h.skip("", "the BMC", err)
 		return
 	}
+	var system ratedSystem
+	if err := w.load(d.found.Path, &system); err != nil {
+		h.skip("", "the BMC", err)
+		return
+	}
+
 	if system.Status.severity() != "" {
 		h.addRating("system", "the system", system.Status, system.faultyParts())
 	} else if system.Status.Health == "" && system.Status.HealthRollup == "" {
@@ -118,7 +124,10 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	}
 	h.addWorseRating("memory", "the memory", system.MemorySummary.Status, system.Status)
 	h.addWorseRating("processors", "the processors", system.ProcessorSummary.Status, system.Status)
-	w.checkLogs(h, system.LogServices) // first, because the sensors can take up all requests
+
+	// The logs come before the sensors, because those can use up all of maxWalkRequests.
+	w.checkLogs(h, system.LogServices)
+
 	all, err := w.members(w.root.Chassis, nil)
 	if err != nil {
 		h.skip(keyHealth+"chassis/", "the chassis", err)
@@ -135,14 +144,20 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	if !hasSensors {
 		h.skip(keySensor, "the sensors", errNotOffered)
 	}
+
 	w.checkDrives(h, system.resource)
 }
 
+// belongsToOtherHost reports whether a chassis belongs to another machine of the same BMC, and not to
+// the machine that is being checked.
 func (w *walk) belongsToOtherHost(chassis resource) bool {
-	links := func(system string) bool {
+	linksTo := func(system string) bool {
 		return slices.ContainsFunc(chassis.Links.ComputerSystems, func(l link) bool { return samePath(l.Path, system) })
 	}
-	return !links(w.found.Path) && (slices.ContainsFunc(w.otherHosts, links) || w.namesOtherHost(baseName(chassis.Path)))
+	if linksTo(w.found.Path) {
+		return false
+	}
+	return slices.ContainsFunc(w.otherHosts, linksTo) || w.namesOtherHost(baseName(chassis.Path))
 }
 
 // A sensorCheck reads the sensors, fans and power supplies of one chassis.
@@ -150,44 +165,46 @@ type sensorCheck struct {
 	*walk
 	h       *healthCheck
 	chassis string
-	names   map[string]int // how often each was seen; HPE gives all power supplies one name
-	present int            // the parts that are not listed as absent
+	names   map[string]int // how often each name was seen; HPE gives all power supplies the same name
+	present int            // the number of parts that are not listed as absent
 }
 
 func (c *sensorCheck) checkChassis(chassis resource) {
-	// The older resources have everything in one response each, so they are preferred.
+	// The legacy resources Thermal and Power are preferred, because each needs only one request.
 	if thermal, ok := c.follow(chassis.Thermal); ok {
-		c.judge(kindTemperature, thermal.Temperatures)
-		c.judge(kindFan, append(thermal.Fans.items, thermal.Redundancy...))
+		c.checkParts(kindTemperature, thermal.Temperatures)
+		c.checkParts(kindFan, append(thermal.Fans.items, thermal.Redundancy...))
 	}
 	if power, ok := c.follow(chassis.Power); ok {
-		c.judge(kindPower, slices.Concat(power.PowerSupplies.items, power.Voltages, power.Redundancy))
+		c.checkParts(kindPower, slices.Concat(power.PowerSupplies.items, power.Voltages, power.Redundancy))
 	}
-	isOld := c.present > 0
-	if !isOld {
-		c.judge(kindOther, c.list(chassis.Sensors))
+	usesLegacy := c.present > 0
+	if !usesLegacy {
+		c.checkParts(kindOther, c.list(chassis.Sensors))
 	}
-	// A server with GPUs has dozens of chassis, each with subsystems that are empty.
+
+	// A server with GPUs has dozens of chassis whose subsystems are empty. To save requests, the subsystems
+	// are read only if the chassis has sensors, or the system links to the chassis.
 	isOwn := slices.ContainsFunc(c.found.Links.Chassis, func(l link) bool { return samePath(l.Path, chassis.Path) })
 	if c.present == 0 && !isOwn {
 		return
 	}
 	if thermal, ok := c.follow(chassis.ThermalSubsystem); ok {
 		if leaks, ok := c.follow(thermal.LeakDetection); ok {
-			c.judge(kindLeak, c.list(leaks.LeakDetectors))
+			c.checkParts(kindLeak, c.list(leaks.LeakDetectors))
 		}
-		if !isOld {
-			c.judge(kindFan, c.list(thermal.Fans.link))
+		if !usesLegacy {
+			c.checkParts(kindFan, c.list(thermal.Fans.link))
 		}
 	}
-	if !isOld {
+	if !usesLegacy {
 		if power, ok := c.follow(chassis.PowerSubsystem); ok {
-			c.judge(kindPower, c.list(power.PowerSupplies.link))
+			c.checkParts(kindPower, c.list(power.PowerSupplies.link))
 		}
 	}
 }
 
-// follow reads a resource that the BMC need not have.
+// follow reads an optional resource, and reports whether that succeeded.
 func (c *sensorCheck) follow(l link) (resource, bool) {
 	p, err := c.resolve(l)
 	return p, c.wasRead(l, err)
@@ -199,6 +216,8 @@ func (c *sensorCheck) list(collection link) []resource {
 	return all
 }
 
+// wasRead reports whether err, the result of reading l, is nil. If the BMC offers the resource but it
+// could not be read, wasRead marks the sensors of the chassis as unchecked.
 func (c *sensorCheck) wasRead(l link, err error) bool {
 	if l.Path != "" && err != nil && !errors.Is(err, errNotOffered) {
 		c.h.skip(keySensor+c.chassis+"/", "some sensors", err)
@@ -210,11 +229,14 @@ var readingKinds = map[string]partKind{
 	"Temperature": kindTemperature, "Rotational": kindFan, "Voltage": kindPower, "Current": kindPower, "Power": kindPower,
 }
 
-func (c *sensorCheck) judge(kind partKind, parts []resource) {
+// checkParts reports the faulty ones among parts. kind applies to a part whose ReadingType does not name a kind.
+func (c *sensorCheck) checkParts(kind partKind, parts []resource) {
 	for _, p := range parts {
 		name := cleanText(cmp.Or(p.Name, p.FanName, p.ID, p.MemberID, string(kind)))
-		seen := string(kind) + name // a fan and its sensor may have one name, and are one condition
-		if c.names[seen]++; c.names[seen] > 1 {
+		// Repeated names are numbered per kind. So a fan and its sensor with the same name stay one condition.
+		seen := string(kind) + name
+		c.names[seen]++
+		if c.names[seen] > 1 {
 			name = fmt.Sprintf("%s %d", name, c.names[seen])
 		}
 		if !p.Status.isAbsent() {
@@ -228,19 +250,22 @@ func (c *sensorCheck) judge(kind partKind, parts []resource) {
 	}
 }
 
-// rate returns how bad the state of a sensor or part is, or "". The BMC's own rating outranks a threshold,
-// which counts only where there is none.
+// rate returns the severity of the fault of a sensor or part, or "" if it has none. The reading is compared
+// with the thresholds only if the BMC gives no health rating of its own, and the machine is on.
 func (p resource) rate(kind partKind, machineIsOn bool) api.Severity {
 	reading := cmp.Or(p.Reading, p.ReadingCelsius, p.ReadingVolts)
 	upper := cmp.Or(p.UpperThresholdCritical, p.Thresholds.UpperCritical.Reading)
 	lower := cmp.Or(p.LowerThresholdCritical, p.Thresholds.LowerCritical.Reading)
 	switch {
-	case !p.Status.isInUse(), reading == nil && kind == kindTemperature: // such as that of an empty port
+	case !p.Status.isInUse():
 		return ""
+	case reading == nil && kind == kindTemperature:
+		return "" // the sensor measures nothing, for example because it belongs to an empty port
 	case p.Status.Health != "" || reading == nil || !machineIsOn:
 		return severityOf(p.Status.Health)
 	case upper != nil && *upper > 0 && *reading > *upper, lower != nil && *reading != 0 && *reading < *lower:
-		return api.SeverityWarning // vendors write 0 for no threshold and for no reading
+		// Zero is excluded because vendors write it for a missing threshold and for a missing reading.
+		return api.SeverityWarning
 	}
 	return ""
 }

@@ -15,10 +15,10 @@ import (
 
 func (d *redfishDriver) inventory(ctx context.Context) Inventory {
 	w, err := d.startWalk(ctx)
-	var system resource
-	if err == nil {
-		system, err = w.resolve(link{d.found.Path})
+	if err != nil {
+		return Inventory{}
 	}
+	system, err := w.resolve(link{d.found.Path})
 	if err != nil {
 		return Inventory{}
 	}
@@ -27,10 +27,12 @@ func (d *redfishDriver) inventory(ctx context.Context) Inventory {
 
 // isMissing reports whether the BMC lacks a resource, as opposed to failing to serve it.
 func isMissing(err error) bool {
-	return errors.Is(err, errNotOffered) || hasStatus(err, http.StatusNotFound, http.StatusNotImplemented) ||
-		statusOf(err) != nil && statusOf(err).mentions("License")
+	s := statusOf(err)
+	needsLicense := s != nil && s.mentions("License")
+	return errors.Is(err, errNotOffered) || hasStatus(err, http.StatusNotFound, http.StatusNotImplemented) || needsLicense
 }
 
+// readSettings returns the system's BIOS settings that have scalar values, or nil if they could not be read.
 func (w *walk) readSettings(system resource) map[string]string {
 	bios, err := w.resolve(system.Bios)
 	if err != nil && !isMissing(err) {
@@ -38,6 +40,7 @@ func (w *walk) readSettings(system resource) map[string]string {
 	}
 	settings := map[string]string{}
 	for name, raw := range bios.Attributes {
+		// Cray wraps each value in an object.
 		var cray struct {
 			Value json.RawMessage `json:"current_value"`
 		}
@@ -57,7 +60,7 @@ func (w *walk) readSettings(system resource) map[string]string {
 }
 
 var (
-	// spareFirmware matches the names of copies that do not run.
+	// spareFirmware matches the names of firmware images that are stored, but not running.
 	spareFirmware = regexp.MustCompile(
 		`(?i)^(previous|available)-|backup|golden|staging|pending|redundant|recovery|inactive`)
 	spareStates = []string{"Absent", "Disabled", "StandbySpare", "StandbyOffline", "UnavailableOffline"}
@@ -65,20 +68,27 @@ var (
 	versionHash = regexp.MustCompile(`^[0-9a-f]{8}$`)
 )
 
+// readFirmware returns the versions of the machine's running firmware, or nil if they could not all be read.
 func (w *walk) readFirmware(system resource) []inventory.Firmware {
 	var members []resource
 	service, err := w.resolve(w.root.UpdateService)
 	if err == nil {
 		members, err = w.members(service.FirmwareInventory, nil)
 	}
-	if err != nil && !isMissing(err) || w.failure != nil {
-		return nil // a partial list would look like missing parts
+	// Return no partial list, because it would look as if parts had been removed from the machine.
+	if err != nil && !isMissing(err) {
+		return nil
 	}
+	if w.failure != nil {
+		return nil
+	}
+
 	all := []inventory.Firmware{}
 	for _, m := range members {
 		id, name := cmp.Or(m.ID, baseName(m.Path)), m.Name
-		if spareFirmware.MatchString(id) || spareFirmware.MatchString(name) || slices.Contains(spareStates, m.Status.State) ||
-			w.namesOtherHost(id) || strings.TrimSpace(m.Version) == "" {
+		isSpare := spareFirmware.MatchString(id) || spareFirmware.MatchString(name) ||
+			slices.Contains(spareStates, m.Status.State)
+		if isSpare || w.namesOtherHost(id) || strings.TrimSpace(m.Version) == "" {
 			continue
 		}
 		if versionHash.MatchString(id) {
@@ -86,12 +96,15 @@ func (w *walk) readFirmware(system resource) []inventory.Firmware {
 		} else if name == "" || name == "Software Inventory" { // OpenBMC's name for everything
 			name = id
 		}
-		// The nodes of one board are comparable without their own names.
-		all = append(all, inventory.Firmware{Name: strings.TrimPrefix(name, baseName(w.found.Path)+"."), Version: m.Version})
+		// Shorten "Node1.BIOS" to "BIOS", so that the machines of one BMC can be compared with each other.
+		name = strings.TrimPrefix(name, baseName(w.found.Path)+".")
+		all = append(all, inventory.Firmware{Name: name, Version: m.Version})
 	}
 	if len(members) > 0 {
 		return all
 	}
+
+	// The BMC has no firmware inventory, so only its own version and that of the BIOS are known.
 	manager, err := w.manager()
 	if err != nil && !isMissing(err) {
 		return nil

@@ -15,16 +15,17 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// Each check reads the newest entries of a log. An event stays a condition after it has left them.
-// Older entries, up to maxNewLogEntries, are read once, so that a flood cannot hide a critical event.
+// Each check reads the newest logWindow entries of a log. An event's condition remains after its entry has
+// left that window. Up to maxNewLogEntries older entries are read once, so that a flood of entries cannot
+// hide a critical event.
 const (
 	logWindow        = 100
 	maxLogCursors    = 16
-	maxLinkedEntries = 32 // of a log that takes a request for each
+	maxLinkedEntries = 32 // replaces logWindow for a log that needs one request per entry
 )
 
-// The logs of hardware events, by the names that vendors give them. Supermicro's manager has a Log1 too,
-// which records logins and settings.
+// The names that vendors give to the logs of hardware events. "log1" is not among the manager's logs,
+// because Supermicro's manager records only logins and settings there.
 var (
 	managerLogs = []string{"sel", "eventlog"}
 	systemLogs  = []string{"sel", "eventlog", "iml", "platformlog", "log1"}
@@ -43,13 +44,19 @@ type logEntry struct {
 	Oem                                                   struct{ Hpe struct{ Repaired bool } }
 }
 
-// number orders the entries of a log. Their times cannot, because a BMC's clock starts anew.
+// isOnlyLink reports whether the log's page has only the path of the entry, and not its content.
+func (e logEntry) isOnlyLink() bool { return e.ID == "" && e.Message == "" }
+
+// number returns the number in the entry's ID, by which the entries of a log are ordered. Their
+// timestamps are useless for that, because a BMC's clock can be reset.
 func (e logEntry) number() uint64 {
 	digits, _, _ := strings.Cut(cmp.Or(e.ID, baseName(e.Path)), "_")
 	n, _ := strconv.ParseUint(digits, 10, 64)
 	return n
 }
 
+// checkLogs reports the faults in the event logs of the system and of its manager, and advances
+// h.LogCursor. ofSystem links to the system's collection of logs.
 func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	services, err := w.logServices(ofSystem, systemLogs)
 	manager, managerErr := w.manager()
@@ -58,16 +65,21 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 		more, managerErr = w.logServices(manager.LogServices, managerLogs)
 		services = append(services, more...)
 	}
-	var events []event
 	failures := []error{err, managerErr}
-	cursor, _ := url.ParseQuery(h.LogCursor) // has the newest entry that was read of each log
-	if len(cursor) > maxLogCursors {         // the cursor is stored, and a BMC could name new logs for every check
+
+	// The cursor maps a hash of each log's path to the number of the newest entry that was read. It is
+	// stored, so its size is limited: a BMC could name new logs in every check.
+	cursor, _ := url.ParseQuery(h.LogCursor)
+	if len(cursor) > maxLogCursors {
 		clear(cursor)
 	}
+
+	var events []event
 	for _, service := range services {
 		path := service.Entries.Path
 		entries, count, err := w.newestEntries(path)
-		if name := fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(path))); err == nil && len(entries) > 0 {
+		if len(entries) > 0 {
+			name := fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(path)))
 			var older []event
 			if older, err = w.olderEvents(h, path, entries, count, cursor.Get(name)); err == nil {
 				cursor.Set(name, fmt.Sprint(entries[len(entries)-1].number()))
@@ -79,14 +91,16 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 		}
 		failures = append(failures, err)
 		limit := service.MaxNumberOfRecords
-		if service.OverWritePolicy != "WrapsWhenFull" && service.Overflow ||
-			service.OverWritePolicy == "NeverOverWrites" && limit > 0 && count >= limit {
+		hasOverflowed := service.OverWritePolicy != "WrapsWhenFull" && service.Overflow
+		isAtLimit := service.OverWritePolicy == "NeverOverWrites" && limit > 0 && count >= limit
+		if hasOverflowed || isAtLimit {
 			h.addFullLog()
 		}
 		events = append(events, w.findEvents(entries)...)
 	}
 	h.addEvents(events)
 	h.LogCursor = cursor.Encode()
+
 	for _, err := range failures {
 		if err != nil && !errors.Is(err, errNotOffered) {
 			h.skip(keyLog, "the event log", err)
@@ -97,7 +111,8 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	}
 }
 
-// logServices returns the logs with one of the names. Lenovo's SEL has no entries in Redfish.
+// logServices returns the logs in collection that have one of the names. It leaves out a log whose
+// entries are not available over Redfish, such as Lenovo's SEL.
 func (w *walk) logServices(collection link, names []string) ([]resource, error) {
 	all, err := w.members(collection, func(path string) bool {
 		return slices.Contains(names, strings.ToLower(baseName(path)))
@@ -105,48 +120,57 @@ func (w *walk) logServices(collection link, names []string) ([]resource, error) 
 	return slices.DeleteFunc(all, func(p resource) bool { return p.Entries.Path == "" }), err
 }
 
-// newestEntries returns the end of a log, oldest first, and the length of the log. A BMC may list the
-// newest or the oldest entry first, and may ignore or refuse $top and $skip.
+// newestEntries returns the last entries of the log at path, oldest first, and the length of the whole log.
+// With an error, it returns no entries. A BMC may list the newest or the oldest entry first, and may ignore
+// or refuse $top and $skip.
 func (w *walk) newestEntries(path string) (_ []logEntry, count int, err error) {
 	var page logPage
 	top := fmt.Sprintf("$top=%d", logWindow)
-	// Some BMCs count only the page that they were asked for.
-	if w.load(path+"?"+top, &page) != nil || len(page.Members) == logWindow && page.Count <= logWindow {
+	isRefused := w.load(path+"?"+top, &page) != nil
+	// Some BMCs count only the entries of the requested page, so the log may be longer than its count.
+	mayBeLonger := len(page.Members) == logWindow && page.Count <= logWindow
+	if isRefused || mayBeLonger {
 		page, top = logPage{}, ""
 		if err := w.load(path, &page); err != nil {
 			return nil, 0, err
 		}
 	}
+
+	// If the log has several pages and starts with its oldest entry, the last page is needed.
 	entries, count := page.Members, max(page.Count, len(page.Members))
 	if n := len(entries); n > 0 && n < count && entries[0].number() <= entries[n-1].number() {
 		var last logPage
-		err = w.load(strings.TrimSuffix(fmt.Sprintf("%s?$skip=%d&%s", path, count-n, top), "&"), &last)
-		if err == nil && (len(last.Members) == 0 || last.Members[0].number() == entries[0].number()) {
-			err = errors.New("the BMC lists only its oldest entries; save it, and clear it in the BMC's console")
-		}
-		if err != nil {
+		lastPath := strings.TrimSuffix(fmt.Sprintf("%s?$skip=%d&%s", path, count-n, top), "&")
+		if err := w.load(lastPath, &last); err != nil {
 			return nil, count, err
+		}
+		if len(last.Members) == 0 || last.Members[0].number() == entries[0].number() {
+			return nil, count, errors.New("the BMC lists only its oldest entries; save it, and clear it in the BMC's console")
 		}
 		entries = last.Members
 	}
 	slices.SortStableFunc(entries, func(a, b logEntry) int { return cmp.Compare(a.number(), b.number()) })
-	if len(entries) == 0 || entries[0].ID != "" || entries[0].Message != "" {
+	if len(entries) == 0 || !entries[0].isOnlyLink() {
 		return entries[max(0, len(entries)-logWindow):], count, nil
 	}
+
+	// The log only links to its entries, so each one needs a request.
 	entries = entries[max(0, len(entries)-maxLinkedEntries):]
 	for i := range entries {
 		if err := w.load(entries[i].Path, &entries[i]); err != nil {
-			return nil, count, err // without it, an older entry could pass for the newest
+			return nil, count, err // with an entry missing, an older entry could pass for the newest
 		}
 	}
 	return entries, count, nil
 }
 
-// olderEvents returns the critical events between the entry with the number last, if there is one, and the
-// newest entries. If the BMC does not list them all, it adds a warning, and does not ask again.
+// olderEvents returns the critical events that were logged since the previous check, but before the entries
+// in newest. last is the number of the last entry that the previous check read, or "" on the first check.
+// count is the length of the log. If a later check cannot read all those entries, it adds a warning to h.
 func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count int, last string) ([]event, error) {
 	var first uint64
-	if n, err := strconv.ParseUint(last, 10, 64); err == nil && n <= newest[len(newest)-1].number() { // or it was cleared
+	// If last is above the newest number, the log was cleared, and is read from its start.
+	if n, err := strconv.ParseUint(last, 10, 64); err == nil && n <= newest[len(newest)-1].number() {
 		first = n + 1
 	}
 	before := newest[0].number()
@@ -166,7 +190,8 @@ func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count
 	return slices.DeleteFunc(w.findEvents(older), func(e event) bool { return !e.isCritical() }), nil
 }
 
-// entriesBetween returns the entries from one number and before another, oldest first, and whether those are all.
+// entriesBetween returns the entries of the log at path whose numbers are at least first and less than
+// before, oldest first. count is the length of the log. complete is false if some could not be read.
 func (w *walk) entriesBetween(path string, count int, first, before uint64) (found []logEntry, complete bool) {
 	seen := map[uint64]bool{}
 	var page logPage
@@ -175,7 +200,7 @@ func (w *walk) entriesBetween(path string, count int, first, before uint64) (fou
 	}
 	size := len(page.Members)
 	ascending := page.Members[0].number() <= page.Members[size-1].number()
-	// Pages are read from the newest to the oldest. The first one is at hand.
+	// Read the pages from the newest to the oldest. The page without $skip was already loaded above.
 	for read := 0; read < min(count, maxNewLogEntries) && !complete; read += size {
 		skip, members := read, page.Members
 		if ascending {
@@ -193,17 +218,20 @@ func (w *walk) entriesBetween(path string, count int, first, before uint64) (fou
 			if first <= n && n < before && !seen[n] {
 				found = append(found, e)
 			}
-			seen[n], complete = true, complete || n <= first
+			seen[n] = true
+			if n <= first {
+				complete = true
+			}
 		}
 	}
 	complete = complete || len(seen) >= count
 	slices.SortFunc(found, func(a, b logEntry) int { return cmp.Compare(a.number(), b.number()) })
-	// A log that only links its entries would take a request for each.
-	return found, complete && !slices.ContainsFunc(found, func(e logEntry) bool { return e.ID == "" && e.Message == "" })
+	// Entries that are only links count as unread, because following them would take too many requests.
+	return found, complete && !slices.ContainsFunc(found, logEntry.isOnlyLink)
 }
 
 var (
-	// eventKinds tells the part from an entry's sensor type and text. The first match counts.
+	// eventKinds finds the kind of part from the words in an entry's sensor type and text. The first match counts.
 	eventKinds = []struct {
 		kind  partKind
 		words *regexp.Regexp
@@ -223,12 +251,13 @@ var (
 	faultWords = regexp.MustCompile(`\becc\b|error|fail|fault|critical`)
 	// routineWarning matches what Supermicro logs as a warning whenever a machine is plugged in or restarts.
 	routineWarning = regexp.MustCompile(`link down|ac power on`)
-	// variable matches readings, addresses and counts, but not the numbers of parts. Its first group matches
-	// the places of parts that look like those: bays, slots and PCI addresses.
+	// variable matches the readings, memory addresses and counts in a message, which differ between entries
+	// about the same fault. Its first group matches bays, slots and PCI addresses, which look similar but
+	// identify the part, so that eventKey can keep them.
 	variable = regexp.MustCompile(`(\b(?:bay|slot) ?[=:]? ?\d{1,3}\b|\b(?:[0-9a-f]{4}:)?[0-9a-f]{2}:[01][0-9a-f]\.[0-7]\b)|` +
 		`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b|\b\d+ ?(%|(c|degrees|rpm|times|seconds|minutes)\b)`)
-	// timestamp matches a date with its time, or a time alone. That needs two digits in each part, because 1:2:3 may be a bay.
-	// NVIDIA's driver follows it with a counter in brackets.
+	// timestamp matches a date with an optional time, or a time alone. A time alone must have two digits in
+	// each part, because 1:2:3 may be a drive bay. The last group is the counter that NVIDIA's driver appends.
 	timestamp = regexp.MustCompile(`\b(` + datePattern + `(,? at |,? |t)?(\d\d?:\d\d?(:\d\d?)?` + zonePattern + `)?|\d\d:\d\d:\d\d` + zonePattern + `)` +
 		`( \d{4}\]\[\d+\])?`)
 )
@@ -240,16 +269,20 @@ const (
 	zonePattern = `(\.\d+)?( ?[ap]m\b)?(z\b| ?[+-]\d\d:?\d\d| utc| gmt)?`
 )
 
-// eventKey returns a key that is equal for the entries about one part and one fault.
+// eventKey returns a key that is equal for all entries about the same fault of the same part. It is a
+// hash of the entry's text without timestamps and varying numbers.
 func eventKey(sensorType, message string) string {
-	// The text is cut to its final length last, because times differ in length.
 	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.64s %.400s", sensorType, message), "_", " "))
 	words = timestamp.ReplaceAllString(strings.Join(strings.Fields(words), " "), "")
-	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", variable.ReplaceAllString(words, "$1"))))
+	words = variable.ReplaceAllString(words, "$1")
+	// Cut the text to its final length only now, because the removed parts differ in length.
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", words)))
 }
 
+// findEvents returns the faults that entries report about this machine. An entry that deasserts a sensor
+// yields an ending event for each of that sensor's earlier faults.
 func (w *walk) findEvents(entries []logEntry) (events []event) {
-	asserted := map[int][]event{} // by sensor
+	asserted := map[int][]event{} // by sensor number
 	for _, e := range entries {
 		if e.SensorNumber != nil && e.EntryCode == "Deassert" {
 			for _, earlier := range asserted[*e.SensorNumber] {
@@ -263,14 +296,16 @@ func (w *walk) findEvents(entries []logEntry) (events []event) {
 		if !ok || w.namesOtherHost(e.Message) {
 			continue
 		}
+		events = append(events, found)
 		const noSensor = 255
-		if events = append(events, found); e.SensorNumber != nil && *e.SensorNumber != noSensor {
+		if e.SensorNumber != nil && *e.SensorNumber != noSensor {
 			asserted[*e.SensorNumber] = append(asserted[*e.SensorNumber], found)
 		}
 	}
 	return events
 }
 
+// asEvent converts an entry to an event, and reports whether the entry is about an unresolved fault.
 func (e logEntry) asEvent() (_ event, isFault bool) {
 	text := fmt.Sprintf("%.200s", strings.Join(strings.Fields(api.OneLine(e.Message)), " "))
 	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.100s %s", e.SensorType, text), "_", " "))
@@ -294,6 +329,7 @@ func (e logEntry) asEvent() (_ event, isFault bool) {
 	if severity != "" {
 		found.key = eventKey(e.SensorType, e.Message)
 	}
+	// A date before 2000 comes from a clock that was never set, and is left out.
 	if date, _, ok := strings.Cut(e.Created, "T"); ok && len(date) == len("2006-01-02") && date > "2000" {
 		found.text += " on " + cleanText(date)
 	}

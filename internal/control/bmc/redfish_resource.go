@@ -11,7 +11,8 @@ type link struct {
 	Path string `json:"@odata.id"`
 }
 
-// A resource holds the properties that muster reads from any Redfish resource, or from an item of one.
+// A resource holds all properties that muster reads from Redfish resources, and from the objects embedded
+// in them, such as a fan. Each type of resource fills only some of the fields.
 type resource struct {
 	link
 	ETag                                         string `json:"@odata.etag"`
@@ -23,11 +24,11 @@ type resource struct {
 		Sessions                            link
 	}
 
-	// Of a collection.
+	// The properties of a collection.
 	Members []resource
 	Next    string `json:"Members@odata.nextLink"`
 
-	// Of a system, its pending settings, or the ActionInfo of its reset.
+	// The properties of a system, of its pending settings, or of the ActionInfo of its reset action.
 	PowerState              string
 	LocationIndicatorActive *bool
 	IndicatorLED            string
@@ -51,7 +52,7 @@ type resource struct {
 		AllowableValues []string
 	}
 
-	// Of the service root, a system, a manager, or what they link to.
+	// The properties of the service root, a system or a manager, and of the resources that these link to.
 	UpdateService, FirmwareInventory, NetworkProtocol  link
 	Chassis, LogServices, Bios, Storage, SimpleStorage link
 	ProtocolFeaturesSupported                          struct{ ExpandQuery struct{ NoLinks bool } }
@@ -60,7 +61,7 @@ type resource struct {
 	Attributes                                         map[string]json.RawMessage
 	IPMI                                               struct{ Port uint16 }
 
-	// Of a sensor.
+	// The properties of a sensor.
 	Reading, ReadingCelsius, ReadingVolts *float64
 	ReadingType, ReadingUnits             string
 	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *float64 } }
@@ -68,19 +69,20 @@ type resource struct {
 	LowerThresholdCritical                *float64
 	FanName                               string
 
-	// Of a chassis and its subsystems. Fans and PowerSupplies are lists in older resources, and links in newer ones.
+	// The properties of a chassis and its subsystems. Fans and PowerSupplies are lists in older resources,
+	// and links in newer ones.
 	Thermal, Power, Sensors, ThermalSubsystem, PowerSubsystem link
 	LeakDetection, LeakDetectors                              link
 	Temperatures, Voltages, Redundancy                        []resource
 	Fans, PowerSupplies                                       itemsOrLink
 
-	// Of a storage subsystem or a drive.
+	// The properties of a storage subsystem or a drive.
 	Drives           []link
 	Devices          []resource
 	FailurePredicted *bool
 	PhysicalLocation struct{ PartLocation struct{ ServiceLabel string } }
 
-	// Of a log.
+	// The properties of a log.
 	Entries            link
 	Overflow           bool
 	OverWritePolicy    string
@@ -96,6 +98,7 @@ type status struct {
 	Conditions                  []struct{ Message string }
 }
 
+// An itemsOrLink is a property that holds either an array of objects, or a link to a collection.
 type itemsOrLink struct {
 	link
 	items []resource
@@ -114,7 +117,7 @@ func samePath(a, b string) bool {
 
 var errNotRedfish = errors.New("the response is not valid Redfish; check the address and the protocol")
 
-// decode leaves a property of the wrong type empty, and still decodes the others.
+// decode is like json.Unmarshal, but a property of the wrong type is left empty and is not an error.
 func decode(body []byte, into any) error {
 	if err := json.Unmarshal(body, into); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
 		return errNotRedfish

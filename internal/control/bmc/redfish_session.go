@@ -22,7 +22,7 @@ func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err
 	header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(d.Username+":"+d.Password)))
 	resp, err = d.sendPassword(ctx, r)
 	if s := statusOf(err); errors.Is(err, ErrCredentials) && s != nil && !s.offersBasic {
-		// The BMC may have only sessions. Trying one is the second attempt that the policy allows.
+		// The BMC may support only sessions. Opening a session uses up the second of the MaxRefusedLogins attempts.
 		d.useSessions = true
 		if !d.Confirmed && !isTemporary(err) {
 			header.Del("Authorization")
@@ -32,15 +32,17 @@ func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err
 	return resp, err
 }
 
-// sendPassword sends a request that has the password. After a refusal it first asks for the service root,
-// which needs none: a BMC that refuses even that is starting, and would waste the last attempt.
+// sendPassword sends a request that contains the password. If a login was refused a moment ago, it first
+// reads the service root, which needs no password. A BMC that refuses even that is still starting, and
+// sending it the password would waste the last login attempt.
 func (d *redfishDriver) sendPassword(ctx context.Context, r request) (resp response, err error) {
 	err = d.withPassword(ctx, func(justRefused bool) (err error) {
 		if justRefused {
 			_, err := d.transport.send(ctx, request{method: http.MethodGet, path: rootPath})
 			if errors.Is(err, ErrCredentials) {
 				return Temporary(fmt.Errorf("%w: it refuses every request, as one does while it starts", errBusy))
-			} else if isTemporary(err) {
+			}
+			if isTemporary(err) {
 				return err
 			}
 		}
@@ -62,18 +64,25 @@ func (d *redfishDriver) sendInSession(ctx context.Context, r request) (response,
 	r.header.Set("X-Auth-Token", d.token)
 	resp, err := d.transport.send(ctx, r)
 	if errors.Is(err, ErrCredentials) {
-		d.closeSession(ctx) // in case it still exists
+		d.closeSession(ctx) // in case the session still exists
 		return resp, Temporary(fmt.Errorf("%w: it has ended muster's session (%s)", errBusy, statusOf(err).status()))
 	}
 	return resp, err
 }
 
+// openSession logs in, and sets d.token and d.sessionPath.
 func (d *redfishDriver) openSession(ctx context.Context) error {
 	resp, err := d.transport.send(ctx, request{method: http.MethodGet, path: rootPath})
-	var root resource
 	if isTemporary(err) {
 		return err
-	} else if err == nil && d.transport.budget.decode(ctx, resp.body, &root) == nil && root.Links.Sessions.Path == "" {
+	}
+	var root resource
+	if err == nil {
+		err = d.transport.budget.decode(ctx, resp.body, &root)
+	}
+	// If the service root could not be read, the standard path for sessions is tried below.
+	if err == nil && root.Links.Sessions.Path == "" {
+		// The BMC has no sessions, so it refused Basic authentication because of the credentials.
 		d.useSessions = false
 		return Temporary(fmt.Errorf("%w; check them, and confirm the BMC again", ErrCredentials))
 	}
@@ -84,20 +93,24 @@ func (d *redfishDriver) openSession(ctx context.Context) error {
 	if resp, err = d.sendPassword(ctx, login); err != nil {
 		return err
 	}
-	// Sessions that are never deleted would leave none for a fence. Location may be missing, or have the BMC's name.
+
+	// Remember the session's path for logging out. Otherwise the BMC would run out of sessions, and
+	// fencing would fail. The Location header may be missing, or contain another host name for the BMC.
 	var session link
 	decode(resp.body, &session)
 	if u, err := url.Parse(cmp.Or(resp.header.Get("Location"), session.Path)); err == nil {
 		d.sessionPath = u.EscapedPath()
 	}
-	if d.token = resp.header.Get("X-Auth-Token"); d.token == "" {
+	d.token = resp.header.Get("X-Auth-Token")
+	if d.token == "" {
 		return errNotRedfish
 	}
 	return nil
 }
 
-// logInAgain ends the account's count of refusals with a login that has just worked. Otherwise an IPMI service
-// that the account may not use would stop the polls. If it fails, the count stays.
+// logInAgain repeats the Redfish login after IPMI has refused the same account. A successful login resets
+// the account's count of refused logins. Without that, an account that may use Redfish but not IPMI would
+// have its polls of the power state suspended. If the login fails, the count stays.
 func (d *redfishDriver) logInAgain(ctx context.Context) {
 	d.closeSession(ctx)
 	d.loggedIn = false
@@ -106,11 +119,12 @@ func (d *redfishDriver) logInAgain(ctx context.Context) {
 
 func (d *redfishDriver) closeSession(ctx context.Context) error {
 	r := request{method: http.MethodDelete, path: d.sessionPath, header: http.Header{"X-Auth-Token": {d.token}}}
-	if d.sessionPath, d.token = "", ""; r.path == "" {
+	d.sessionPath, d.token = "", ""
+	if r.path == "" {
 		return nil
 	}
-	// This is no read, whose BeforeRead could open another session.
-	return d.repeat(ctx, func(ctx context.Context) error { return errorOf(d.transport.send(ctx, r)) }, mayResend)
+	// Do not use d.read: it calls BeforeRead, which could open another session.
+	return d.retry(ctx, func(ctx context.Context) error { return errorOf(d.transport.send(ctx, r)) }, mayResend)
 }
 
 // fetch reads the resource at path into a struct, and returns the ETag of the response.
@@ -135,8 +149,8 @@ func (d *redfishDriver) get(ctx context.Context, path string) (*resource, error)
 	return r, nil
 }
 
-// change sends a request that changes something. A BMC that is in the wrong state refuses that with
-// all kinds of statuses, so a refusal is final only if it names a fault of the request.
+// change sends a request that changes something. A BMC that is briefly in the wrong state refuses such a
+// request with all kinds of statuses, so a refusal is final only if it names a fault of the request.
 func (d *redfishDriver) change(ctx context.Context, r request) error {
 	err := d.write(ctx, func(ctx context.Context) error { return errorOf(d.send(ctx, r)) })
 	if s := statusOf(err); s != nil && s.mayDependOnState() {

@@ -175,7 +175,7 @@ func TestWrongMachineAdvice(t *testing.T) {
 	for reported, want := range map[Identity]string{
 		{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right",
 	} {
-		err := claim{machine: Identity{Serial: machine.Serial}}.refuse(system{Identity: reported})
+		err := expectation{machine: Identity{Serial: machine.Serial}}.wrongMachineError(system{Identity: reported})
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}

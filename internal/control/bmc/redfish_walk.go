@@ -12,10 +12,11 @@ import (
 // maxWalkRequests limits one walk. It is enough for a server with eight GPUs and no $expand.
 const maxWalkRequests = 800
 
-// maxMembers limits a collection, of which the largest on real BMCs have a few hundred members.
+// maxMembers limits the size of a collection. The largest collections on real BMCs have a few hundred members.
 const maxMembers = 2048
 
-// A walk reads many resources of a BMC. It gives up on the BMC after a failure that concerns them all.
+// A walk reads many resources of a BMC, for a health check or an inventory. After a failure that is not
+// limited to one resource, such as a timeout, all further reads return that failure.
 type walk struct {
 	*redfishDriver
 	ctx      context.Context
@@ -23,7 +24,7 @@ type walk struct {
 	failure  error
 
 	root       resource
-	expands    bool     // a collection can include its members
+	expands    bool     // the BMC supports $expand, which includes the members in a collection
 	otherHosts []string // the paths of the BMC's other systems that are machines
 }
 
@@ -54,13 +55,16 @@ func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
 
 var errNotOffered = errors.New("the BMC does not offer that")
 
+// load decodes the resource at path. An empty path comes from a missing link, and gives errNotOffered.
 func (w *walk) load(path string, into any) error {
-	if w.requests++; w.failure == nil && w.requests > maxWalkRequests {
+	w.requests++
+	if w.failure == nil && w.requests > maxWalkRequests {
 		w.failure = fmt.Errorf("that takes more than %d requests", maxWalkRequests)
 	}
 	if w.failure != nil {
 		return w.failure
-	} else if path == "" {
+	}
+	if path == "" {
 		return errNotOffered
 	}
 	_, err := w.fetch(w.ctx, path, into)
@@ -79,12 +83,16 @@ func (w *walk) resolve(l link) (r resource, err error) {
 	return r, err
 }
 
-// members returns the members of a collection that wanted selects by their path. With an error, it
-// still returns those that it could read.
+// members returns the members of a collection whose paths wanted accepts, or all members if wanted is nil.
+// With an error, it still returns the members that it could read.
 func (w *walk) members(collection link, wanted func(path string) bool) (all []resource, err error) {
 	var page resource
-	// Expanding pays only if all members are wanted.
-	if !w.expands || wanted != nil || collection.Path == "" || w.load(collection.Path+"?$expand=.", &page) != nil {
+	// $expand returns the members in the same response, which is worthwhile only if all of them are wanted.
+	isExpanded := false
+	if w.expands && wanted == nil && collection.Path != "" {
+		isExpanded = w.load(collection.Path+"?$expand=.", &page) == nil
+	}
+	if !isExpanded {
 		page, err = w.resolve(collection)
 	}
 	for {
@@ -97,7 +105,7 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []re
 				continue
 			}
 			var unread error
-			if m.ID == "" && m.Name == "" {
+			if m.ID == "" && m.Name == "" { // the member is only a link
 				m, unread = w.resolve(m.link)
 			}
 			if unread == nil {
@@ -110,12 +118,13 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []re
 			return all, err
 		}
 		next, unread := w.resolve(link{page.Next})
-		if unread == nil && next.Next == page.Next {
-			unread = errors.New("the BMC repeats one page of a list")
-		}
-		if page = next; unread != nil {
+		if unread != nil {
 			return all, unread
 		}
+		if next.Next == page.Next {
+			return all, errors.New("the BMC repeats one page of a list")
+		}
+		page = next
 	}
 }
 
@@ -128,7 +137,8 @@ func (w *walk) namesOtherHost(text string) bool {
 	})
 }
 
-// manager returns the BMC's own resource. A system need not link to it.
+// manager returns the resource that describes the BMC itself. If the system has no link to its manager,
+// the first manager that is not an auxiliary controller is taken.
 func (w *walk) manager() (resource, error) {
 	if links := w.found.Links.ManagedBy; len(links) > 0 {
 		return w.resolve(links[0])

@@ -15,7 +15,7 @@ import (
 const (
 	firstPause = 50 * time.Millisecond
 	maxPause   = 2 * time.Second
-	// maxRetryAfter limits the pause that a BMC can ask for, so that it cannot put off a fence.
+	// maxRetryAfter limits the pause that a BMC can ask for, so that a BMC cannot delay fencing for long.
 	maxRetryAfter = 10 * time.Second
 	// requestAttempts is how often one request is sent before its whole operation starts again.
 	requestAttempts = 3
@@ -24,10 +24,11 @@ const (
 	// resendInterval is how long an accepted request has to take effect before it is sent again.
 	resendInterval = 5 * time.Second
 
-	// LoginPause precedes the repetition of a refused login. That is the last attempt, so it is as late
-	// as a fence can afford.
+	// LoginPause is the wait before a refused login is repeated. The repetition is the last attempt, so
+	// the pause is as long as fencing a node can afford to wait.
 	LoginPause = 20 * time.Second
-	// StartTime is how long after a refused login the last attempt waits for a BMC that is evidently starting.
+	// StartTime is how long a BMC may take to start. For this long after a refused login, the last attempt
+	// is held back if the BMC also refuses requests that need no password.
 	StartTime = 100 * time.Second
 	// MaxRefusedLogins is one less than the fewest failures after which a vendor locks an account.
 	MaxRefusedLogins = 2
@@ -37,16 +38,18 @@ const (
 
 // A LoginRecord counts an account's refused logins across all connections and replicas.
 type LoginRecord interface {
-	// Lock waits for the caller's turn, so that logins that start together are not all refused.
+	// Lock serializes the logins to one account, so that concurrent logins with a wrong password cannot
+	// exceed the limit together.
 	Lock(ctx context.Context) (unlock func(), err error)
-	// Check returns an error if this caller may not risk another refusal. proven says that the same login has worked
-	// before. If that was refused, Check waits for LoginPause, and justRefused says that it happened within StartTime.
+	// Check returns an error if the caller must not log in, because another refusal could lock the account.
+	// proven says that the caller's password has worked before. If such a password was refused, Check waits
+	// until LoginPause has passed, and justRefused reports whether the refusal was less than StartTime ago.
 	Check(ctx context.Context, proven bool) (justRefused bool, err error)
 	// Save records the outcome of a login.
 	Save(ctx context.Context, accepted bool) error
 }
 
-// A temporaryError is a failure that may pass by itself.
+// A temporaryError is a failure after which the operation is retried.
 type temporaryError struct {
 	error
 	pause time.Duration // the least time until the next attempt
@@ -54,7 +57,7 @@ type temporaryError struct {
 
 func (e *temporaryError) Unwrap() error { return e.error }
 
-// Temporary marks err as a failure that may pass, so that the operation is repeated. err may be nil.
+// Temporary marks err as temporary, so that the operation is retried. It returns nil for nil.
 func Temporary(err error) error {
 	if err == nil || isTemporary(err) {
 		return err
@@ -67,37 +70,38 @@ func isTemporary(err error) bool { return errors.As(err, new(*temporaryError)) }
 // errBusy marks the refusal of a request that the BMC has not carried out, and may accept in a moment.
 var errBusy = errors.New("the BMC is busy")
 
-// A caller applies the retry policy to the requests of one Controller.
-type caller struct {
+// A retrier applies the retry policy to the requests of one Controller.
+type retrier struct {
 	Endpoint
 	answered bool // the BMC has answered something
-	loggedIn bool // it has accepted the password, and has not refused it since
-	refusals int  // of the password, in a row
+	loggedIn bool // the BMC has accepted the password, and has not refused it since
+	refusals int  // how often in a row the BMC has refused the password
 	// mayHaveWritten is set once a change was sent that the BMC did not refuse.
 	mayHaveWritten bool
 }
 
-// scaled returns one of the policy's durations.
-func (c *caller) scaled(d time.Duration) time.Duration { return d / time.Duration(max(c.speedup, 1)) }
+// scaled returns d, which is a duration of the retry policy, shortened by the speedup that tests set.
+func (c *retrier) scaled(d time.Duration) time.Duration { return d / time.Duration(max(c.speedup, 1)) }
 
-// persist repeats an operation until it succeeds, fails for good, or has taken ActionTimeout.
-func (c *caller) persist(ctx context.Context, try func(context.Context) error) error {
+// retryOperation repeats try until it succeeds, fails with an error that is not temporary, or has taken
+// ActionTimeout. If the BMC has never answered, it gives up after silenceLimit.
+func (c *retrier) retryOperation(ctx context.Context, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.ActionTimeout)
 	defer cancel()
 	var firstFailure time.Time
-	return c.repeat(ctx, try, func(int, error) bool {
+	return c.retry(ctx, try, func(int, error) bool {
 		firstFailure = cmp.Or(firstFailure, time.Now())
 		return c.answered || time.Since(firstFailure) < c.scaled(silenceLimit)
 	})
 }
 
-// read sends a request that changes nothing. It repeats that a few times, so that an operation
-// of several requests gets through a BMC that fails every other one.
-func (c *caller) read(ctx context.Context, send func(context.Context) error) error {
+// read sends a request that changes nothing. It retries the single request a few times, so that an
+// operation of several requests can succeed even if the BMC fails every second request.
+func (c *retrier) read(ctx context.Context, send func(context.Context) error) error {
 	if c.BeforeRead != nil {
 		c.BeforeRead(ctx)
 	}
-	return c.repeat(ctx, send, mayResend)
+	return c.retry(ctx, send, mayResend)
 }
 
 func mayResend(attempts int, err error) bool {
@@ -106,53 +110,59 @@ func mayResend(attempts int, err error) bool {
 
 // write sends a request that changes something, if BeforeRequest still allows it. It repeats only a
 // request that was not carried out. After any other failure, the operation reads the state again.
-func (c *caller) write(ctx context.Context, send func(context.Context) error) error {
-	return c.repeat(ctx, func(ctx context.Context) error {
+func (c *retrier) write(ctx context.Context, send func(context.Context) error) error {
+	return c.retry(ctx, func(ctx context.Context) error {
 		if c.BeforeRequest != nil {
 			if err := c.BeforeRequest(ctx); err != nil {
 				return fmt.Errorf("%w: %w", errWithdrawn, err)
 			}
 		}
 		err := send(ctx)
-		c.mayHaveWritten = c.mayHaveWritten || err == nil || errors.Is(err, ErrUnreachable)
+		if err == nil || errors.Is(err, ErrUnreachable) {
+			c.mayHaveWritten = true // the BMC accepted the request, or its answer may have been lost
+		}
 		return err
 	}, func(attempts int, err error) bool { return attempts < requestAttempts && errors.Is(err, errBusy) })
 }
 
 var errWithdrawn = errors.New("the request was withdrawn")
 
-// repeat calls try again while its error is temporary and again, given the attempts so far, agrees. If the
-// end of ctx cuts an attempt short, it returns the error of the one before, which has the real cause.
-func (c *caller) repeat(ctx context.Context, try func(context.Context) error, again func(int, error) bool) error {
+// retry calls try, with growing pauses, as long as its error is temporary and mayRetry returns true for the
+// number of attempts so far and the error. If ctx ends during an attempt, retry returns the error of the
+// previous attempt, which names the real cause.
+func (c *retrier) retry(ctx context.Context, try func(context.Context) error, mayRetry func(int, error) bool) error {
 	var last error
-	for n, pause := 1, firstPause; ; n, pause = n+1, backoff.Next(pause, firstPause, maxPause) {
+	pause := firstPause
+	for attempts := 1; ; attempts++ {
 		err := try(ctx)
 		if err != nil && last != nil && ctx.Err() != nil {
 			return last
 		}
 		var temporary *temporaryError
-		if !errors.As(err, &temporary) || !again(n, err) {
+		if !errors.As(err, &temporary) || !mayRetry(attempts, err) {
 			return err
 		}
 		last = err
 		if ctxtime.Sleep(ctx, c.scaled(max(pause, temporary.pause))) != nil {
 			return last
 		}
+		pause = backoff.Next(pause, firstPause, maxPause)
 	}
 }
 
-// notConnected describes a failure to reach the BMC's address. That is final for an address that an
-// admin is confirming, because it is more likely mistyped than down.
-func (c *caller) notConnected(err error) error {
+// notConnected returns the error for a failure to reach the BMC's address. The error is temporary unless
+// the address has never worked, in which case it is more likely mistyped than down.
+func (c *retrier) notConnected(err error) error {
 	if !c.Confirmed && !c.answered {
 		return unreachable(err)
 	}
 	return Temporary(unreachable(err))
 }
 
-// withPassword sends a request that uses the password, unless a refusal could lock the account. A
-// busy BMC can refuse the right password, so one that has worked before gets a second attempt.
-func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) error) error {
+// withPassword calls send, which uses the password, unless another refusal could lock the account. It counts
+// the outcome. A busy BMC can refuse the right password, so the first refusal of a password that has worked
+// before is a temporary error. send receives the result of LoginRecord.Check.
+func (c *retrier) withPassword(ctx context.Context, send func(justRefused bool) error) error {
 	if c.refusals >= MaxRefusedLogins {
 		return errRefusedAgain
 	}
@@ -167,19 +177,26 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 			return err
 		}
 	}
+
 	err := send(justRefused)
 	refused := errors.Is(err, ErrCredentials)
-	if !refused && (err != nil || c.loggedIn) {
-		return err
+	if err != nil && !refused {
+		return err // the failure says nothing about the password
 	}
+	if !refused && c.loggedIn {
+		return nil // the accepted login is already recorded
+	}
+
 	workedBefore := c.Confirmed || c.loggedIn
-	if c.loggedIn = !refused; refused {
+	c.loggedIn = !refused
+	if refused {
 		c.refusals++
 	} else {
 		c.refusals = 0
 	}
 	if c.Logins != nil {
-		// A refusal that was not counted must not be repeated. An acceptance can be saved another time.
+		// If a refusal could not be saved, a retry could lock the account. An accepted login that could not
+		// be saved does no harm.
 		if unsaved := c.Logins.Save(ctx, !refused); unsaved != nil && refused {
 			return err
 		}
@@ -187,8 +204,8 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 	switch {
 	case !refused || !workedBefore || c.refusals >= MaxRefusedLogins:
 		return err
-	case c.Confirmed: // c.Logins decides whether and when
-		return Temporary(err)
+	case c.Confirmed:
+		return Temporary(err) // c.Logins.Check decides whether and when the login is repeated
 	}
 	return &temporaryError{err, LoginPause}
 }

@@ -32,7 +32,7 @@ const (
 )
 
 // checkReachable sends Get Channel Authentication Capabilities, with which every client starts, and
-// waits for any answer. Silence after that is a refusal, not an absent BMC.
+// waits for any answer. If the BMC answers this but ignores a later request, it has refused that request.
 func checkReachable(ctx context.Context, conn net.Conn, interval time.Duration, attempts int) (err error) {
 	const request = "\x06\x00\xff\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09\x20\x18\xc8\x81\x00\x38\x8e\x04\xb5"
 	defer safego.OnDone(ctx, func() { conn.Close() })()
@@ -65,11 +65,11 @@ type sessionConn struct {
 	crypt              types.CryptAlg
 
 	mu       sync.Mutex
-	awaited  types.PayloadType // the answer to the last handshake message, if any
-	rakp1    []byte
-	k1, k2   []byte
-	sequence uint32 // the highest received
-	lastSOL  []byte // the last console packet sent
+	awaited  types.PayloadType // the type of the expected handshake answer, or 0 outside the handshake
+	rakp1    []byte            // the payload of the RAKP message 1 that was sent
+	k1, k2   []byte            // the session's keys for integrity and for encryption
+	sequence uint32            // the highest sequence number received
+	lastSOL  []byte            // the decrypted payload of the last console packet sent
 }
 
 func newSessionConn(conn net.Conn, suite types.CipherSuiteID, username, password string) *sessionConn {
@@ -84,9 +84,12 @@ func (c *sessionConn) Dial(_, _ string) (net.Conn, error) { return c, nil }
 // agreesWith reports whether the BMC chose the requested algorithms. go-ipmi would accept
 // any, including none.
 func (c *sessionConn) agreesWith(r *rmcpplus.OpenSessionResponse) bool {
-	return types.AuthAlg(r.AuthAlg) == c.auth && types.IntegrityAlg(r.IntegrityAlg) == c.integrity && types.CryptAlg(r.CryptAlg) == c.crypt
+	return types.AuthAlg(r.AuthAlg) == c.auth &&
+		types.IntegrityAlg(r.IntegrityAlg) == c.integrity &&
+		types.CryptAlg(r.CryptAlg) == c.crypt
 }
 
+// Write sends a packet, and remembers the parts of it that are needed to check the answer.
 func (c *sessionConn) Write(packet []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,9 +99,10 @@ func (c *sessionConn) Write(packet []byte) (int, error) {
 		c.rakp1 = bytes.Clone(packet[payloadIndex:])
 		fallthrough
 	case types.PayloadTypeRmcpOpenSessionRequest, types.PayloadTypeRAKPMessage3:
-		c.awaited = kind + 1
+		c.awaited = kind + 1 // the answer to a handshake message has the next payload type
 	case protectedPayload | types.PayloadTypeSOL:
-		c.lastSOL = c.decrypt(packet[payloadIndex:][:binary.LittleEndian.Uint16(packet[lengthIndex:])])
+		length := int(binary.LittleEndian.Uint16(packet[lengthIndex:]))
+		c.lastSOL = c.decrypt(packet[payloadIndex : payloadIndex+length])
 	}
 	return c.Conn.Write(packet)
 }
@@ -108,20 +112,30 @@ func (c *sessionConn) Write(packet []byte) (int, error) {
 func (c *sessionConn) abortHandshake() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	sessionID := c.rakp1[4:8]
+	payload := append([]byte{0, byte(types.RmcpStatusCodeInvalidIntegrityCheckValue), 0, 0}, sessionID...)
 	header := make([]byte, payloadIndex)
 	copy(header, rmcpPlusPrefix)
-	header[payloadTypeIndex], header[lengthIndex] = byte(types.PayloadTypeRAKPMessage3), 8
-	c.Conn.Write(slices.Concat(header, []byte{0, byte(types.RmcpStatusCodeInvalidIntegrityCheckValue), 0, 0}, c.rakp1[4:8]))
+	header[payloadTypeIndex] = byte(types.PayloadTypeRAKPMessage3)
+	header[lengthIndex] = byte(len(payload))
+	c.Conn.Write(slices.Concat(header, payload))
 }
 
+// Read returns the next packet that belongs to the session, and drops all others.
 func (c *sessionConn) Read(buf []byte) (int, error) {
 	for {
-		if n, err := c.Conn.Read(buf); err != nil || c.accept(buf[:n]) {
+		n, err := c.Conn.Read(buf)
+		if err != nil {
 			return n, err
+		}
+		if c.accept(buf[:n]) {
+			return n, nil
 		}
 	}
 }
 
+// accept reports whether a received packet may be passed to go-ipmi. During the handshake it must be the
+// awaited answer. Afterwards it must be authentic, encrypted and not a replay.
 func (c *sessionConn) accept(packet []byte) bool {
 	// Some BMCs vary the RMCP sequence number in the third byte.
 	if len(packet) < payloadIndex || packet[0] != rmcpPlusPrefix[0] || string(packet[3:5]) != rmcpPlusPrefix[3:] {
@@ -137,16 +151,22 @@ func (c *sessionConn) accept(packet []byte) bool {
 	switch kind := types.PayloadType(packet[payloadTypeIndex]); {
 	case c.awaited == 0:
 		isSOL := kind == protectedPayload|types.PayloadTypeSOL
-		if !isSOL && kind != protectedPayload|types.PayloadTypeIPMI || !c.isAuthentic(packet, end) {
+		isProtected := isSOL || kind == protectedPayload|types.PayloadTypeIPMI
+		if !isProtected || !c.isAuthentic(packet, end) {
 			return false
 		}
 		plain := c.decrypt(payload)
-		return plain != nil && c.acceptSequence(binary.LittleEndian.Uint32(packet[sequenceIndex:])) && !(isSOL && c.isAcknowledged(plain))
+		if plain == nil || !c.acceptSequence(binary.LittleEndian.Uint32(packet[sequenceIndex:])) {
+			return false
+		}
+		return !isSOL || !c.isAcknowledged(plain)
 	case kind != c.awaited:
 		return false
 	case kind == types.PayloadTypeRAKPMessage2 && len(payload) >= 24:
-		// go-ipmi authenticates this message, and gives up if it is forged.
-		sik, _ := crypto.DeriveSIK(c.auth, c.rakp1[8:24], payload[8:24], c.rakp1[24], c.username, crypto.PadPassword20([]byte(c.password)))
+		// Derive the session's keys. go-ipmi authenticates this message, and gives up if it is forged.
+		ourRandom, bmcRandom := c.rakp1[8:24], payload[8:24]
+		role := c.rakp1[24]
+		sik, _ := crypto.DeriveSIK(c.auth, ourRandom, bmcRandom, role, c.username, crypto.PadPassword20([]byte(c.password)))
 		c.k1, _ = crypto.DeriveK1(c.auth, sik)
 		c.k2, _ = crypto.DeriveK2(c.auth, sik)
 	}
@@ -160,31 +180,42 @@ func (c *sessionConn) isAuthentic(packet []byte, payloadEnd int) bool {
 		size = 12
 	}
 	signed := len(packet) - size
-	if c.k1 == nil || signed < payloadEnd+2 {
+	const trailerSize = 2 // the pad length and the next header, between the payload and the code
+	if c.k1 == nil || signed < payloadEnd+trailerSize {
 		return false
 	}
 	code, err := crypto.SessionIntegrityAuthCode(c.integrity, packet[rmcpHeaderSize:signed], c.k1, c.password)
 	return err == nil && hmac.Equal(code, packet[signed:])
 }
 
-// decrypt returns a payload with its padding, or nil unless it has whole blocks and valid padding.
+// decrypt returns the plaintext of a payload, including its padding. It returns nil if the payload is not
+// made of whole AES blocks, or the padding is invalid.
 func (c *sessionConn) decrypt(payload []byte) []byte {
 	if len(payload) < 2*aes.BlockSize || len(payload)%aes.BlockSize != 0 {
 		return nil
 	}
-	plain, err := crypto.DecryptAES(bytes.Clone(payload[aes.BlockSize:]), c.k2[:16], payload[:aes.BlockSize])
-	if err != nil || int(plain[len(plain)-1]) >= len(plain) {
+	iv, ciphertext := payload[:aes.BlockSize], payload[aes.BlockSize:]
+	plain, err := crypto.DecryptAES(bytes.Clone(ciphertext), c.k2[:16], iv)
+	if err != nil {
+		return nil
+	}
+	if padding := int(plain[len(plain)-1]); padding >= len(plain) {
 		return nil
 	}
 	return plain
 }
 
-// isAcknowledged reports whether a console packet was repeated before its acknowledgment
-// reached the BMC. A BMC may append output to it, and then sends that output again in its next
-// packet, so go-ipmi would show it twice.
+// isAcknowledged reports whether sol is a console packet that muster has already acknowledged, and that
+// the BMC repeated before the acknowledgment reached it. Such a packet must be dropped: a BMC may append
+// new output to it and send that output again in its next packet, so go-ipmi would show the output twice.
 func (c *sessionConn) isAcknowledged(sol []byte) bool {
-	const number, acknowledges = 0, 1 // IPMI 2.0, section 15.9
-	return c.lastSOL != nil && sol[number] != 0 && sol[number] == c.lastSOL[acknowledges] && sol[acknowledges] != c.lastSOL[number]
+	const number, acknowledges = 0, 1 // offsets in the payload; see IPMI 2.0, section 15.9
+	if c.lastSOL == nil {
+		return false
+	}
+	isRepeated := sol[number] != 0 && sol[number] == c.lastSOL[acknowledges]
+	answersLastSent := sol[acknowledges] == c.lastSOL[number]
+	return isRepeated && !answersLastSent
 }
 
 // acceptSequence refuses replays. It tolerates the reordering that the specification allows;

@@ -17,14 +17,15 @@ import (
 type statusError struct {
 	code        int
 	messageID   string
-	offersBasic bool
+	offersBasic bool // the WWW-Authenticate header offers Basic authentication
 	isLogin     bool // the request was to open a session
 }
 
 // messageID matches Redfish message IDs such as Base.1.8.PropertyNotWritable.
 var messageID = regexp.MustCompile(`^\w{1,32}(\.\d{1,4}){1,3}\.\w{1,64}$`)
 
-// newStatusError returns a statusError, which is marked as temporary if it may pass for any request.
+// newStatusError returns the statusError for a response. It marks the error as temporary if the status
+// justifies a retry whatever the request was.
 func newStatusError(resp *http.Response, body []byte) error {
 	e := &statusError{code: resp.StatusCode}
 	e.offersBasic = strings.Contains(strings.ToLower(strings.Join(resp.Header.Values("WWW-Authenticate"), " ")), "basic")
@@ -34,18 +35,19 @@ func newStatusError(resp *http.Response, body []byte) error {
 			Details []struct{ MessageID string } `json:"@Message.ExtendedInfo"`
 		}
 	}
-	json.Unmarshal(body, &doc) // the status is enough
+	json.Unmarshal(body, &doc) // if the body is not JSON, the status code alone describes the error
 	ids := []string{}
 	for _, d := range doc.Error.Details {
 		ids = append(ids, d.MessageID)
 	}
 	for _, id := range append(ids, doc.Error.Code) {
-		if messageID.MatchString(id) && (e.messageID == "" || e.mentions("GeneralError")) {
+		if messageID.MatchString(id) && !e.hasSpecificID() {
 			e.messageID = id
 		}
 	}
-	if e.Is(errBusy) || e.code == http.StatusRequestTimeout || e.code == http.StatusConflict ||
-		e.code >= 500 && e.code != http.StatusNotImplemented {
+	isServerError := e.code >= 500 && e.code != http.StatusNotImplemented
+	isTimeoutOrConflict := e.code == http.StatusRequestTimeout || e.code == http.StatusConflict
+	if e.Is(errBusy) || isServerError || isTimeoutOrConflict {
 		seconds, _ := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 16)
 		return &temporaryError{e, min(time.Duration(seconds)*time.Second, maxRetryAfter)}
 	}
@@ -69,6 +71,9 @@ func (e *statusError) mentions(words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(id, strings.ToLower(word)) })
 }
 
+// hasSpecificID reports whether the message ID says more than that there was an error.
+func (e *statusError) hasSpecificID() bool { return e.messageID != "" && !e.mentions("GeneralError") }
+
 // status returns text such as HTTP 400 "Base.1.8.PropertyUnknown".
 func (e *statusError) status() string {
 	if e.messageID == "" {
@@ -90,7 +95,7 @@ func (e *statusError) Error() string {
 		return fmt.Sprintf("%v (%s); try again, and reset it if this persists", errBusy, status)
 	case e.Is(ErrCredentials):
 		return fmt.Sprintf("%v (%s); check them, and confirm the BMC again", ErrCredentials, status)
-	case e.mentions("Privilege") || e.code == http.StatusForbidden && (e.messageID == "" || e.mentions("GeneralError")):
+	case e.mentions("Privilege") || e.code == http.StatusForbidden && !e.hasSpecificID():
 		return fmt.Sprintf("the BMC's account lacks a privilege (%s); give it the Operator role", status)
 	default:
 		return fmt.Sprintf("the BMC answered %s; see its event log", status)
@@ -100,11 +105,25 @@ func (e *statusError) Error() string {
 func (e *statusError) Is(target error) bool {
 	isBusy := e.code == http.StatusTooManyRequests || e.code == http.StatusServiceUnavailable ||
 		e.mentions("SessionLimitExceeded", "MaximumSessions", "CreateLimitReached", "TemporarilyUnavailable")
-	// Some BMCs refuse a password with another status. If that were not counted, it would lock the account.
-	isRefused := e.code == http.StatusUnauthorized ||
-		e.isLogin && (e.code == http.StatusBadRequest || e.code == http.StatusForbidden) &&
-			!e.mentions("PasswordChangeRequired", "License", "Privilege")
-	return target == errBusy && isBusy || target == ErrCredentials && isRefused && !isBusy
+	switch target {
+	case errBusy:
+		return isBusy
+	case ErrCredentials:
+		return !isBusy && e.refusesPassword()
+	}
+	return false
+}
+
+// refusesPassword reports whether the status means a wrong user name or password. Some BMCs answer such a
+// login with 400 or 403 instead of 401. Those must count as refusals too, or retries would lock the account.
+func (e *statusError) refusesPassword() bool {
+	switch e.code {
+	case http.StatusUnauthorized:
+		return true
+	case http.StatusBadRequest, http.StatusForbidden:
+		return e.isLogin && !e.mentions("PasswordChangeRequired", "License", "Privilege")
+	}
+	return false
 }
 
 func (e *statusError) concernsETag() bool {
@@ -112,8 +131,9 @@ func (e *statusError) concernsETag() bool {
 		e.mentions("Precondition", "ETag", "HeaderInvalid", "HeaderMissing")
 }
 
-// mayDependOnState reports whether the refusal of a change may pass, such as once the machine has
-// finished its self-test. Vendors have their own message IDs for that, so only the others are listed.
+// mayDependOnState reports whether the BMC may accept a refused change later, for example once the machine
+// has finished its self-test. Vendors have their own message IDs for that, so for an unknown message ID the
+// status code decides.
 func (e *statusError) mayDependOnState() bool {
 	switch {
 	case e.mentions("State", "NotReady", "Busy", "InUse", "Conflict", "InStandby", "POST"):
@@ -126,10 +146,19 @@ func (e *statusError) mayDependOnState() bool {
 	}, e.code)
 }
 
-// isRefusal reports whether a BMC may accept a change in another form than the one that it refused.
+// isRefusal reports whether err is an HTTP status with which a BMC refuses a change that it may accept in
+// another form, such as with another reset type.
 func isRefusal(err error) bool {
 	s := statusOf(err)
-	return s != nil && (s.code == http.StatusForbidden && s.mentions("Property") || hasStatus(err,
-		http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusUnprocessableEntity,
-		http.StatusInternalServerError, http.StatusNotImplemented))
+	if s == nil {
+		return false
+	}
+	switch s.code {
+	case http.StatusForbidden:
+		return s.mentions("Property")
+	case http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusUnprocessableEntity,
+		http.StatusInternalServerError, http.StatusNotImplemented:
+		return true
+	}
+	return false
 }
