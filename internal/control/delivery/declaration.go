@@ -31,7 +31,8 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
 	}
 	if d.CheckNotRedacted() != nil {
-		// If this fails, the hashes remain and are reported below.
+		// The operator may have edited a declaration that was shown with hashes in place of its sensitive
+		// values, so restore those values. If that fails, CheckDeclaration rejects the remaining hashes.
 		if current, err := op.LoadDeclaration(ctx, nodeID); err == nil && current.Own != nil {
 			d = d.Unredacted(&current.Own.Declaration)
 		}
@@ -51,10 +52,12 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	return op.redactDeclaration(n), err
 }
 
-// SaveOwnDeclaration replaces a node's own declaration. An unchanged one does not create a
-// generation, unless the agent has reverted it. If d has a generation, the own
-// declaration must not have changed since then.
-func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (out api.NodeDeclaration, err error) {
+// SaveOwnDeclaration replaces a node's own declaration, which holds the resources that an operator declares
+// for that node alone. An unchanged declaration does not create a generation, unless the agent has reverted
+// it. If d.Generation is set, the own declaration must not have changed since that generation.
+func (s *Service) SaveOwnDeclaration(
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration,
+) (out api.NodeDeclaration, err error) {
 	err = s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -79,13 +82,14 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		if err := t.PutOwnDeclaration(prev, d); err != nil {
 			return err
 		}
-		if out, err = s.findNodeDeclaration(t, nodeID); out.Own != nil && errors.Is(err, store.ErrUndecryptable) {
-			err = nil // the planner is about to replace the undecryptable generation
+		out, err = s.findNodeDeclaration(t, nodeID)
+		// An undecryptable latest generation is no failure here, because the planner is about to replace it.
+		willBeReplaced := out.Own != nil && errors.Is(err, store.ErrUndecryptable)
+		if err != nil && !willBeReplaced {
+			return err
 		}
-		if err == nil {
-			out.Generation = max(out.Generation, out.Own.Generation)
-		}
-		return err
+		out.Generation = max(out.Generation, out.Own.Generation)
+		return nil
 	})
 	return out, err
 }
@@ -105,10 +109,11 @@ func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d res
 	if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
 		return err
 	}
-	for _, at := range installcheck.StaticAddresses(d.Network()) {
-		err := netboot.CheckNotInstalled(t, at, m.UUID)
-		if api.IsCode(err, api.CodeConflict) && t.Caller.Selector != "" { // the machine may be somebody else's
-			err = api.Problemf(api.CodeConflict, "%s is a static address of another machine; choose another", at)
+	for _, address := range installcheck.StaticAddresses(d.Network()) {
+		err := netboot.CheckNotInstalled(t, address, m.UUID)
+		if api.IsCode(err, api.CodeConflict) && t.Caller.Selector != "" {
+			// Do not name the other machine to an operator who may see only some of the nodes.
+			return api.Problemf(api.CodeConflict, "%s is a static address of another machine; choose another", address)
 		}
 		if err != nil {
 			return err
@@ -117,8 +122,8 @@ func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d res
 	return nil
 }
 
-// retryOwnDeclaration delivers a reverted own declaration again. It is checked like a new one, because
-// its ports, disks and addresses have counted as free since the revert.
+// retryOwnDeclaration delivers the node's own declaration again if the agent has reverted it. The declaration
+// is checked like a new one, because its ports, disks and addresses have counted as free since the revert.
 func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 	own, err := store.FindOwnDeclaration(t, m.Node.ID)
 	if err != nil {
@@ -132,7 +137,7 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 		return err
 	}
 	if retire != nil {
-		return nil // its agent would not apply it, but can still report
+		return nil // a retiring agent would not apply the declaration, but can still send the requested report
 	}
 	d, err := t.Store.OpenOwn(own)
 	if err != nil {
@@ -149,25 +154,32 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 	return t.RetryOwnDeclaration(m.Node.ID)
 }
 
-// checkBaseGeneration returns a conflict unless own was the node's own declaration in
-// generation base. Generation 0 always passes.
+// checkBaseGeneration prevents lost updates. base is the generation on which an operator's edit is based,
+// or 0 to skip the check. It returns a conflict unless own, the node's current own declaration, was
+// already in place in that generation.
 func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, base int64) error {
 	newest, err := store.FindLatestGeneration(t, n.ID)
 	if err != nil {
 		return err
 	}
-	if newest = max(newest, own.Generation); base == 0 || own.Generation <= base && base <= newest {
+	newest = max(newest, own.Generation)
+	isCurrent := own.Generation <= base && base <= newest
+	if base == 0 || isCurrent {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster machine config show %s), then declare again", n.Title(), newest, base, n.ID)
+	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; "+
+		"review the newer one (muster machine config show %s), then declare again", n.Title(), newest, base, n.ID)
 }
 
 // checkNoConflict rejects own resources that conflict with the node's placements in the
 // target blueprint.
 func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
-	if err != nil || b == nil || len(d.Resources) == 0 {
+	if err != nil {
 		return err
+	}
+	if b == nil || len(d.Resources) == 0 {
+		return nil
 	}
 	r := blueprint.NewRenderer(b)
 	share := r.Node(n.ID)
@@ -175,27 +187,33 @@ func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 		return nil
 	}
 	if c := r.OwnConflict(n.ID, d.Resources, share.Placements); c != nil {
-		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
+		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, "+
+			"or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
 	}
 	return checkNotTaken(t, n, b, d.Resources)
 }
 
-// findNodeDeclaration returns a node's latest declaration and its own declaration.
+// findNodeDeclaration returns a node's latest complete declaration together with its own declaration. If
+// the former cannot be decrypted, it returns store.ErrUndecryptable, but still fills in the latter.
 func (s *Service) findNodeDeclaration(from db.Querier, nodeID string) (api.NodeDeclaration, error) {
-	d, lost := s.FindDeclaration(from, nodeID)
-	if lost != nil && !errors.Is(lost, store.ErrUndecryptable) {
-		return d.NodeDeclaration, lost
-	}
-	own, err := store.FindOwnDeclaration(from, nodeID)
-	if err == nil && own.Found {
-		if own.Declaration, err = s.OpenOwn(own); err == nil {
-			d.Own = &own.OwnDeclaration
-		}
+	d, latestErr := s.FindDeclaration(from, nodeID)
+	if latestErr != nil && !errors.Is(latestErr, store.ErrUndecryptable) {
+		return d.NodeDeclaration, latestErr
 	}
 	if d.Declaration.Resources == nil {
 		d.Declaration.Resources = []resource.Resource{}
 	}
-	return d.NodeDeclaration, cmp.Or(lost, err)
+	own, err := store.FindOwnDeclaration(from, nodeID)
+	if err != nil {
+		return d.NodeDeclaration, cmp.Or(latestErr, err)
+	}
+	if own.Found {
+		if own.Declaration, err = s.OpenOwn(own); err != nil {
+			return d.NodeDeclaration, cmp.Or(latestErr, err)
+		}
+		d.Own = &own.OwnDeclaration
+	}
+	return d.NodeDeclaration, latestErr
 }
 
 func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
@@ -204,7 +222,8 @@ func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDe
 }
 
 // ResolveConflict republishes the node's own declaration with the operator's
-// decision (take or keep) set on one conflicting resource.
+// decision (take or keep) set on one conflicting resource. The decision "forget" instead tells
+// the agent to give up a resource that it cannot remove or stop.
 func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	if r.Resolve == resource.ResolveForget {
 		if err := op.giveUp(ctx, nodeID, r); err != nil {
@@ -226,9 +245,14 @@ func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.C
 	if current.Declaration.Find(r.Ref) == nil || !isResolvable(mirror.Owned, r.Ref) {
 		return api.NodeDeclaration{}, errNoConflict(op.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
-	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
-		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", op.nodeTitle(ctx, nodeID), r.Ref)
+	isOverruled := slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled })
+	if r.Resolve == resource.ResolveTake && isOverruled {
+		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict,
+			"on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; "+
+				"resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; "+
+				"or run on the machine: muster-host adopt resolve %[2]s take", op.nodeTitle(ctx, nodeID), r.Ref)
 	}
+
 	var d resource.Declaration
 	if own := current.Own; own != nil {
 		d = own.Declaration
@@ -249,11 +273,13 @@ func (s *Service) LoadDeclaration(ctx context.Context, nodeID string) (d api.Nod
 		if err != nil {
 			return err
 		}
-		d, err = s.findNodeDeclaration(r, nodeID)
-		if err == nil && d.Generation == 0 && d.Own == nil {
-			err = api.Problemf(api.CodeNotFound, "node %s has no declaration yet", n.Title())
+		if d, err = s.findNodeDeclaration(r, nodeID); err != nil {
+			return err
 		}
-		return err
+		if d.Generation == 0 && d.Own == nil {
+			return api.Problemf(api.CodeNotFound, "node %s has no declaration yet", n.Title())
+		}
+		return nil
 	})
 	return d, err
 }
@@ -263,27 +289,29 @@ type PendingUpdates struct {
 	Generation  int64                 // generation of the latest declaration, or 0
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
-	GiveUp      []resource.Ref        // the resources of its api.CommandGiveUp
+	GiveUp      []resource.Ref        // the resources named by a pending api.CommandGiveUp
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
-	Patch       *api.PatchInstruction // due only if Commands has its kind
-	BurnIn      api.BurnInOrder       // zero unless one is open
+	Patch       *api.PatchInstruction // to be delivered only if Commands has a patch command
+	BurnIn      api.BurnInOrder       // zero unless the node has an open burn-in
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
-	// PatchWithheld is set if Patch is an installation that was delivered, and is not repeated because an
-	// operator has ended the node's drain.
+	// PatchWithheld is set if Patch is an instruction to install updates that was delivered once, and is not
+	// delivered again because an operator has ended the node's drain.
 	PatchWithheld bool
 	// LogsRequested is set if PendingLogRequests may return something.
 	LogsRequested bool
 	// QuorumVersion is the version of the node's api.QuorumAssignment.
 	QuorumVersion string
-	// Target is the ID of the target blueprint, which has the shared sets. It is no older than Declaration.
+	// Target is the ID of the target blueprint, which holds the DNS zone and the overlay's peers. That
+	// blueprint is at least as new as Declaration.
 	Target string
 }
 
 var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
- EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
+ EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1),
+ EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
  EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL),
  EXISTS (SELECT 1 FROM burn_ins WHERE node_id = $1 AND deadline IS NOT NULL),
  (SELECT blueprint_id FROM blueprint_target WHERE id = 1), `+quorums.QuorumVersionSQL)
@@ -291,13 +319,20 @@ SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
-	hasCommands, hasErasures, hasBurnIn := false, false, false
+	// Most polls find nothing, and need only this one query.
+	var hasCommands, hasErasures, hasBurnIn bool
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
-		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &hasBurnIn, &n.Target, &n.QuorumVersion)
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID},
+			&n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &hasBurnIn, &n.Target, &n.QuorumVersion)
 		return err
-	}); err != nil || !hasCommands && !hasErasures && !hasBurnIn && n.Generation <= agentGeneration { // as for most polls
+	}); err != nil {
 		return n, err
 	}
+	hasWork := hasCommands || hasErasures || hasBurnIn
+	if !hasWork && n.Generation <= agentGeneration {
+		return n, nil
+	}
+
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
 		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target}
 		if hasErasures {
@@ -306,37 +341,36 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 			}
 		}
 		if hasBurnIn {
-			if b, err := store.FindOpenBurnIn(r, nodeID); err != nil {
+			b, err := store.FindOpenBurnIn(r, nodeID)
+			if err != nil {
 				return err
-			} else if b != nil {
+			}
+			if b != nil {
 				n.BurnIn = b.BurnInOrder
 			}
 		}
 		if hasCommands {
-			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
-				return err
-			}
-			if n.GiveUp, err = findGivenUp(r, nodeID); err != nil {
-				return err
-			}
-			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {
-				return err
-			}
-			if n.PatchWithheld, err = isPatchWithheld(r, nodeID, n); err != nil {
-				return err
-			}
-			reboots, err := findReboots(r, nodeID)
-			if n.Rebooting = len(reboots) > 0; err != nil {
+			if err := n.readCommands(r, nodeID); err != nil {
 				return err
 			}
 		}
-		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
+
+		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil {
 			return err
 		}
-		if agentGeneration == 0 { // an agent that has a declaration must get its corrections
-			if waits, err := awaitsFirstBoot(r, nodeID); err != nil || waits {
-				n.Generation = 0
+		if n.Generation <= agentGeneration {
+			return nil
+		}
+		// Only a node's first declaration waits for the first boot of its cloud image. An agent that already
+		// has a declaration must be able to receive corrections.
+		if agentGeneration == 0 {
+			waits, err := awaitsFirstBoot(r, nodeID)
+			if err != nil {
 				return err
+			}
+			if waits {
+				n.Generation = 0
+				return nil
 			}
 		}
 		target, err := store.FindTarget(r)
@@ -350,6 +384,27 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 	return n, err
 }
 
+// readCommands fills the fields of n that describe the node's commands.
+func (n *PendingUpdates) readCommands(from db.Querier, nodeID string) (err error) {
+	if n.Commands, err = store.FindCommands(from, dueCommandsQuery, nodeID); err != nil {
+		return err
+	}
+	if n.GiveUp, err = findGivenUp(from, nodeID); err != nil {
+		return err
+	}
+	if n.Patch, err = planning.FindPatchInstruction(from, nodeID); err != nil {
+		return err
+	}
+	if n.PatchWithheld, err = isPatchWithheld(from, nodeID, *n); err != nil {
+		return err
+	}
+	reboots, err := findReboots(from, nodeID)
+	n.Rebooting = len(reboots) > 0
+	return err
+}
+
+// isPatchWithheld reports whether the node has a command to install updates that was delivered, but is
+// no longer among the due commands in n, because the node is not drained any more.
 func isPatchWithheld(from db.Querier, nodeID string, n PendingUpdates) (bool, error) {
 	isDue := slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool { return c.Kind == api.CommandPatchDrained })
 	if n.Patch == nil || isDue {
@@ -359,7 +414,8 @@ func isPatchWithheld(from db.Querier, nodeID string, n PendingUpdates) (bool, er
 	return c != nil && c.DeliveredAt != nil, err
 }
 
-// awaitsFirstBoot reports whether a declaration could get in the way of cloud-init, or reach the wrong system.
+// awaitsFirstBoot reports whether the node still waits for the first boot of its cloud image. Until then,
+// a declaration could interfere with cloud-init, or reach another system than the installed one.
 func awaitsFirstBoot(from db.Querier, nodeID string) (bool, error) {
 	n, err := store.FindNodeByID(from, nodeID)
 	if err != nil {
@@ -382,17 +438,19 @@ func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, 
 // findDeliverable returns a node's latest declaration as its agent receives it, with secrets.
 func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Declaration, error) {
 	d, err := s.FindDeclaration(from, nodeID)
-	if err == nil {
-		err = s.grants.AddGrants(from, nodeID, &d.Declaration)
+	if err != nil {
+		return d.Declaration, err
 	}
-	if err == nil {
-		err = s.secrets.AddSecrets(from, nodeID, &d.Declaration)
+	if err := s.grants.AddGrants(from, nodeID, &d.Declaration); err != nil {
+		return d.Declaration, err
 	}
+	err = s.secrets.AddSecrets(from, nodeID, &d.Declaration)
 	return d.Declaration, err
 }
 
 // seesHashes reports whether the caller may see hashes of secrets, against which guesses can be
-// tested. A caller that can declare could have a node disclose the secrets themselves.
+// tested. A caller who may change declarations gains nothing from them, because that caller could make a
+// node disclose the secrets themselves.
 func (op Operations) seesHashes() bool { return op.by.May(api.ActDeclare) }
 
 func (op Operations) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
@@ -411,7 +469,9 @@ func (op Operations) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaratio
 
 // errResolveInModule explains how to resolve a conflict in a module's resource.
 func errResolveInModule(title string, r api.ConflictResolution) error {
-	return api.Problemf(api.CodeConflict, "on node %s, %s belongs to a module; to resolve the conflict on every node, add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); for this node only, run on the machine: muster-host adopt resolve %s %s",
+	return api.Problemf(api.CodeConflict, "on node %s, %s belongs to a module; to resolve the conflict on every node, "+
+		"add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); "+
+		"for this node only, run on the machine: muster-host adopt resolve %s %s",
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 
@@ -422,7 +482,8 @@ func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 }
 
 func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
-	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster machine config owned %s\"", ref, title, nodeID)
+	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; "+
+		"list conflicts with \"muster machine config owned %s\"", ref, title, nodeID)
 	p.State = "no conflict"
 	for _, o := range owned {
 		if isResolvable(owned, o.Ref) {

@@ -25,7 +25,8 @@ func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own)
 			continue
 		}
 		if ref, port := own.PortConflict(m, p.Port); ref != "" {
-			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s publishes port %s, which %s uses; choose another port", n.Title(), ref, port, p.Name)
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s publishes port %s, which %s uses; choose another port",
+				n.Title(), ref, port, p.Name)
 		}
 		for _, d := range disks {
 			isDurable := d.ID == p.Disk && m.DiskUse(module.DurableDisk).Mount != ""
@@ -39,8 +40,9 @@ func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own)
 	return nil
 }
 
-// checkOwnDisks rejects own resources that name an expunged disk, no disk or several, or that need two file
-// systems on one disk. An identity that prev already has may name none, so that a pulled disk does not block other changes.
+// checkOwnDisks checks the data disks in d, a node's new own declaration. Each must name exactly one of the
+// node's disks, which must not be expunged or needed by another resource. A disk that the previous
+// declaration prev already named may be missing, so that a pulled disk does not block other changes.
 func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d resource.Declaration) error {
 	if !blueprint.Own(d.Resources).MountsDisks() {
 		return nil
@@ -50,25 +52,28 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		return err
 	}
 	attached, err := hardware.FindReportedDisks(t, n)
-	unreported := api.IsCode(err, api.CodeConflict)
+	unreported := api.IsCode(err, api.CodeConflict) // the agent has not reported its disks
 	if err != nil && !unreported {
 		return err
 	}
-	before, _ := t.Store.OpenOwn(prev) // if it cannot be read, every identity is new
+	before, _ := t.Store.OpenOwn(prev) // if prev cannot be decrypted, every disk counts as newly declared
+
 	byDisk := map[string]*resource.DataDisk{}
 	for _, r := range d.Resources {
-		k := r.Disk
-		if k == nil {
+		disk := r.Disk
+		if disk == nil {
 			continue
 		}
-		record, matches := blueprint.RecordOf(k, records), identitiesNamedBy(attached, k.Identity)
-		wasDeclared := slices.ContainsFunc(before.Resources, func(o resource.Resource) bool { return o.Disk != nil && o.Disk.Identity == k.Identity })
+		record, matches := blueprint.RecordOf(disk, records), identitiesNamedBy(attached, disk.Identity)
+		wasDeclared := slices.ContainsFunc(before.Resources, func(o resource.Resource) bool {
+			return o.Disk != nil && o.Disk.Identity == disk.Identity
+		})
 		if len(matches) == 1 {
-			if other := byDisk[matches[0]]; other != nil && other.ID != k.ID {
+			if other := byDisk[matches[0]]; other != nil && other.ID != disk.ID {
 				return api.Problemf(api.CodeConflict, "cannot declare node %s: %s and %s each need the whole disk %q; choose another for one of them",
-					n.Title(), other.Path, k.Path, matches[0])
+					n.Title(), other.Path, disk.Path, matches[0])
 			}
-			byDisk[matches[0]] = k
+			byDisk[matches[0]] = disk
 		}
 		switch {
 		case record != nil && record.Policy == api.DiskPolicyExpunged:
@@ -77,10 +82,10 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		case wasDeclared, unreported:
 		case len(matches) > 1:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: the identity %q of %s names %d disks; use one of these: %s",
-				n.Title(), k.Identity, r.Ref(), len(matches), strings.Join(matches, ", "))
+				n.Title(), disk.Identity, r.Ref(), len(matches), strings.Join(matches, ", "))
 		case len(matches) == 0 && record == nil:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: none of its disks has the identity %q of %s; "+
-				"write \"serial\" or \"wwn\" and the value that muster machine inventory %s shows", n.Title(), k.Identity, r.Ref(), n.Ref())
+				"write \"serial\" or \"wwn\" and the value that muster machine inventory %s shows", n.Title(), disk.Identity, r.Ref(), n.Ref())
 		}
 	}
 	return nil

@@ -37,8 +37,8 @@ func finishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) er
 	return nil
 }
 
-// recordReplacement records that d has replaced old in the pool. The replacement stays open
-// until d has all its data, because the agent still has work to do.
+// recordReplacement records that disk d has replaced disk old in the pool. synced says that the pool has
+// finished copying data to d. Until then the replacement stays open, because the agent still has work to do.
 func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 	m, err := t.LoadMachineByNode(d.NodeID)
 	if err != nil {
@@ -66,14 +66,21 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 	return t.RedeclarePool(m)
 }
 
-// reinstateReplacement keeps a replacement disk whose cancellation came too late. The old disk is
-// removed after all, as is any disk chosen to replace it since.
+// reinstateReplacement handles a replacement that an operator canceled after the pool had already replaced
+// old with d. It keeps d and removes old after all. If another disk has been chosen to replace old since,
+// that replacement is withdrawn.
 func reinstateReplacement(t *store.Tx, m *store.Machine, d, old api.NodeDisk) error {
 	if err := hardware.WithdrawReplacement(t, m, old); err != nil {
 		return err
 	}
-	seq, err := t.Audit(hardware.ActionReplaceDisk, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": old.Disk.Serial, "by": d.ID, "by_serial": d.Disk.Serial,
-		"reason": "the cancellation came too late: the pool had already replaced the disk"})
+	seq, err := t.Audit(hardware.ActionReplaceDisk, "disk/"+old.ID, db.Detail{
+		"node_id":     d.NodeID,
+		"server_uuid": m.UUID,
+		"serial":      old.Disk.Serial,
+		"by":          d.ID,
+		"by_serial":   d.Disk.Serial,
+		"reason":      "the cancellation came too late: the pool had already replaced the disk",
+	})
 	if err != nil {
 		return err
 	}
@@ -83,8 +90,8 @@ func reinstateReplacement(t *store.Tx, m *store.Machine, d, old api.NodeDisk) er
 	if err := hardware.TransitionPoolMember(t, m, hardware.LiveDiskIndex(m, d.ID), lifecycle.KeepDisk); err != nil {
 		return err
 	}
-	if at := hardware.LiveDiskIndex(m, old.ID); at >= 0 && old.Policy == api.DiskPolicyInService {
-		return hardware.TransitionPoolMember(t, m, at, lifecycle.RemoveDisk)
+	if i := hardware.LiveDiskIndex(m, old.ID); i >= 0 && old.Policy == api.DiskPolicyInService {
+		return hardware.TransitionPoolMember(t, m, i, lifecycle.RemoveDisk)
 	}
 	return nil
 }

@@ -12,9 +12,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// An operator's decision to give up a resource is a command, so that it also reaches a retiring agent.
-// It lasts only while the agent reports that it cannot remove or stop the resource, and so never
-// applies to a later resource of the same name.
+// An operator can tell an agent to give up a resource that it cannot remove or stop. That decision is
+// delivered as a command and not in the declaration, so that it also reaches a retiring agent. It lasts only
+// while the agent reports the resource as stuck, and so never applies to a later resource of the same name.
 
 var (
 	givenUpQuery    = db.Define("node-commands/given-up", `SELECT instruction FROM node_commands WHERE node_id = $1 AND kind = 'give_up'`)
@@ -30,7 +30,8 @@ func (op Operations) giveUp(ctx context.Context, nodeID string, r api.ConflictRe
 	}
 	isShared := slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && !o.Exclusive })
 	mayBeReplaced := r.Ref.RunsProgram() && !isShared
-	if mayBeReplaced { // that has the effect of a fence
+	if mayBeReplaced {
+		// Giving up an exclusive workload lets its replacement start, so it needs the same permission as fencing.
 		if err := op.by.Require(api.ActExpunge, "confirm that "+string(r.Ref)+" does not run"); err != nil {
 			return err
 		}
@@ -94,7 +95,7 @@ func findGivenUp(from db.Querier, nodeID string) (refs []resource.Ref, err error
 	return refs, err
 }
 
-// putGivenUp replaces those resources. Without any, the command is complete.
+// putGivenUp sets the resources of a node's pending api.CommandGiveUp. If refs is empty, it deletes the command.
 func putGivenUp(t *store.Tx, nodeID string, refs []resource.Ref) error {
 	if len(refs) == 0 {
 		_, err := t.Exec(store.DeleteCommandQuery, nodeID, string(api.CommandGiveUp))
@@ -107,7 +108,8 @@ func putGivenUp(t *store.Tx, nodeID string, refs []resource.Ref) error {
 	return t.UpdateOne(setGivenUpQuery, nodeID, string(list))
 }
 
-// completeGiveUp drops the given-up resources that the calling agent no longer waits for.
+// completeGiveUp removes from the calling node's api.CommandGiveUp the resources that report r no longer
+// shows as stuck.
 func completeGiveUp(t *store.Tx, r resource.Report) error {
 	refs, err := findGivenUp(t, t.Caller.NodeID)
 	if err != nil {

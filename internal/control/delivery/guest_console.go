@@ -16,16 +16,18 @@ import (
 
 // A guest's console is a serial session and a log stream with the same ID. The session holds the operator's
 // input until the agent takes it, and the stream carries the guest's output. Both pass through the database,
-// sealed, so it does not matter which replicas the two ends reach.
+// encrypted, so the operator and the agent may be connected to different replicas.
 
 const (
-	// consoleBatchInterval is logBatchInterval for a console, whose echo must not lag.
+	// consoleBatchInterval is the pause between two batches of a console's output. It is shorter than
+	// logBatchInterval, so that typed characters are echoed promptly.
 	consoleBatchInterval = 50 * time.Millisecond
-	consoleCheckInterval = time.Second // for a takeover
+	// consoleCheckInterval is how often an idle console checks whether another operator has taken it over.
+	consoleCheckInterval = time.Second
 )
 
-// guestOf returns the virtual machine that a placement declares, running or stopped, or nil.
-func guestOf(d *resource.Declaration, placementID string) *resource.Resource {
+// findGuest returns the virtual machine that a placement declares, whether running or stopped, or nil.
+func findGuest(d *resource.Declaration, placementID string) *resource.Resource {
 	if part := d.Split()[placementID]; part != nil {
 		for _, r := range part.All {
 			if r.VM != nil {
@@ -40,7 +42,9 @@ func consoleProblem(session power.SerialSession, reason string) error {
 	return api.Problemf(api.CodeConflict, "cannot use the serial console of %s: %s", session.Title, reason)
 }
 
-func (op Operations) OpenGuestConsole(ctx context.Context, placementID string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) (err error) {
+func (op Operations) OpenGuestConsole(
+	ctx context.Context, placementID string, r api.SerialConsoleRequest, f func(api.SerialOutput) error,
+) (err error) {
 	if err := core.CheckText("id", placementID); err != nil {
 		return err
 	}
@@ -57,7 +61,7 @@ func (op Operations) OpenGuestConsole(ctx context.Context, placementID string, r
 		return err
 	}
 	session := power.SerialSession{Target: p.ID, Title: p.Name, Subject: "placement/" + p.ID}
-	guest := guestOf(&d.Declaration, p.ID)
+	guest := findGuest(&d.Declaration, p.ID)
 	switch {
 	case guest == nil:
 		return consoleProblem(session, "it runs no virtual machine; see muster module explain "+p.ID)
@@ -66,10 +70,12 @@ func (op Operations) OpenGuestConsole(ctx context.Context, placementID string, r
 	case logBlocker(n) != "":
 		return consoleProblem(session, "node "+n.Title()+" is unavailable: "+logBlocker(n))
 	}
+
 	if session.ID, err = op.RandomHex(16); err != nil {
 		return err
 	}
-	// If the client left during the commit, nobody would close the session.
+	// The write ignores cancellation. Otherwise it could commit and still return an error, and the session
+	// would never be closed.
 	if err := op.Write(context.WithoutCancel(ctx), "opening a serial console", op.Now(), op.by, func(t *store.Tx) error {
 		if err := session.Reserve(t, r, db.Detail{"module": p.Module, "name": p.Name, "node_id": n.ID}); err != nil {
 			return err
@@ -85,26 +91,29 @@ func (op Operations) OpenGuestConsole(ctx context.Context, placementID string, r
 
 // relayConsole passes a guest's output to f until the session ends.
 func (s *Service) relayConsole(ctx context.Context, n api.Node, session power.SerialSession, f func(api.SerialOutput) error) error {
-	updates, leave, err := s.Watcher.Subscribe(ctx, logSubject(session.ID))
+	updates, unsubscribe, err := s.Watcher.Subscribe(ctx, logSubject(session.ID))
 	if err != nil {
 		return err
 	}
-	defer leave()
-	keep := s.power.KeepSerialSession(session.ID)
-	for timeout, heard := logStartTimeout, time.Now(); ; {
+	defer unsubscribe()
+	renewSession := s.power.KeepSerialSession(session.ID)
+	timeout, lastBatchAt := logStartTimeout, time.Now()
+	for {
 		u, err := s.awaitLogBatch(ctx, session.ID, updates, consoleCheckInterval)
-		if err == nil {
-			err = keep(ctx)
-		}
 		if err != nil {
 			return err
 		}
-		if u == nil && time.Since(heard) < timeout {
-			continue
-		} else if u == nil {
-			return consoleProblem(session, "the agent of node "+n.Title()+" has not answered for "+timeout.String()+"; check its connection with muster machine show "+n.ID)
+		if err := renewSession(ctx); err != nil {
+			return err
 		}
-		timeout, heard = api.LogSilence, time.Now()
+		if u == nil {
+			if time.Since(lastBatchAt) < timeout {
+				continue
+			}
+			return consoleProblem(session, "the agent of node "+n.Title()+" has not answered for "+timeout.String()+
+				"; check its connection with muster machine show "+n.ID)
+		}
+		timeout, lastBatchAt = api.LogSilence, time.Now()
 		if len(u.Output) > 0 || !u.End {
 			if err := f(api.SerialOutput{SessionID: session.ID, Data: u.Output}); err != nil {
 				return err

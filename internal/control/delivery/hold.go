@@ -19,40 +19,51 @@ const (
 	actionAcceptRollback = "accept_rollback"
 )
 
-// maxLostGenerations is how far an agent may be ahead of the database. Without a bound, one
-// false report could use up a node's generations.
+// maxLostGenerations is how many generations an agent may be ahead of the database. Without a bound, one
+// false report could use up all of a node's generation numbers.
 const maxLostGenerations = 1 << 20
 
-// heldCondition selects the rows of nodes that wait for an admin.
+// heldCondition selects the nodes that are held until an admin accepts the rollback of their declaration.
 const heldCondition = `h.generation >= 0 AND NOT h.accepted AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`
 
 var (
 	getHoldQuery = db.Define("node-holds/get", `SELECT baseline, generation, restored, accepted, digests FROM node_holds WHERE node_id = $1`)
 	putHoldQuery = db.Define("node-holds/put", `
 INSERT INTO node_holds (node_id, baseline, generation, restored, accepted, digests) VALUES ($1, $2, $3, $4, $5, $6)
-ON CONFLICT (node_id) DO UPDATE SET baseline = excluded.baseline, generation = excluded.generation, accepted = excluded.accepted, digests = excluded.digests`)
+ON CONFLICT (node_id) DO UPDATE SET
+ baseline = excluded.baseline, generation = excluded.generation, accepted = excluded.accepted, digests = excluded.digests`)
 	dropHoldQuery     = db.Define("node-holds/drop", `DELETE FROM node_holds WHERE node_id = $1`)
 	releasedHoldQuery = db.Define("node-holds/released", `
 SELECT 1 FROM node_holds WHERE node_id = $1 AND accepted AND generation < 0 AND baseline < $2`)
 	heldNodesQuery = db.Define("node-holds/list", `
-SELECT h.node_id, n.hostname FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE `+heldCondition+` ORDER BY n.hostname, h.node_id LIMIT $1`)
+SELECT h.node_id, n.hostname
+FROM node_holds h JOIN nodes n ON n.node_id = h.node_id
+WHERE `+heldCondition+`
+ORDER BY n.hostname, h.node_id LIMIT $1`)
 	countHoldsQuery = db.Define("node-holds/count", `
-SELECT count(CASE WHEN `+heldCondition+` THEN 1 END), count(CASE WHEN h.restored AND h.generation < 0 AND NOT h.accepted AND n.state <> 'decommissioned' AND n.policy <> 'expunged' THEN 1 END)
+SELECT count(CASE WHEN `+heldCondition+` THEN 1 END),
+ count(CASE WHEN h.restored AND h.generation < 0 AND NOT h.accepted
+  AND n.state <> 'decommissioned' AND n.policy <> 'expunged' THEN 1 END)
 FROM node_holds h JOIN nodes n ON n.node_id = h.node_id`)
 )
 
-// A hold is a row of node_holds, with the node's latest generation. After a restore, the row outlasts
-// the release, until the node has stopped what the database lost. Its generation is then -1, and
-// its stored baseline is the lost generation.
+// A hold is a row of node_holds. It tracks a node that may run a declaration which the database has lost,
+// for example in a restore. A held node keeps its workloads and receives nothing.
+//
+// After a restore, the row stays when the node is released, until the node has stopped the workloads that
+// the database lost. In that time generation is -1, and the stored baseline is the lost generation.
 type hold struct {
 	nodeID string
-	issued int64
+	issued int64 // the node's latest generation in the database
 
-	baseline, generation int64
-	restored, accepted   bool
-	digests              []byte
+	baseline   int64  // the latest generation that the agent and the database are known to share
+	generation int64  // the generation that the agent of a held node has reported, or else -1
+	restored   bool   // the row was created by entering recovery mode, not by the agent's poll
+	accepted   bool   // the node may be rolled back to the database's declaration
+	digests    []byte // the encrypted digests of the agent's declaration, or nil until the agent sends them
 }
 
+// findHold returns a node's hold. A node without a row in node_holds has an idle hold.
 func findHold(from db.Querier, nodeID string) (h hold, err error) {
 	h = hold{nodeID: nodeID, generation: -1}
 	if h.issued, err = store.FindLatestGeneration(from, nodeID); err != nil {
@@ -70,12 +81,12 @@ func (h hold) isIdle() bool { return h.generation < 0 && (!h.restored || h.accep
 
 func (h hold) isHeld() bool { return h.generation >= 0 && !h.accepted }
 
-// isSuperseded reports whether the database has a declaration that the agent would accept in
-// place of its own, or the agent has none.
+// isSuperseded reports whether the agent would accept the database's latest declaration, because that has
+// a higher generation than the agent's, or because the agent has no declaration.
 func (h hold) isSuperseded() bool { return h.issued > h.generation || h.generation == 0 }
 
 func (h hold) save(t *store.Tx) error {
-	var digests any // NULL on both engines
+	var digests any // an untyped nil is NULL in both SQLite and PostgreSQL
 	if h.digests != nil {
 		digests = h.digests
 	}
@@ -93,29 +104,37 @@ type Hold struct {
 	Unchecked bool
 }
 
-// CheckHold compares the generation that a node's agent reports with the database. An agent that
-// is ahead has a declaration that the database lost, or reports a false generation; either way its
-// node is held, and no later report ends that. So is one that has lost overlay peers. With mayRelease, a
-// node that was held by a recovery is released once its declaration and its peers equal the database's.
+// CheckHold compares the generation in an agent's poll with the database, and holds or releases its node.
+// A held node keeps its workloads and receives no declarations.
+//
+// An agent that is ahead of the database has a declaration that the database lost, or reports a false
+// generation. Either way its node is held, and reporting a lower generation later does not end that. A node
+// is also held if it has a list of overlay peers that the database lost. If mayRelease is set, a node that
+// was held after a restore is released once its declaration and its peers equal the database's.
 func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p api.LinkPoll, mayRelease bool) (Hold, error) {
 	var h hold
-	reported, unchanged, checked := p.CurrentGeneration, false, false
+	var peersChecked, needsWrite bool
+	reported := p.CurrentGeneration
 	find := func(from db.Querier) (err error) {
-		if h, err = findHold(from, by.NodeID); err == nil {
-			checked, err = s.checkPeers(from, &h, p)
+		if h, err = findHold(from, by.NodeID); err != nil {
+			return err
 		}
+		peersChecked, err = s.checkPeers(from, &h, p)
 		return err
 	}
+
+	// Read first, so that a poll that changes nothing needs no write transaction.
 	if err := s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) error {
 		if err := find(r); err != nil {
 			return err
 		}
-		unchanged = !checked || h.isIdle() && reported <= h.issued
 		if h.isHeld() && (reported == h.generation || h.isKnown(reported)) {
 			same, err := s.hasNoDifferences(r, h)
-			unchanged = !same || !mayRelease
+			needsWrite = same && mayRelease
 			return err
 		}
+		isUnsuspicious := h.isIdle() && reported <= h.issued
+		needsWrite = peersChecked && !isUnsuspicious
 		return nil
 	}); err != nil {
 		return Hold{}, err
@@ -123,9 +142,13 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p
 	if reported > h.issued+maxLostGenerations {
 		return Hold{}, api.Invalid("holds", "generation %d is implausible: the newest that this node was given is %d", reported, h.issued)
 	}
-	if !unchanged {
+
+	if needsWrite {
 		if err := s.Write(ctx, "updating a node's hold", now, by, func(t *store.Tx) (err error) {
-			if err = find(t); err == nil && checked {
+			if err := find(t); err != nil {
+				return err
+			}
+			if peersChecked {
 				h, err = s.updateHold(t, h, reported, mayRelease)
 			}
 			return err
@@ -136,52 +159,84 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p
 	if h.accepted && h.generation >= 0 { // the planner must number its next declaration above the agent's
 		h.baseline = h.generation
 	}
-	return Hold{Held: h.generation >= 0, Compared: h.digests != nil, Baseline: h.baseline, Issued: h.issued, Unchecked: !checked}, nil
+	return Hold{
+		Held:      h.generation >= 0,
+		Compared:  h.digests != nil,
+		Baseline:  h.baseline,
+		Issued:    h.issued,
+		Unchecked: !peersChecked,
+	}, nil
 }
 
-// isKnown reports whether an agent with the given generation has a declaration of this database.
+// isKnown reports whether an agent that reports the given generation runs a declaration that the database has.
 func (h hold) isKnown(reported int64) bool {
-	// An agent forgets its declaration when it enrolls again, but its node still runs it.
-	forgot := h.restored && reported == 0 && (h.baseline > 0 || h.generation >= 0)
-	return reported <= h.baseline && !forgot
+	// After re-enrollment the agent reports generation 0, although its old workloads still run.
+	hadDeclaration := h.baseline > 0 || h.generation >= 0
+	if h.restored && reported == 0 && hadDeclaration {
+		return false
+	}
+	return reported <= h.baseline
 }
 
+// updateHold begins, advances or ends the hold h, given the generation that the agent has just reported, and
+// returns the new state. mayRelease is as for CheckHold.
 func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
-	switch known := h.isKnown(reported); {
+	known := h.isKnown(reported)
+	// Once a node is held, reporting a known generation is not enough to release it.
+	mayDrop := h.generation < 0 || h.accepted && !h.restored
+	switch {
 	case h.isIdle() && reported <= h.issued:
 		return h, nil
-	case known && (h.generation < 0 || h.accepted && !h.restored):
+	case known && mayDrop:
 		return h.drop(t)
 	case !known && reported != h.generation:
-		first := h.generation < 0 // one event per hold, whatever the agent claims
+		// Audit only the start of the hold, however often the agent changes its reported generation.
+		isNew := h.generation < 0
 		h.generation, h.accepted, h.digests = reported, false, nil
-		if first {
-			if _, err := t.Audit(actionHold, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": reported, "generation": h.issued}); err != nil {
+		if isNew {
+			if err := h.audit(t, actionHold); err != nil {
 				return h, err
 			}
 		}
 		return h, h.save(t)
 	}
+
+	// No admin has to accept a rollback that would change nothing.
 	if !h.accepted && mayRelease {
 		same, err := s.hasNoDifferences(t, h)
-		if err == nil && same {
-			h, err = accept(t, h)
-		}
 		if err != nil {
 			return h, err
 		}
+		if same {
+			if h, err = accept(t, h); err != nil {
+				return h, err
+			}
+		}
 	}
+
+	// Release an accepted node once there is a declaration that its agent will take.
 	if !h.accepted || !h.isSuperseded() {
 		return h, nil
 	}
 	if !h.restored {
 		return h.drop(t)
 	}
-	if waits, err := s.mayStartSecondCopy(t, h.nodeID); waits || err != nil {
+	mustWait, err := s.mayStartSecondCopy(t, h.nodeID)
+	if err != nil {
 		return h, err
 	}
+	if mustWait {
+		return h, nil
+	}
+	// The row stays until finishHold sees that the node has stopped its lost workloads.
 	h.baseline, h.generation = h.generation, -1
 	return h, h.save(t)
+}
+
+func (h hold) audit(t *store.Tx, action string) error {
+	detail := db.Detail{"agent_generation": h.generation, "generation": h.issued}
+	_, err := t.Audit(action, store.NodeSubject(h.nodeID), detail)
+	return err
 }
 
 func (h hold) drop(t *store.Tx) (hold, error) {
@@ -190,20 +245,27 @@ func (h hold) drop(t *store.Tx) (hold, error) {
 	return h, err
 }
 
-// mayStartSecondCopy reports whether the declaration of an accepted node could start an exclusive
-// placement that another node runs. The planner then holds that placement back, which ends the wait.
+// mayStartSecondCopy reports whether releasing a held node could start an exclusive placement that another
+// node is running. If so, the node stays held until the planner has blocked that placement's start.
 func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 	_, b, err := s.FindTargetBlueprint(t)
-	share := blueprint.FindNode(b, nodeID)
-	if err != nil || share == nil {
+	if err != nil {
 		return false, err
+	}
+	share := blueprint.FindNode(b, nodeID)
+	if share == nil {
+		return false, nil
 	}
 	exclusive := blueprint.ExclusivePlacements(b, share)
 	if len(exclusive) == 0 {
 		return false, nil
 	}
-	if d, err := s.FindDeclaration(t, nodeID); err != nil || d.Origin.Planned < share.Generation {
-		return true, err // what is published is not what the target says
+	d, err := s.FindDeclaration(t, nodeID)
+	if err != nil {
+		return true, err
+	}
+	if d.Origin.Planned < share.Generation {
+		return true, nil // the node would receive an older declaration than the one that is checked below
 	}
 	lost, err := s.FindLostStates(t)
 	strays := blueprint.FindStrays(b, lost)
@@ -212,48 +274,62 @@ func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 	}), err
 }
 
-// settleHold forgets what a released node ran, once its report shows that all of that has stopped.
-func (s *Service) settleHold(t *store.Tx, nodeID string, r resource.Report) error {
-	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found {
+// finishHold deletes the hold of a node that was released after a restore, once its report r shows that the
+// workloads which the database lost have stopped.
+func (s *Service) finishHold(t *store.Tx, nodeID string, r resource.Report) error {
+	isReleased, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int))
+	if err != nil {
 		return err
+	}
+	if !isReleased {
+		return nil
 	}
 	d, err := s.FindDeclaration(t, nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	parts := d.Declaration.Split()
 	if slices.ContainsFunc(r.Reverts, func(x resource.Revert) bool { return parts[x.Part] == nil }) {
-		return nil // the agent has put back a placement that the database does not have
+		return nil // the agent has reverted to a placement that the database does not have
 	}
 	for _, l := range r.Lines {
 		declared := d.Declaration.Find(l.Ref)
-		mayRemain := l.Ref == resource.DeclarationRef || l.Ref.RunsProgram() && (declared == nil || !declared.KeepsRunning())
-		if mayRemain && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown) {
-			return nil
+		mustStop := l.Ref.RunsProgram() && (declared == nil || !declared.KeepsRunning())
+		isUnconfirmed := l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown
+		if isUnconfirmed && (mustStop || l.Ref == resource.DeclarationRef) {
+			return nil // a lost workload may still be running
 		}
 	}
 	_, err = t.Exec(dropHoldQuery, nodeID)
 	return err
 }
 
-// accept accepts a hold and publishes the node's declaration above the agent's generation.
+// accept accepts the rollback of a held node. Unless the database is already ahead of the agent, it
+// publishes the node's declaration again, with a higher generation than the agent's.
 func accept(t *store.Tx, h hold) (_ hold, err error) {
 	h.accepted = true
 	if err := h.save(t); err != nil {
 		return h, err
 	}
-	if _, err := t.Audit(actionAcceptRollback, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": h.generation, "generation": h.issued}); err != nil || h.isSuperseded() {
+	if err := h.audit(t, actionAcceptRollback); err != nil {
 		return h, err
 	}
-	if _, err := t.AmendDeclaration(h.nodeID); err != nil { // or the planner is about to publish one
+	if h.isSuperseded() {
+		return h, nil
+	}
+	// This publishes nothing if the planner is about to publish a declaration, so h.issued is read again.
+	if _, err := t.AmendDeclaration(h.nodeID); err != nil {
 		return h, err
 	}
 	h.issued, err = store.FindLatestGeneration(t, h.nodeID)
 	return h, err
 }
 
+// hasNoDifferences reports whether a node that is held after a restore is known to run exactly the database's
+// declaration, and has no pending commands.
 func (s *Service) hasNoDifferences(from db.Querier, h hold) (bool, error) {
 	if !h.restored || h.digests == nil {
 		return false, nil
@@ -262,6 +338,8 @@ func (s *Service) hasNoDifferences(from db.Querier, h hold) (bool, error) {
 	return n.Compared && len(n.Remove)+len(n.Change)+len(n.Add)+len(n.Commands) == 0, err
 }
 
+// describeHold returns what releasing a held node would change on it. The result's Compared is false if the
+// agent's digests or the database's declaration are not available.
 func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	n := api.HeldNode{NodeID: h.nodeID, AgentGeneration: h.generation, Generation: h.issued}
 	commands, err := store.FindCommands(from, store.NodeCommandsQuery, h.nodeID)
@@ -271,8 +349,8 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	for _, c := range commands {
 		n.Commands = append(n.Commands, c.Kind)
 	}
-	has, described := s.OpenDigests(h.nodeID, h.digests)
-	if !described {
+	agentDigests, ok := s.OpenDigests(h.nodeID, h.digests)
+	if !ok {
 		return n, nil
 	}
 	d, err := s.findDeliverable(from, h.nodeID)
@@ -282,23 +360,26 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	if err != nil {
 		return n, err
 	}
-	hasPeers := has[resource.SharedPeers]
-	delete(has, resource.SharedPeers)
+	agentPeers := agentDigests[resource.SharedPeers]
+	delete(agentDigests, resource.SharedPeers)
 	n.Compared = true
-	n.Remove, n.Change, n.Add = resource.CompareDigests(has, d.Digests())
+	n.Remove, n.Change, n.Add = resource.CompareDigests(agentDigests, d.Digests())
 	peers, err := s.findPeersDigest(from, h.nodeID)
-	if hasPeers != "" && peers != "" && hasPeers != peers {
+	if agentPeers != "" && peers != "" && agentPeers != peers {
 		n.Change = slices.Insert(n.Change, 0, peersDifference) // first, in case the list is shortened
 	}
 	return n, err
 }
 
-// SetLinkDigests stores the digests of a held node's declaration. It ignores those of other nodes.
+// SetLinkDigests stores the digests of a held node's declaration. It does nothing if the node is not held.
 func (op Operations) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
 	return op.Write(ctx, "saving a declaration's digests", op.Now(), op.by, func(t *store.Tx) error {
 		h, err := findHold(t, op.by.NodeID)
-		if err != nil || !h.isHeld() {
+		if err != nil {
 			return err
+		}
+		if !h.isHeld() {
+			return nil
 		}
 		if h.digests, err = t.SealJSON(d.Digests, store.DigestsOwner(op.by.NodeID)); err != nil {
 			return err
@@ -314,10 +395,14 @@ func findAcceptableHold(from db.Querier, nodeID string) (hold, error) {
 		return hold{}, err
 	}
 	h, err := findHold(from, nodeID)
-	if err == nil && h.generation < 0 {
-		err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster admin recovery show", n.Title())
+	if err != nil {
+		return h, err
 	}
-	return h, err
+	if h.generation < 0 {
+		return h, api.Problemf(api.CodeConflict,
+			"cannot accept a rollback of node %s: it is not held; see muster admin recovery show", n.Title())
+	}
+	return h, nil
 }
 
 // CheckHeld returns the error with which AcceptRollback would refuse the nodes, if any.
@@ -332,15 +417,18 @@ func (s *Service) CheckHeld(ctx context.Context, nodeIDs []string) error {
 	})
 }
 
-// AcceptHolds lets held nodes have the database's declarations.
+// AcceptHolds allows held nodes to be rolled back to the declarations in the database.
 func (s *Service) AcceptHolds(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {
 		for _, id := range nodeIDs {
 			h, err := findAcceptableHold(t, id)
-			if err == nil && !h.accepted {
-				_, err = accept(t, h)
-			}
 			if err != nil {
+				return err
+			}
+			if h.accepted {
+				continue
+			}
+			if _, err := accept(t, h); err != nil {
 				return err
 			}
 		}
@@ -349,7 +437,7 @@ func (s *Service) AcceptHolds(ctx context.Context, now time.Time, by api.Caller,
 }
 
 // CountHolds returns the number of held nodes, and of nodes that have not polled since the
-// database went back.
+// database was restored.
 func (s *Service) CountHolds(ctx context.Context) (held, unchecked int, err error) {
 	err = s.Read(ctx, "counting held nodes", func(r *db.ReadTx) error {
 		_, err := r.Get(countHoldsQuery, nil, &held, &unchecked)
@@ -367,10 +455,10 @@ func (s *Service) HeldNodes(ctx context.Context) (all []api.HeldNode, err error)
 		}
 		for i, n := range all {
 			h, err := findHold(r, n.NodeID)
-			if err == nil {
-				all[i], err = s.describeHold(r, h)
-			}
 			if err != nil {
+				return err
+			}
+			if all[i], err = s.describeHold(r, h); err != nil {
 				return err
 			}
 			all[i].Hostname = n.Hostname

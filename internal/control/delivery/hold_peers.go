@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// After a restore, a node's copy of the overlay's peers may be the only trace of a revocation. So a
-// copy that the database lost holds its node, as a lost declaration does.
+// After a restore, a node's list of WireGuard peers may be the only remaining evidence that a peer was
+// revoked. So a node that has a list which the database lost is held, like a node with a lost declaration.
 
 // peersDifference is the item of api.HeldNode.Change for a node whose peers differ.
 const peersDifference = resource.SharedPeers + " (may readmit a revoked machine)"
@@ -17,33 +17,41 @@ const peersDifference = resource.SharedPeers + " (may readmit a revoked machine)
 // findPeersDigest returns the digest of the peers that the node would receive, or "" if it receives none.
 func (s *Service) findPeersDigest(from db.Querier, nodeID string) (string, error) {
 	_, b, err := s.FindTargetBlueprint(from)
-	if err != nil || b == nil || !blueprint.NewSharedReaders(b).Includes(nodeID, resource.SharedPeers) {
+	if err != nil {
 		return "", err
+	}
+	if b == nil || !blueprint.NewSharedReaders(b).Includes(nodeID, resource.SharedPeers) {
+		return "", nil
 	}
 	return b.Shared[resource.SharedPeers].Digest, nil
 }
 
-// checkPeers makes h hold its node if the first poll since a restore shows lost peers. It reports false
-// if the poll cannot show that.
+// checkPeers looks at a node's first poll since a restore. If the node has a list of overlay peers that the
+// database lost, it lowers h.baseline so that the node will be held. checked is false if the poll does not
+// describe the node's peers, so that a later poll has to be checked.
 func (s *Service) checkPeers(from db.Querier, h *hold, p api.LinkPoll) (checked bool, err error) {
 	if h.isIdle() || h.generation >= 0 || !h.isKnown(p.CurrentGeneration) {
 		return true, nil
 	}
 	digest, err := s.findPeersDigest(from, h.nodeID)
-	if err != nil || digest == "" {
+	if err != nil {
 		return true, err
 	}
-	if p.Busy { // it does not describe the copies
-		return false, nil
-	}
-	has := p.Shared.Peers
-	if has.Version == 0 || has.Digest == digest {
+	if digest == "" {
 		return true, nil
 	}
-	// A node that has only missed later versions still has the one that the database saw it load.
+	if p.Busy { // a keepalive does not describe the peers
+		return false, nil
+	}
+	agentPeers := p.Shared.Peers
+	if agentPeers.Version == 0 || agentPeers.Digest == digest {
+		return true, nil
+	}
+	// The peers differ. That is harmless if the node is merely behind, in which case it still has the version
+	// that the database recorded for it.
 	link, err := store.FindLink(from, h.nodeID)
-	if link == nil || link.Shared.Peers != has.Version {
-		h.baseline = -1 // below every generation
+	if link == nil || link.Shared.Peers != agentPeers.Version {
+		h.baseline = -1 // every generation that the agent reports now counts as unknown
 	}
 	return true, err
 }

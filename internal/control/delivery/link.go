@@ -2,6 +2,9 @@ package delivery
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
 	"encoding/json"
 	"time"
 
@@ -18,12 +21,18 @@ var (
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds,
- zone_version, peers_version, shared_error, replica_id) VALUES ` + db.ValuesList(n, 16) + `
-ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_generation = excluded.current_generation, version = excluded.version,
- capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
+INSERT INTO node_links (node_id, linked_at,
+ current_generation, version, capability, boot_id, image,
+ polled_at, broken_at, probed_at,
+ load_summary, clock_skew_seconds,
+ zone_version, peers_version, shared_error, replica_id) VALUES ` + db.ValuesList(n, linkColumns) + `
+ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at,
+ current_generation = excluded.current_generation, version = excluded.version, capability = excluded.capability,
+ boot_id = excluded.boot_id, image = excluded.image,
+ polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
  load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds,
- zone_version = excluded.zone_version, peers_version = excluded.peers_version, shared_error = excluded.shared_error, replica_id = excluded.replica_id,
+ zone_version = excluded.zone_version, peers_version = excluded.peers_version, shared_error = excluded.shared_error,
+ replica_id = excluded.replica_id,
  restarted_at = CASE WHEN node_links.boot_id = excluded.boot_id THEN node_links.restarted_at ELSE excluded.polled_at END`
 	})
 	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
@@ -38,13 +47,16 @@ WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged'
 GROUP BY l.version, l.capability`)
 )
 
+// linkColumns is the number of values in each row of putLinksQuery.
+const linkColumns = 16
+
 // WriteLinks stores when nodes were last connected.
 func (s *Service) WriteLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen) error {
 	return s.saveLinks(ctx, now, seen, true)
 }
 
-// SaveEvidence is like SaveLinks for one node whose ProbedAt has changed. Unlike
-// SaveLinks, it wakes the planner.
+// SaveEvidence stores the connection state of one node at once, and wakes the planner. It is for changes
+// that the planner may be waiting for, such as a new health probe or a restart.
 func (s *Service) SaveEvidence(ctx context.Context, now time.Time, seen presence.NodeSeen) error {
 	return s.saveLinks(ctx, now, []presence.NodeSeen{seen}, false)
 }
@@ -57,6 +69,8 @@ func microsOrZero(t time.Time) int64 {
 	return db.Micros(t)
 }
 
+// saveLinks stores nodes' connection states, except where another replica has stored a newer one. If
+// lastSeenOnly is set, the commit does not wake the planner.
 func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen, lastSeenOnly bool) error {
 	return s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = lastSeenOnly
@@ -75,26 +89,32 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 		}); err != nil {
 			return err
 		}
+
 		for _, n := range seen {
 			prev := stored[n.NodeID]
 			// The latest poll decides, because a replica may notice that an abandoned poll
-			// has broken long after the agent moved to another.
-			at, polledAt, brokenAt := db.Micros(n.At), microsOrZero(n.PolledAt), int64(0)
+			// has broken long after the agent moved to another replica. Stored times that are in the future
+			// came from a wrong clock, and are overwritten.
+			at, polledAt := db.Micros(n.At), microsOrZero(n.PolledAt)
 			superseded := prev.polledAt > polledAt || prev.polledAt == polledAt && prev.at > at
 			if superseded && max(prev.at, prev.polledAt) <= db.Micros(clock.Horizon(now, 0)) {
 				continue
 			}
+			var brokenAt int64
 			if n.Broken {
 				brokenAt = at
 			}
 			var load []byte
 			if n.Load != nil {
-				load, _ = json.Marshal(n.Load) // it was decoded from JSON
+				load, _ = json.Marshal(n.Load) // cannot fail, because the value was decoded from JSON
 			}
-			rows = append(rows, n.NodeID, at, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second),
+			rows = append(rows, n.NodeID, at,
+				n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image,
+				polledAt, brokenAt, microsOrZero(n.ProbedAt),
+				string(load), int64(n.ClockSkew/time.Second),
 				n.Shared.Zone, n.Shared.Peers, n.Shared.Error, s.Self.ReplicaID)
 		}
-		_, err := t.ExecBatch(putLinksQuery, 16, rows)
+		_, err := t.ExecBatch(putLinksQuery, linkColumns, rows)
 		return err
 	})
 }
@@ -112,8 +132,11 @@ func (s *Service) CountNodes(ctx context.Context) (n int, err error) {
 func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, err error) {
 	err = s.Read(ctx, "reading a node's load", func(r *db.ReadTx) error {
 		var text string
-		if _, err := r.Get(getLoadQuery, []any{nodeID}, &text); err != nil || text == "" {
+		if _, err := r.Get(getLoadQuery, []any{nodeID}, &text); err != nil {
 			return err
+		}
+		if text == "" {
+			return nil
 		}
 		return json.Unmarshal([]byte(text), &load)
 	})
@@ -134,14 +157,22 @@ func (s *Service) NodeLoads(ctx context.Context) (map[string]*api.Load, error) {
 	})
 }
 
-// recordCertificate audits the issuance of a node certificate. caVersion is that of the CA that
-// signed it, or 0 if the node has not confirmed that it trusts that CA.
-func (s *Service) recordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caVersion int64) error {
+// recordCertificate audits the issuance of a node certificate. caVersion is the version of the CA that
+// signed the certificate, or 0 if the node has not confirmed that it trusts that CA.
+func (s *Service) recordCertificate(
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, cert *x509.Certificate, caVersion int64,
+) error {
+	keyHash := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
 		if _, err := t.Exec(setNodeAuthorityQuery, nodeID, caVersion); err != nil {
 			return err
 		}
-		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
+		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{
+			"serial":            cert.SerialNumber.Text(16),
+			"public_key_sha256": hex.EncodeToString(keyHash[:]),
+			"not_after":         cert.NotAfter,
+			"api_key":           by.KeyID,
+		})
 		return err
 	})
 }

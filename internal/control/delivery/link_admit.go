@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -13,53 +12,62 @@ import (
 	"muster.internal/internal/proto/overlaykey"
 )
 
-// Admit is the step that every message from a node passes before its handler runs. It bounds
-// *message, and removes or refuses what was not issued to the node. A type of message that it
-// does not know is refused.
+// Admit checks every message from a node before its handler runs. message is a pointer, and may be modified.
+// Admit limits the message's size, and removes or refuses statements about generations and placements that
+// the node was never given. It refuses a type of message for which it has no rule.
 func (op Operations) Admit(ctx context.Context, message any) error {
 	if err := admission.Bound(message); err != nil {
 		return err
 	}
 	switch m := message.(type) {
-	case *api.LinkPoll: // a generation that was not issued holds the node; see checkPollGeneration
+	case *api.LinkPoll:
+		// If the generation was never issued, checkPollGeneration holds the node.
 		return checkGeneration("holds", m.CurrentGeneration)
 	case *resource.Report:
 		return op.admitReport(ctx, m)
 	case *[]api.PlacementHealth:
 		return op.admitHealth(ctx, m)
 	case *api.Profile:
-		return cmp.Or(op.LimitReports(op.by), checkOverlayKey(*m, op.by.NodeID))
+		if err := op.LimitReports(op.by); err != nil {
+			return err
+		}
+		return checkOverlayKey(*m, op.by.NodeID)
 	case *api.Hardware, *api.Software, *api.Services, *api.DeclarationDigests, *api.QuorumReport:
-		// They describe only the node itself.
+		// These messages describe only the node itself.
 		return op.LimitReports(op.by)
 	case *api.StoredQuery:
-		// It takes the place of reports.
+		// An agent sends this query in place of unchanged reports, so it counts against the same rate limit.
 		return op.LimitReports(op.by)
 	case *api.ModuleCertificateRequest:
-		// Its placement is compared with the blueprint, and its list counts only with the CA's signature.
+		// The handler checks the placement against the blueprint, and uses the revocation list in the request
+		// only if the CA has signed it.
 		return op.LimitReports(op.by)
 	case *api.ErasureReport, *api.PatchResult, *api.BurnInReport:
-		// Each is compared with its approval or instruction in the transaction that changes that.
+		// Each handler compares the message with the stored approval or instruction, within its transaction.
 		return op.LimitReports(op.by)
 	case *api.MachineErasureReport, *api.LogUpload, *api.StopConfirmation:
-		// So are these, with their erasure, log request or expunge.
+		// Each handler compares the message with the stored erasure, log request or expunge.
 		return nil
 	case *api.RefreshRequest:
-		// A new name in it waits for an admin; see registration/reported_name.go.
+		// A new hostname in the request takes effect only after an admin accepts it; see
+		// registration/reported_name.go.
 		return nil
 	case *api.RegisterRequest, *api.EnrollRequest, *api.CertificateRequest, *api.ReplicaRequest, *api.Heartbeat:
-		// They ask for something, and report nothing.
+		// These messages are requests, and make no statement that could be false.
 		return nil
 	}
 	return fmt.Errorf("cannot admit a message from a node: there is no rule for %T", message)
 }
 
 func (op Operations) admitReport(ctx context.Context, r *resource.Report) error {
-	if err := cmp.Or(op.LimitReports(op.by), checkGeneration("generation", r.Generation)); err != nil {
+	if err := op.LimitReports(op.by); err != nil {
+		return err
+	}
+	if err := checkGeneration("generation", r.Generation); err != nil {
 		return err
 	}
 	if len(r.Reverts) == 0 && op.generations.covers(op.by.NodeID, r.Generation) {
-		return nil
+		return nil // the cache shows that the generation was issued, so no query is needed
 	}
 	issued, err := op.Issued(ctx, op.by.NodeID)
 	if err != nil {
@@ -68,8 +76,9 @@ func (op Operations) admitReport(ctx context.Context, r *resource.Report) error 
 	return issued.Report(r)
 }
 
-// admitHealth never refuses results, because the agent polls only after they are accepted. If
-// the database went back in time, it sends them again with its next declaration.
+// admitHealth removes the health results of placements that the node was not given. It does not refuse the
+// message because of them, since an agent polls only after its results were accepted. If a restored database
+// has lost those placements, the agent sends its results again after its next declaration.
 func (op Operations) admitHealth(ctx context.Context, all *[]api.PlacementHealth) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
@@ -79,7 +88,8 @@ func (op Operations) admitHealth(ctx context.Context, all *[]api.PlacementHealth
 	return err
 }
 
-// checkOverlayKey rejects a profile with a WireGuard key that the node does not prove to hold.
+// checkOverlayKey rejects a profile with a WireGuard public key, unless the profile proves that the node has
+// the private key.
 func checkOverlayKey(p api.Profile, nodeID string) error {
 	var system inventory.Profile
 	if json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" {
@@ -91,8 +101,8 @@ func checkOverlayKey(p api.Profile, nodeID string) error {
 	return nil
 }
 
-// checkGeneration validates the declaration generation that an agent reports. It must
-// leave room for a higher, valid generation.
+// checkGeneration checks the range of a declaration generation that an agent reports. The upper limit
+// ensures that the control plane can still issue a higher generation.
 func checkGeneration(field string, generation int64) error {
 	if generation < 0 || generation > api.MaxGeneration {
 		return api.Invalid(field, "must be a generation from 0 to %d", api.MaxGeneration)

@@ -2,8 +2,6 @@ package delivery
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"time"
 
 	"muster.internal/api"
@@ -13,7 +11,9 @@ import (
 
 var oldCertificatesQuery = db.Define("certificates/old", `
 SELECT node_id, issued_at FROM (
- SELECT n.node_id, (SELECT at FROM audit WHERE subject = 'node/' || n.node_id AND action = 'sign_certificate' ORDER BY seq DESC LIMIT 1) AS issued_at
+ SELECT n.node_id,
+  (SELECT at FROM audit WHERE subject = 'node/' || n.node_id AND action = 'sign_certificate'
+   ORDER BY seq DESC LIMIT 1) AS issued_at
  FROM nodes n WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged') newest
 WHERE issued_at < $1 ORDER BY issued_at, node_id`)
 
@@ -41,24 +41,30 @@ func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateReque
 		return api.Certificate{}, err
 	}
 	if nodeID == "" {
-		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", op.by.ServerUUID)
+		return api.Certificate{}, api.Problemf(api.CodeConflict,
+			"cannot issue a certificate to machine %s: it is not a node until its setup completes", op.by.ServerUUID)
 	}
 	if r.CA != "" && r.CA != op.Authority.Digest() { // another replica may have rotated the CA just now
 		if err := op.keys.RefreshAuthority(ctx); err != nil {
 			return api.Certificate{}, err
 		}
 	}
-	ca, confirmed := op.Authority.Newest(), int64(0)
+	ca := op.Authority.Newest()
+	var trustedVersion int64 // stays 0 unless the agent shows that it trusts the current CA certificates
 	if r.CA == op.Authority.Digest() {
-		confirmed = ca.Version
+		trustedVersion = ca.Version
 	}
 	cert, err := op.Authority.Sign(ca, r.CSR, nodeID, op.by.KeyID)
 	if err != nil {
 		return api.Certificate{}, err
 	}
-	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	if err := op.recordCertificate(ctx, op.Now(), op.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter, confirmed); err != nil {
+	if err := op.recordCertificate(ctx, op.Now(), op.by, nodeID, cert, trustedVersion); err != nil {
 		return api.Certificate{}, err
 	}
-	return api.Certificate{Certificate: string(pki.EncodeCertificate(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil
+	return api.Certificate{
+		Certificate: string(pki.EncodeCertificate(cert.Raw)),
+		NotAfter:    cert.NotAfter,
+		RenewAfter:  cert.NotAfter.Add(-api.CertificateTTL / 2),
+		NodeID:      nodeID,
+	}, nil
 }

@@ -10,8 +10,8 @@ import (
 
 // encodeReport returns a report as JSON, and its api.ReportDigest.
 //
-// It encodes one line at a time, because json.Marshal would hold a report of several megabytes
-// up to four times.
+// It encodes one of the report's lines at a time, because json.Marshal would keep up to four copies of a
+// report of several megabytes in memory.
 func encodeReport(r resource.Report) (document string, digest []byte, err error) {
 	outline := r
 	outline.Lines = nil
@@ -21,7 +21,7 @@ func encodeReport(r resource.Report) (document string, digest []byte, err error)
 	}
 	var text strings.Builder
 	text.Grow(len(head) + estimateSize(r.Lines))
-	text.Write(head[:len(head)-1]) // leaves the object open
+	text.Write(head[:len(head)-1]) // without the closing brace, so that the lines can follow
 	separator := `,"lines":[`
 	digest, err = api.ReportDigest(r, func(line []byte) {
 		text.WriteString(separator)

@@ -12,7 +12,7 @@ import (
 )
 
 // flapRate limits placement health events per node, so that endless flapping cannot
-// fill the audit log, which is never pruned.
+// fill the audit log.
 var flapRate = ratelimit.Rate{Interval: 10 * time.Minute, Burst: 60}
 
 // A flapTracker counts the health changes per node whose events were suppressed.
@@ -25,9 +25,9 @@ type flapTracker struct {
 
 type flapState struct {
 	arrival    ratelimit.ArrivalTime
-	suppressed int // changes suppressed since the time below
-	Since      time.Time
-	emitting   bool
+	suppressed int       // the number of changes that got no event
+	Since      time.Time // when the first of those changes happened
+	emitting   bool      // takeDue has returned a summary, and finishSummary has not been called yet
 }
 
 func newFlapTracker() *flapTracker { return &flapTracker{Nodes: map[string]*flapState{}} }
@@ -37,7 +37,12 @@ func (f *flapTracker) mayEmit(now time.Time, node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.Nodes[node]
-	return n == nil || n.suppressed == 0 && !n.emitting && flapRate.Wait(n.arrival, now) == 0
+	if n == nil {
+		return true
+	}
+	// Single events resume only after the summary of the suppressed changes.
+	awaitsSummary := n.suppressed > 0 || n.emitting
+	return !awaitsSummary && flapRate.Wait(n.arrival, now) == 0
 }
 
 // recordChanges records a node's health changes and whether events were emitted for
@@ -73,7 +78,8 @@ func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 		switch {
 		case n.suppressed > 0 && flapRate.Wait(n.arrival, now) == 0:
 			all[node] = *n
-			n.arrival, n.suppressed, n.emitting = flapRate.Add(n.arrival, now), 0, true
+			n.arrival = flapRate.Add(n.arrival, now)
+			n.suppressed, n.emitting = 0, true
 		case n.suppressed == 0 && !n.emitting && !n.arrival.After(now):
 			delete(f.Nodes, node)
 		}
@@ -81,14 +87,16 @@ func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	return all
 }
 
-// finishSummary completes a summary returned by takeDue. If it failed, its changes are
-// included in the next one.
+// finishSummary records the outcome of emitting the summary n, which takeDue returned. If err is set, the
+// summary's changes are included in the node's next summary.
 func (f *flapTracker) finishSummary(node string, n flapState, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	state := f.Nodes[node]
-	if state.emitting = false; err != nil {
-		state.suppressed, state.Since = state.suppressed+n.suppressed, n.Since
+	state.emitting = false
+	if err != nil {
+		state.suppressed += n.suppressed
+		state.Since = n.Since
 	}
 }
 
@@ -99,9 +107,9 @@ func (s *Service) EmitFlapSummaries(ctx context.Context) (err error) {
 	due := s.flaps.takeDue(now)
 	for _, node := range slices.Sorted(maps.Keys(due)) {
 		n := due[node]
-		e := s.EmitFlapping(ctx, now, node, n.suppressed, n.Since)
-		s.flaps.finishSummary(node, n, e)
-		err = errors.Join(err, e)
+		emitErr := s.EmitFlapping(ctx, now, node, n.suppressed, n.Since)
+		s.flaps.finishSummary(node, n, emitErr)
+		err = errors.Join(err, emitErr)
 	}
 	return err
 }

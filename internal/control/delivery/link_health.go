@@ -22,42 +22,50 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 		return err
 	}
 	now, node := op.Now(), op.by.NodeID
-	hasUpdate := op.flaps.mayEmit(now, node)
-	changes, err := op.SaveHealth(ctx, now, op.by, all, hasUpdate)
-	if err == nil {
-		op.flaps.recordChanges(now, node, changes, hasUpdate)
+	emitEvents := op.flaps.mayEmit(now, node)
+	changes, err := op.SaveHealth(ctx, now, op.by, all, emitEvents)
+	if err != nil {
+		return err
 	}
-	return err
+	op.flaps.recordChanges(now, node, changes, emitEvents)
+	return nil
 }
 
 // SaveHealth stores the complete placement health report of the caller's agent, and
-// returns the number of changes to health and warnings. It audits the changes unless
-// the caller suppresses that. A placement that has never been healthy is still starting
+// returns the number of changes to health and warnings. It audits the changes if
+// emitEvents is set. A placement that has never been healthy is still starting
 // and does not count as a change.
-func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool) (changes int, err error) {
+func (s *Service) SaveHealth(
+	ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool,
+) (changes int, err error) {
 	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, stored mirror, next *mirror) error {
-		t.AllowOverAuditBudget() // emitEvents bounds the entries
+		t.AllowOverAuditBudget() // the caller limits the rate of these audit entries through emitEvents
 		var prev []api.PlacementHealth
 		if err := json.Unmarshal([]byte(stored.document), &prev); err != nil {
 			return fmt.Errorf("health of node %s: %w", by.NodeID, err)
 		}
-		up := map[string]bool{}
+		wasHealthy := map[string]bool{}
 		for _, p := range prev {
-			up[p.ID] = p.Healthy
+			wasHealthy[p.ID] = p.Healthy
 		}
 		var nowHealthy, nowUnhealthy []api.PlacementHealth
 		for _, p := range all {
 			switch {
-			case p.Healthy && !up[p.ID]:
+			case p.Healthy && !wasHealthy[p.ID]:
 				nowHealthy = append(nowHealthy, p)
-			case !p.Healthy && up[p.ID]:
+			case !p.Healthy && wasHealthy[p.ID]:
 				nowUnhealthy = append(nowUnhealthy, p)
 			}
 		}
 		raised, cleared, err := amendWarnings(t.Now, prev, all, stored, next)
-		if changes = len(nowHealthy) + len(nowUnhealthy) + len(raised) + len(cleared); err != nil || !emitEvents {
+		if err != nil {
 			return err
 		}
+		changes = len(nowHealthy) + len(nowUnhealthy) + len(raised) + len(cleared)
+		if !emitEvents {
+			return nil
+		}
+
 		if err := s.emitWarningEvent(t, "warning_cleared", cleared); err != nil {
 			return err
 		}
@@ -79,8 +87,11 @@ func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string
 		var document string
 		var health []api.PlacementHealth
 		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, new(int64), new([]byte), &document)
-		if err != nil || !found {
-			return err // the node was deleted
+		if err != nil {
+			return err
+		}
+		if !found {
+			return nil // the node was deleted
 		}
 		if err := json.Unmarshal([]byte(document), &health); err != nil {
 			return fmt.Errorf("health of node %s: %w", nodeID, err)
@@ -95,8 +106,13 @@ func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string
 				down = append(down, p.ID)
 			}
 		}
-		d := db.Detail{"changes": changes, "since": since, "healthy": len(health) - len(down), "unhealthy": len(down),
-			"unhealthy_placements": down[:min(len(down), MaxEventRefs)]}
+		d := db.Detail{
+			"changes":              changes,
+			"since":                since,
+			"healthy":              len(health) - len(down),
+			"unhealthy":            len(down),
+			"unhealthy_placements": down[:min(len(down), MaxEventRefs)],
+		}
 		if len(warnings) > 0 {
 			if d["warnings"], err = s.describeWarnings(t, nodeID, warnings); err != nil {
 				return err
@@ -135,13 +151,17 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 		return h, err
 	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)
-	if err == nil && node.Link == nil {
+	if err != nil {
+		return h, err
+	}
+	if node.Link == nil {
 		h.UnavailableReason = "the agent has never connected"
 	}
-	return h, err
+	return h, nil
 }
 
-// LoadHealth returns the placement health that a node's agent last reported, and marks it if it is unknown by now.
+// LoadHealth returns the placement health that a node's agent last reported. If the report no longer shows
+// the current health, the field Unknown of each placement says why.
 func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)

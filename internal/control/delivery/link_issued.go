@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Issued returns what this database has given to a node.
+// Issued returns the latest generation and the placement IDs that the database has issued to a node. The
+// node's reports are accepted only for those.
 func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.Issued, err error) {
 	err = s.Snapshot(ctx, "reading what was issued to a node", func(r *db.ReadTx) error {
 		h, err := findHold(r, nodeID)
@@ -32,11 +33,14 @@ func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.I
 	return issued, err
 }
 
-// addOwnChecks adds the IDs of the health checks in a node's own declaration.
+// addOwnChecks adds to ids the IDs under which an agent reports the health of its node's own declaration.
 func (s *Service) addOwnChecks(from db.Querier, nodeID string, ids map[string]bool) error {
 	row, err := store.FindOwnDeclaration(from, nodeID)
-	if err != nil || !row.Found {
+	if err != nil {
 		return err
+	}
+	if !row.Found {
+		return nil
 	}
 	ids[resource.OwnPart] = true // for the workloads that no check covers
 	own, err := s.OpenOwnInEffect(row)

@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// fence_since is the time of an expunge.
+	// For an expunged node, fence_since is the time of the expunge.
 	departedNodesQuery = db.Define("module-certificates/departed", `
 SELECT node_id, takeovers, COALESCE(last_seen, created_at), fence_since FROM nodes
 WHERE (policy = 'expunged' OR state = 'decommissioned') AND (COALESCE(last_seen, created_at) > $1 OR fence_since > $1)`)
@@ -21,20 +21,25 @@ WHERE (policy = 'expunged' OR state = 'decommissioned') AND (COALESCE(last_seen,
 SELECT nodes.node_id, nodes.takeovers FROM registrations r JOIN nodes ON `+store.HeldCondition)
 	takenOverNodesQuery = db.Define("module-certificates/taken-over", `
 SELECT node_id, takeovers, taken_over_at FROM nodes WHERE takeovers > 0 AND taken_over_at > $1`)
-	// A request that was authenticated just before a takeover must not get the new machine's serial number.
+	// holderQuery checks the machine as well as the node. If another machine has just taken the node over, a
+	// request of the old machine must not get a certificate with the new machine's serial number.
 	holderQuery = db.Define("module-certificates/holder", `SELECT takeovers FROM nodes WHERE node_id = $1 AND server_uuid = $2`)
 )
 
-// LinkModuleCertificate issues a certificate of a module's CA to a placement that the module admits.
-// It stores nothing: the blueprint says who may have one.
+// LinkModuleCertificate issues a certificate of a module's CA to a placement of that module, or of a module
+// that depends on it. It stores nothing, because the blueprint already says who may have a certificate.
 func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (none api.ModuleCertificate, err error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost an expunge
+	// A restored database may have lost the expunge of the calling node.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return none, err
 	}
 	var subject pki.ModuleSubject
 	var revoked []pki.Revocation
 	if err := op.Snapshot(ctx, "checking a request for a module's certificate", func(tx *db.ReadTx) (err error) {
-		if subject, err = op.findModuleSubject(tx, r); err == nil && subject.Serves {
+		if subject, err = op.findModuleSubject(tx, r); err != nil {
+			return err
+		}
+		if subject.Serves {
 			revoked, err = op.findRevocations(tx)
 		}
 		return err
@@ -49,12 +54,17 @@ func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCert
 		return none, err
 	}
 	out, err := ca.Issue(r.CSR, subject)
-	if err == nil && subject.Serves {
+	if err != nil {
+		return none, err
+	}
+	if subject.Serves {
 		out.CRL, err = ca.RevocationList(revoked, r.CRL)
 	}
 	return out, err
 }
 
+// findModuleSubject returns the subject of the requested certificate, or a problem if the target blueprint
+// does not entitle the calling node's placement to one.
 func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateRequest) (none pki.ModuleSubject, err error) {
 	_, target, err := op.FindTargetBlueprint(from)
 	if err != nil {
@@ -68,14 +78,17 @@ func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateR
 	if n := blueprint.FindNode(target, op.by.NodeID); n != nil && isCurrent {
 		i := slices.IndexFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.ID == r.Placement })
 		if i >= 0 && blueprint.IsAdmitted(target, r.Module, n, &n.Placements[i]) {
-			of := n.Placements[i].Module
-			return pki.ModuleSubject{Holder: holder, Module: of, Address: n.Address, Serves: of == r.Module}, nil
+			module := n.Placements[i].Module
+			return pki.ModuleSubject{Holder: holder, Module: module, Address: n.Address, Serves: module == r.Module}, nil
 		}
 	}
 	return none, api.Problemf(api.CodeForbidden,
-		"cannot issue a certificate of module %q: this node has no placement %q of that module, or of one that lists it in after", r.Module, r.Placement)
+		"cannot issue a certificate of module %q: this node has no placement %q of that module, or of one that lists it in after",
+		r.Module, r.Placement)
 }
 
+// findRevocations returns the holders whose module certificates are revoked: nodes that have left the fleet,
+// machines whose node another machine has taken over, and, temporarily, disabled nodes.
 func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err error) {
 	now := s.Now()
 	record, err := store.FindClockRecord(from)
@@ -83,7 +96,9 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 		return nil, err
 	}
 	since := []any{now.Add(-pki.RevocationTTL)}
-	if !record.AllowsExpiry(now) { // the nodes' clocks may still accept the certificates
+	if !record.AllowsExpiry(now) {
+		// The control plane's clock may be ahead, in which case the nodes still accept old certificates. So
+		// list old revocations too.
 		since[0] = int64(0)
 	}
 	if err := from.Each(departedNodesQuery, since, func(scan db.Scan) error {

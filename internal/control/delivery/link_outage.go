@@ -14,8 +14,11 @@ import (
 // last heartbeat if it applies no declarations, or else its creation.
 const contactsTable = `(
 SELECT n.node_id, n.disconnected_since,
- CASE WHEN l.linked_at IS NULL THEN COALESCE(n.last_seen, n.created_at) WHEN n.last_seen > l.linked_at THEN n.last_seen ELSE l.linked_at END AS contact
-FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged') contacts`
+ CASE WHEN l.linked_at IS NULL THEN COALESCE(n.last_seen, n.created_at)
+  WHEN n.last_seen > l.linked_at THEN n.last_seen
+  ELSE l.linked_at END AS contact
+FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id
+WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged') contacts`
 
 var (
 	outageChangesQuery = db.Define("outages/changes", `SELECT node_id, contact, disconnected_since FROM `+contactsTable+`
@@ -29,23 +32,28 @@ WHERE disconnected_since IS NULL AND contact <= $1 OR contact > disconnected_sin
 type outageChange struct {
 	node    string
 	contact time.Time
-	since   *time.Time // of the outage that was reported
+	since   *time.Time // the start of the node's recorded outage, or nil if it has none
 }
 
 // EmitOutages emits an event for each node that has been silent for threshold, once per outage,
-// and another when it returns. With a threshold of 0 it emits only the latter. It returns the
-// number of new outages.
+// and another event when the node returns. With a threshold of 0 it emits only the events for nodes that
+// return. The result is the number of new outages.
 func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time.Duration) (begun int, err error) {
 	var changes []outageChange
 	if err := s.Read(ctx, "finding disconnected nodes", func(r *db.ReadTx) (err error) {
 		changes, err = s.findOutageChanges(r, now, threshold)
 		return err
-	}); err != nil || len(changes) == 0 {
+	}); err != nil {
 		return 0, err
 	}
+	if len(changes) == 0 {
+		return 0, nil
+	}
 	err = s.Write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *store.Tx) error {
-		changes, err := s.findOutageChanges(t, now, threshold) // another replica may have been first
-		if begun = 0; err != nil {
+		begun = 0 // the transaction may be retried
+		// Read again, because another replica may have recorded the changes meanwhile.
+		changes, err := s.findOutageChanges(t, now, threshold)
+		if err != nil {
 			return err
 		}
 		for _, c := range changes {
@@ -67,6 +75,8 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 	return begun, err
 }
 
+// findOutageChanges returns the nodes for which EmitOutages has something to record. Periods in which the
+// control plane itself was behind postpone the start of an outage.
 func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) (all []outageChange, err error) {
 	behind := s.Presence.Lag.Periods(now)
 	var silentSince int64
@@ -84,6 +94,7 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	return all, err
 }
 
+// recordOutage stores since, which is a time or nil, as the start of a node's outage, and audits the change.
 func recordOutage(t *store.Tx, node string, since any, action string, d db.Detail) error {
 	if err := t.UpdateOne(setOutageQuery, node, since); err != nil {
 		return err
@@ -92,7 +103,7 @@ func recordOutage(t *store.Tx, node string, since any, action string, d db.Detai
 	return err
 }
 
-// resetFutureContact sets a node's last contact to now. It came from a clock that was ahead,
+// resetFutureContact sets a node's last contact to now. The stored time came from a clock that was ahead,
 // so the true time is unknown.
 func resetFutureContact(t *store.Tx, node string) error {
 	if _, err := t.Exec(resetFutureLinkQuery, node, t.Now); err != nil {
@@ -105,7 +116,8 @@ func resetFutureContact(t *store.Tx, node string) error {
 const (
 	// DefaultOutageAfter is the default of Config.OutageAfter.
 	DefaultOutageAfter = 5 * time.Minute
-	// MinOutageAfter is the minimum of Config.OutageAfter. A replica learns of the others' agents a minute late.
+	// MinOutageAfter is the minimum of Config.OutageAfter. A shorter time would report false outages,
+	// because a replica learns a minute late of the agents that are connected to other replicas.
 	MinOutageAfter = api.NodeSilence
 )
 
@@ -114,7 +126,8 @@ func (s *Service) flushContacts(ctx context.Context) error {
 	if err := s.FlushLastSeen(ctx, s.Now()); err != nil {
 		return err
 	}
-	if _, err := s.ChangeHead(ctx); err != nil { // there may have been nothing to save
+	// Check that the database answers, because the flush does not touch it if there is nothing to save.
+	if _, err := s.ChangeHead(ctx); err != nil {
 		return err
 	}
 	if !s.Clock.Simulated() {

@@ -21,8 +21,12 @@ func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
 	if p == nil || !p.Degraded() && p.Busy != "" {
 		return nil
 	}
-	if n, err := t.Exec(setPoolDegradedQuery, nodeID, p.Degraded()); err != nil || n == 0 {
+	changed, err := t.Exec(setPoolDegradedQuery, nodeID, p.Degraded())
+	if err != nil {
 		return err
+	}
+	if changed == 0 {
+		return nil
 	}
 	if !p.Degraded() {
 		return t.AuditNotice(actionPoolRecovered, store.NodeSubject(nodeID), db.Detail{})
@@ -34,7 +38,8 @@ func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
 	detail := db.Detail{"reason": truncateName(p.Health())}
 	for _, d := range disks {
 		if d.Member && (p.Lacks(d) || p.ErrorsOn(d.Disk).Any()) {
-			detail["serial"], detail["command"] = d.Disk.Serial, "muster "+explain.ReplacementCommand(d, explain.NewDisk)
+			detail["serial"] = d.Disk.Serial
+			detail["command"] = "muster " + explain.ReplacementCommand(d, explain.NewDisk)
 		}
 	}
 	return t.AuditNotice(actionPoolDegraded, store.NodeSubject(nodeID), detail)

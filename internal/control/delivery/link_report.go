@@ -18,13 +18,13 @@ import (
 )
 
 var (
-	// Documents can be large, so a duplicate is detected without loading one.
+	// Documents can be large, so a duplicate is detected by its digest alone.
 	mirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 
 	putReportQuery = db.Define("reports/put", `
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
-ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
- digest = excluded.digest, document = excluded.document`)
+ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at,
+ reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 	reportDigestQuery = db.Define("reports/digest", `
 SELECT digest, EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1 AND kind = $2) FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
 	putMirrorQuery = db.Define("mirrors/put", `
@@ -36,8 +36,8 @@ ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, di
 // outcome was not ok.
 const notableReportSlot = "notable"
 
-// LinkReport stores an apply report from the caller's agent. A duplicate or overtaken
-// report changes nothing.
+// LinkReport stores an apply report from the caller's agent. A report changes nothing if it is a
+// duplicate that answers no command, or if a newer report has arrived before it.
 func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err error) {
 	if r.Lines, err = detachExcerpts(ctx, op, reportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
@@ -46,19 +46,30 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 	if err != nil {
 		return err
 	}
+
+	// Most reports are duplicates, which are detected without a write transaction.
 	var stored []byte
 	answersCommand := false
 	if err := op.Read(ctx, "reading a report", func(from *db.ReadTx) error {
 		_, err := from.Get(reportDigestQuery, []any{op.by.NodeID, string(commandAnsweredBy(r))}, &stored, &answersCommand)
 		return err
-	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
+	}); err != nil {
 		return err
 	}
+	if store.ConstantTimeEqual(stored, digest) && !answersCommand {
+		return nil
+	}
+
 	return op.Write(ctx, "saving a report", op.Now(), op.by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
+		// The node's audit budget must not block a report. The entries written here are either notices, which
+		// limit themselves, or the results of an operator's command.
+		t.AllowOverAuditBudget()
 		prev, err := planning.FindReportOutline(t, op.by.NodeID)
-		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
+		if err != nil {
 			return err
+		}
+		if prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
+			return nil
 		}
 		if prev.IsLate(r, t.Now) {
 			return prev.SupersededError(r, t.Now)
@@ -78,7 +89,7 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 		if err := t.SettleOwnDeclaration(op.by.NodeID, r); err != nil {
 			return err
 		}
-		if err := op.settleHold(t, op.by.NodeID, r); err != nil {
+		if err := op.finishHold(t, op.by.NodeID, r); err != nil {
 			return err
 		}
 		if err := completeGiveUp(t, r); err != nil {
@@ -109,7 +120,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 		{"apply_failed", selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
 	} {
 		before, now := e.lines(prev), e.lines(next)
-		if now == nil || before != nil && prev.Generation == next.Generation && slices.Equal(before, now) {
+		if now == nil || prev.Generation == next.Generation && slices.Equal(before, now) {
 			continue
 		}
 		d := db.Detail{"generation": next.Generation, "count": len(now), "resources": EventRefs(now)}
@@ -117,12 +128,15 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 			return err
 		}
 	}
-	if b := next.AgentRollback; b != nil && (prev.AgentRollback == nil || !prev.AgentRollback.At.Equal(b.At)) {
-		d := db.Detail{"version": b.Version, "reason": b.Reason, "running": next.Version}
+
+	rollback := next.AgentRollback
+	if rollback != nil && (prev.AgentRollback == nil || !prev.AgentRollback.At.Equal(rollback.At)) {
+		d := db.Detail{"version": rollback.Version, "reason": rollback.Reason, "running": next.Version}
 		if err := t.AuditNotice(actionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}
+
 	var reverted []resource.Ref
 	for _, r := range next.Reverts {
 		if was := prev.RevertOf(r.Part); r.IsStanding() && (was == nil || *was != r) {
@@ -152,8 +166,8 @@ func truncateName(name string) string {
 	return name
 }
 
-// selectRefs returns a function that selects the resources of a report's matching lines, or
-// nil if none match.
+// selectRefs returns a function that lists the resources of a report's matching lines. That list is
+// nil if no line matches.
 func selectRefs(match func(resource.Line) bool) func(resource.Report) []resource.Ref {
 	return func(r resource.Report) (all []resource.Ref) {
 		for _, l := range r.Lines {
@@ -176,7 +190,8 @@ func (op Operations) NodeReport(ctx context.Context, nodeID string) (api.NodeRep
 		return r, err
 	}
 	if !op.seesHashes() {
-		if r.Report = r.Report.WithHiddenHashes(); r.Notable != nil {
+		r.Report = r.Report.WithHiddenHashes()
+		if r.Notable != nil {
 			r.Notable = new(r.Notable.WithHiddenHashes())
 		}
 	}
@@ -209,14 +224,14 @@ func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport
 	return out, err
 }
 
-// A mirror is a stored document of an agent.
+// A mirror is the control plane's copy of a JSON document that an agent has reported, such as its health.
 type mirror struct {
 	reportedAt int64
 	document   string
 }
 
-// A mirrorHook runs before a mirror is replaced, and may amend next. The digest stays that of what
-// the agent sent, which therefore does not send it again.
+// A mirrorHook runs before a mirror is replaced, and may modify next. The stored digest remains that of the
+// document as the agent sent it, so that the agent does not upload the document again.
 type mirrorHook func(t *store.Tx, prev mirror, next *mirror) error
 
 // saveMirror stores the control plane's copy (mirror) of a document reported by an
@@ -230,14 +245,18 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 	return s.saveEncodedMirror(ctx, now, by, kind, string(document), onChange)
 }
 
+// saveEncodedMirror is saveMirror for a document that is already JSON.
 func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.Caller, kind, document string, onChange mirrorHook) error {
 	sum := sha256.Sum256(planning.ReadOnlyBytes(document))
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		_, err := r.Get(mirrorDigestQuery, []any{by.NodeID, kind}, &digest)
 		return err
-	}); err != nil || store.ConstantTimeEqual(digest, sum[:]) {
+	}); err != nil {
 		return err
+	}
+	if store.ConstantTimeEqual(digest, sum[:]) {
+		return nil
 	}
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
 		next := mirror{db.Micros(t.Now), document}
@@ -255,7 +274,8 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 	})
 }
 
-// readMirror decodes a document reported by a node's agent into v.
+// readMirror decodes a document reported by a node's agent into v. It also returns when the document was
+// reported, and the node's title for messages. found is false if the agent has not reported the document.
 func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
 	var document []byte
 	err = s.Snapshot(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
@@ -333,8 +353,11 @@ func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 			return err
 		}
 		uuid, conditions, err := store.FindDiskConditions(t, op.by.NodeID, pool)
-		if err != nil || uuid == "" || pool == nil {
+		if err != nil {
 			return err
+		}
+		if uuid == "" || pool == nil {
+			return nil // the node has left the fleet, or the profile describes no pool
 		}
 		return t.ReportConditions(uuid, conditions)
 	})
@@ -344,10 +367,14 @@ func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 func (s *Service) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfile, error) {
 	out := api.NodeProfile{NodeID: nodeID}
 	at, title, found, err := s.readMirror(ctx, nodeID, store.ProfileMirror, &out.Profile)
-	if out.ProfiledAt = at; err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "the agent of node %s has not reported a profile yet", title)
+	if err != nil {
+		return out, err
 	}
-	return out, err
+	if !found {
+		return out, api.Problemf(api.CodeNotFound, "the agent of node %s has not reported a profile yet", title)
+	}
+	out.ProfiledAt = at
+	return out, nil
 }
 
 func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {

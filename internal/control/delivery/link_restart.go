@@ -15,7 +15,8 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// findLink returns what the replicas know about a node's connection, or nil if it has never had one.
+// findLink returns a node's stored connection state, updated with what this replica has seen since. It
+// returns nil if the node has never connected.
 func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, error) {
 	stored, err := db.Load(ctx, s.Read, "reading a node's connection", func(r *db.ReadTx) (*api.NodeLink, error) {
 		return store.FindLink(r, nodeID)
@@ -35,7 +36,8 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 	if s.Presence.KnowsBoot(nodeID, p.BootID) {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
 	}
-	if err := s.Presence.CheckPollRate(s.Now(), nodeID); err != nil { // a refused poll must cost no transaction
+	// Check the rate limit first, so that a refused poll causes no database access.
+	if err := s.Presence.CheckPollRate(s.Now(), nodeID); err != nil {
 		return nil, err
 	}
 	previous, err := s.findLink(ctx, nodeID)
@@ -51,7 +53,9 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 	if previous == nil || previous.BootID == p.BootID {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
 	}
-	// This comes first, so that the node never counts as connected with the health of its last boot.
+
+	// The node has restarted. Invalidate its health before it counts as connected, so that the health of its
+	// previous boot is never taken for current.
 	if err := s.outdateHealth(ctx, nodeID, previous.PolledAt); err != nil {
 		return nil, err
 	}
@@ -88,9 +92,10 @@ func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll tim
 			return nil
 		}
 		for i := range all {
-			all[i].Unknown, all[i].Tasks = api.HealthBeforeRestart, nil
+			all[i].Unknown = api.HealthBeforeRestart
+			all[i].Tasks = nil
 		}
-		document, _ := json.Marshal(all) // it was just decoded
+		document, _ := json.Marshal(all) // cannot fail, because the value was just decoded
 		sum := sha256.Sum256(document)
 		_, err = t.Exec(putMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document))
 		return err

@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/control/planning"
 )
 
-// LinkServices stores the units reported by the caller's agent.
+// LinkServices stores the state of the systemd units reported by the caller's agent.
 func (op Operations) LinkServices(ctx context.Context, s api.Services) error {
 	return op.saveMirror(ctx, op.Now(), op.by, planning.ServicesMirror, s, nil)
 }

@@ -9,11 +9,12 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// LinkSoftware stores the software reported by the caller's agent.
+// LinkSoftware stores the software reported by the caller's agent. Nodes with the same packages share one
+// stored list. If the report has only the digest of a list that is not stored, the receipt asks for the list.
 func (op Operations) LinkSoftware(ctx context.Context, s api.Software) (api.SoftwareReceipt, error) {
 	hasList := len(s.Packages) > 0 || s.PackageCount <= 0
 	if hasList {
-		s.Summarize() // other nodes will rely on the digest
+		s.Summarize() // recompute the digest, because other nodes will refer to this list by it
 	}
 	err := op.saveMirror(ctx, op.Now(), op.by, store.SoftwareMirror, s.SoftwareSummary, func(t *store.Tx, _ mirror, _ *mirror) error {
 		if hasList {

@@ -8,8 +8,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// The kinds of node_mirrors are named as the documents. A refresh counts only while nothing else has
-// changed the registration, because its effect depends on that.
+// storedDigestsQuery selects each stored document's api.Document name and its digest. The digest of the last
+// refresh request is left out once the registration has changed, because the same request may then have
+// another effect.
 var storedDigestsQuery = db.Define("links/stored", `
 SELECT kind, digest FROM node_mirrors WHERE node_id = $1
 UNION ALL SELECT 'report', digest FROM node_reports WHERE node_id = $1 AND slot = 'newest'
@@ -28,8 +29,12 @@ func (op Operations) LinkStored(ctx context.Context, q api.StoredQuery) (stored 
 			return err
 		})
 	})
-	if err == nil && q.Starting && stored.Digests[api.RefreshDocument] != "" { // so no refresh may follow
+	if err != nil {
+		return stored, err
+	}
+	// A starting agent skips its refresh request if that is stored, so record here that the machine was seen.
+	if q.Starting && stored.Digests[api.RefreshDocument] != "" {
 		op.RecordHeartbeat(op.Now(), op.by.ServerUUID)
 	}
-	return stored, err
+	return stored, nil
 }

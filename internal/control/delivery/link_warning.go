@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// maxEventWarnings limits the size of an audit entry.
+// maxEventWarnings limits the number of warnings in one audit entry.
 const maxEventWarnings = 8
 
 // A placementWarning is a warning in an event.
@@ -22,10 +22,13 @@ type placementWarning struct {
 	api.Warning
 }
 
-// amendWarnings stores the reported health in next with the age of each warning, and returns the
-// changes since prev, which is the content of stored. A placement that could not be checked keeps
-// its warnings, so neither a restart of the agent nor a failing command clears one.
-func amendWarnings(now time.Time, prev, reported []api.PlacementHealth, stored mirror, next *mirror) (raised, cleared []placementWarning, err error) {
+// amendWarnings compares the warnings in the reported health with those in prev, which is the decoded
+// document of stored, and returns the changes. It rewrites next so that each warning says since when it has
+// lasted. A placement that could not be checked keeps its old warnings, so that neither a restart of the
+// agent nor a failing check command clears a warning.
+func amendWarnings(
+	now time.Time, prev, reported []api.PlacementHealth, stored mirror, next *mirror,
+) (raised, cleared []placementWarning, err error) {
 	hasWarnings := func(h api.PlacementHealth) bool { return len(h.Warnings) > 0 || h.WarningsPending }
 	if !slices.ContainsFunc(prev, hasWarnings) && !slices.ContainsFunc(reported, hasWarnings) {
 		return nil, nil, nil
@@ -37,12 +40,14 @@ func amendWarnings(now time.Time, prev, reported []api.PlacementHealth, stored m
 			h.Warnings = slices.Concat(h.Warnings, before[h.ID])
 		}
 	}
-	api.BoundWarnings(all) // also copies them
+	api.BoundWarnings(all) // this also copies the warnings, so the loop below does not modify reported
+
 	for _, h := range all {
 		for k := range h.Warnings {
 			w := &h.Warnings[k]
 			old := api.FindWarning(before[h.ID], w.Code)
-			if w.Since = now.UTC(); old != nil {
+			w.Since = now.UTC()
+			if old != nil {
 				w.Since = old.Since
 			}
 			if old == nil || old.Level != w.Level {
@@ -58,7 +63,9 @@ func amendWarnings(now time.Time, prev, reported []api.PlacementHealth, stored m
 			}
 		}
 	}
-	// The planner counts from this time how long a placement has stayed healthy.
+
+	// The planner measures from reportedAt how long a placement has stayed healthy, so a change to the
+	// warnings alone must not move that time.
 	if slices.EqualFunc(prev, all, sameApartFromWarnings) {
 		next.reportedAt = stored.reportedAt
 	}
@@ -85,9 +92,10 @@ func (s *Service) emitWarningEvent(t *store.Tx, action string, all []placementWa
 		return nil
 	}
 	listed, err := s.describeWarnings(t, t.Caller.NodeID, all)
-	if err == nil {
-		_, err = t.Audit(action, store.NodeSubject(t.Caller.NodeID), db.Detail{"count": len(all), "warnings": listed})
+	if err != nil {
+		return err
 	}
+	_, err = t.Audit(action, store.NodeSubject(t.Caller.NodeID), db.Detail{"count": len(all), "warnings": listed})
 	return err
 }
 

@@ -14,12 +14,16 @@ import (
 )
 
 var (
-	addLogStreamQuery     = db.Define("log-streams/add", `INSERT INTO log_streams (stream_id, node_id, expires_at, request, seq) VALUES ($1, $2, $3, $4, 0)`)
-	countLogStreamsQuery  = db.Define("log-streams/count", `SELECT count(*), count(CASE WHEN node_id = $1 THEN 1 END) FROM log_streams`)
-	newLogStreamsQuery    = db.Define("log-streams/new", `SELECT stream_id, request FROM log_streams WHERE node_id = $1 AND seq = 0 AND expires_at > $2`)
-	getLogStreamQuery     = db.Define("log-streams/get", `SELECT seq, batch IS NOT NULL FROM log_streams WHERE stream_id = $1 AND node_id = $2 AND expires_at > $3`)
-	getLogBatchQuery      = db.Define("log-streams/get-batch", `SELECT batch FROM log_streams WHERE stream_id = $1 AND batch IS NOT NULL`)
-	putLogBatchQuery      = db.Define("log-streams/put-batch", `UPDATE log_streams SET seq = $2, batch = $3 WHERE stream_id = $1 AND seq < $2 AND batch IS NULL`)
+	addLogStreamQuery = db.Define("log-streams/add", `
+INSERT INTO log_streams (stream_id, node_id, expires_at, request, seq) VALUES ($1, $2, $3, $4, 0)`)
+	countLogStreamsQuery = db.Define("log-streams/count", `SELECT count(*), count(CASE WHEN node_id = $1 THEN 1 END) FROM log_streams`)
+	newLogStreamsQuery   = db.Define("log-streams/new", `
+SELECT stream_id, request FROM log_streams WHERE node_id = $1 AND seq = 0 AND expires_at > $2`)
+	getLogStreamQuery = db.Define("log-streams/get", `
+SELECT seq, batch IS NOT NULL FROM log_streams WHERE stream_id = $1 AND node_id = $2 AND expires_at > $3`)
+	getLogBatchQuery = db.Define("log-streams/get-batch", `SELECT batch FROM log_streams WHERE stream_id = $1 AND batch IS NOT NULL`)
+	putLogBatchQuery = db.Define("log-streams/put-batch", `
+UPDATE log_streams SET seq = $2, batch = $3 WHERE stream_id = $1 AND seq < $2 AND batch IS NULL`)
 	clearLogBatchQuery    = db.Define("log-streams/clear-batch", `UPDATE log_streams SET batch = NULL, expires_at = $2 WHERE stream_id = $1`)
 	dropLogStreamQuery    = db.Define("log-streams/drop", `DELETE FROM log_streams WHERE stream_id = $1`)
 	expireLogStreamsQuery = db.Define("log-streams/expire", `DELETE FROM log_streams WHERE expires_at <= $1 OR expires_at > $2`)
@@ -43,7 +47,9 @@ func logBatchOwner(id string) string { return "log batch " + id }
 
 // OpenLogStream audits a request for a node's logs, issues its log ticket and queues
 // it for the agent. placementID may be empty. The caller must call closeLogStream.
-func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest) (id string, err error) {
+func (s *Service) OpenLogStream(
+	ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest,
+) (id string, err error) {
 	if r.ID, err = s.RandomHex(16); err != nil {
 		return "", err
 	}
@@ -66,7 +72,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 	})
 }
 
-// addLogStream queues r for the agent of node n, with a ticket of the given kind.
+// addLogStream queues r for the agent of node n, with a signed ticket of the given kind that the agent verifies.
 func (s *Service) addLogStream(t *store.Tx, n api.Node, kind api.TicketKind, r api.LogRequest) error {
 	if err := checkLogStreamLimits(t, n); err != nil {
 		return err
@@ -99,7 +105,9 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 	if ofNode < MaxLogStreamsPerNode && all < maxLogStreams {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "cannot open a log or console on node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
+	p := api.Problemf(api.CodeTooMany, "cannot open a log or console on node %s: "+
+		"too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry",
+		n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
 	p.RetryAfter = 5
 	return p
 }
@@ -115,7 +123,8 @@ func (s *Service) PendingLogRequests(ctx context.Context, now time.Time, nodeID 
 				return err
 			}
 			var q api.LogRequest
-			if s.openJSON(sealed, logRequestOwner(id), &q) == nil { // a row from before a change of master key must not fail the poll
+			// Skip a request that cannot be decrypted because the master key has changed. It must not fail the poll.
+			if s.openJSON(sealed, logRequestOwner(id), &q) == nil {
 				all = append(all, q)
 			}
 			return nil
@@ -125,7 +134,7 @@ func (s *Service) PendingLogRequests(ctx context.Context, now time.Time, nodeID 
 }
 
 // PutLogBatch stores a batch from the caller's agent, unless the reader has not taken
-// the previous one. It returns CodeGone if the node has no such stream.
+// the previous batch yet. A repeated batch counts as accepted. It returns CodeGone if the node has no such stream.
 func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller, u api.LogUpload) (accepted bool, err error) {
 	var seq int64
 	var found, full bool
@@ -138,8 +147,10 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 		return false, err
 	case !found:
 		return false, api.Problemf(api.CodeGone, "the log stream has ended")
-	case u.Seq <= seq || full:
-		return u.Seq <= seq, nil
+	case u.Seq <= seq:
+		return true, nil
+	case full:
+		return false, nil
 	}
 	err = s.writeWithoutPlanning(ctx, "saving log lines", now, func(t *store.Tx) error {
 		sealed, err := t.SealJSON(u, logBatchOwner(u.ID))
@@ -160,8 +171,11 @@ func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*
 	if err := s.Read(ctx, "reading log lines", func(r *db.ReadTx) error {
 		_, err := r.Get(getLogBatchQuery, []any{id}, &sealed)
 		return err
-	}); err != nil || sealed == nil {
+	}); err != nil {
 		return nil, err
+	}
+	if sealed == nil {
+		return nil, nil
 	}
 	u := new(api.LogUpload)
 	if err := s.openJSON(sealed, logBatchOwner(id), u); err != nil {
@@ -203,16 +217,24 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 // actionReadLogs is the audit action of a request for a node's logs.
 const actionReadLogs = "read_logs"
 
-// findLogKey returns the key with which a machine's agent verifies log requests: its
-// log key or, if it was enrolled without a setup, one derived from its agent key.
+// findLogKey returns the key with which a machine's agent verifies the tickets of log requests. A machine
+// receives that key during its setup. If it was enrolled without a setup, the key is derived from its agent key.
 func (s *Service) findLogKey(from db.Querier, serverUUID string) ([]byte, error) {
-	if key, err := s.FindTicketKey(from, serverUUID, api.TicketLog); err != nil || key != nil {
-		return key, err
+	key, err := s.FindTicketKey(from, serverUUID, api.TicketLog)
+	if err != nil {
+		return nil, err
+	}
+	if key != nil {
+		return key, nil
 	}
 	var hash []byte
 	found, err := from.Get(agentKeyHashQuery, []any{serverUUID}, &hash)
-	if err == nil && !found {
-		err = api.Problemf(api.CodeConflict, "cannot issue a log ticket for machine %s: its agent key was revoked; see muster machine explain %[1]s", serverUUID)
+	if err != nil {
+		return nil, err
 	}
-	return ticket.DeriveKey(hash), err
+	if !found {
+		return nil, api.Problemf(api.CodeConflict, "cannot issue a log ticket for machine %s: its agent key was revoked; "+
+			"see muster machine explain %[1]s", serverUUID)
+	}
+	return ticket.DeriveKey(hash), nil
 }

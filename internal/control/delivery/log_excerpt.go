@@ -36,8 +36,12 @@ func excerptOwner(nodeID string, kind ExcerptKind) string {
 
 // SaveLogExcerpts replaces a node's excerpts of one kind, if they have changed.
 func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID string, kind ExcerptKind, all LogExcerpts) error {
-	if prev, err := s.logExcerpts(ctx, nodeID, kind); err != nil || maps.EqualFunc(prev, all, slices.Equal) {
+	prev, err := s.logExcerpts(ctx, nodeID, kind)
+	if err != nil {
 		return err
+	}
+	if maps.EqualFunc(prev, all, slices.Equal) {
+		return nil
 	}
 	return s.writeWithoutPlanning(ctx, "saving log excerpts", now, func(t *store.Tx) error {
 		sealed, err := t.SealJSON(all, excerptOwner(nodeID, kind))
@@ -49,7 +53,7 @@ func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID str
 	})
 }
 
-// logExcerpts returns a node's excerpts of one kind. Those that were sealed with a lost
+// logExcerpts returns a node's excerpts of one kind. Excerpts that were encrypted with a lost
 // master key count as absent.
 func (s *Service) logExcerpts(ctx context.Context, nodeID string, kind ExcerptKind) (all LogExcerpts, err error) {
 	var sealed []byte
@@ -57,15 +61,24 @@ func (s *Service) logExcerpts(ctx context.Context, nodeID string, kind ExcerptKi
 		_, err := r.Get(getLogExcerptsQuery, []any{nodeID, string(kind)}, &sealed)
 		return err
 	})
-	if err != nil || sealed == nil || s.openJSON(sealed, excerptOwner(nodeID, kind), &all) != nil {
+	if err != nil {
 		return nil, err
+	}
+	if sealed == nil {
+		return nil, nil
+	}
+	if s.openJSON(sealed, excerptOwner(nodeID, kind), &all) != nil {
+		return nil, nil
 	}
 	return all, nil
 }
 
 // detachExcerpts stores the log excerpts of items separately, and returns the items
-// without them. Whatever reads reports and health therefore cannot disclose log lines.
-func detachExcerpts[T any](ctx context.Context, op Operations, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) ([]T, error) {
+// without them. Code that reads the stored reports and health therefore cannot disclose log lines.
+// field returns an item's key and a pointer to its log lines.
+func detachExcerpts[T any](
+	ctx context.Context, op Operations, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string),
+) ([]T, error) {
 	items, all := slices.Clone(items), LogExcerpts{}
 	for i := range items {
 		key, log := field(&items[i])
@@ -78,7 +91,11 @@ func detachExcerpts[T any](ctx context.Context, op Operations, kind ExcerptKind,
 }
 
 // attachExcerpts restores the log excerpts of items, if the caller may read logs.
-func attachExcerpts[T any](ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) error {
+// field returns an item's key and a pointer to its log lines.
+func attachExcerpts[T any](
+	ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T,
+	field func(*T) (key string, log *[]string),
+) error {
 	if !op.by.May(api.ActLogRead) {
 		return nil
 	}

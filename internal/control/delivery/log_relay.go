@@ -10,13 +10,15 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Log lines always pass through the database, one sealed batch at a time, so that it does
-// not matter which replicas the reader and the agent reach. A slow reader leaves its
-// batch there, which holds the agent back.
+// Log lines always pass through the database, one encrypted batch at a time, so the reader and the agent may
+// be connected to different replicas. The agent cannot store a batch until the reader has taken the previous
+// one, so a slow reader slows the agent down.
 const (
-	// logStartTimeout allows for an agent that is applying, and so polls less often.
+	// logStartTimeout is how long a reader waits for the first batch. It is long enough for an agent that is
+	// busy applying a declaration, and so polls less often.
 	logStartTimeout = api.LinkBusyInterval + 10*time.Second
-	// logBatchInterval limits the rate of a stream, whatever its agent sends.
+	// logBatchInterval is the reader's pause after each batch. It limits the rate of a stream, however fast the
+	// agent sends.
 	logBatchInterval = 150 * time.Millisecond
 )
 
@@ -28,7 +30,7 @@ type logLimits struct {
 
 var (
 	followLimits = logLimits{time.Hour, 64 << 20}
-	tailLimits   = logLimits{5 * time.Minute, 8 << 20} // more than an agent sends
+	tailLimits   = logLimits{5 * time.Minute, 8 << 20} // more than an agent sends for a request without Follow
 )
 
 // logSubject is the key under which a stream's reader is woken.
@@ -57,7 +59,8 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 		return err
 	}
 	sources := d.Declaration.WorkloadOf(p.ID)
-	if guest := guestOf(&d.Declaration, p.ID); len(sources) == 0 && guest != nil { // its last words may say why it was stopped
+	if guest := findGuest(&d.Declaration, p.ID); len(sources) == 0 && guest != nil {
+		// The last output of a stopped virtual machine may show why it stopped.
 		sources = []resource.Ref{guest.Ref()}
 	}
 	reason := ""
@@ -73,10 +76,15 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster machine logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, n.Ref())
+	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster machine logs %s --unit UNIT",
+		cmp.Or(p.Name, p.ID), reason, n.Ref())
 }
 
-func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error) error {
+// streamLogs asks a node's agent for the logs of sources, and passes each batch to f. placementID is only
+// for the audit entry, and may be empty.
+func (op Operations) streamLogs(
+	ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error,
+) error {
 	n, err := op.findLogNode(ctx, nodeID)
 	if err != nil {
 		return err
@@ -85,7 +93,8 @@ func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string,
 		return logProblem(api.CodeConflict, n.Node, reason)
 	}
 	request := api.LogRequest{Sources: sources, Since: q.Since, Tail: max(0, cmp.Or(q.Tail, api.DefaultLogTail)), Follow: q.Follow}
-	// If the client left during the commit, nobody would close the stream.
+	// The write ignores cancellation. Otherwise it could commit and still return an error, and the stream
+	// would never be closed.
 	id, err := op.OpenLogStream(context.WithoutCancel(ctx), op.Now(), op.by, n.Node, placementID, request)
 	if err != nil {
 		return err
@@ -97,7 +106,8 @@ func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string,
 	return op.relayLogs(ctx, n.Node, id, tailLimits, f)
 }
 
-// findLogNode returns a node for logBlocker. One that was seen off is disconnected, so that no reader waits for it.
+// findLogNode loads a node with the details that logBlocker needs. If its BMC has reported the power as off,
+// the node is marked as disconnected, so that no reader waits for its agent.
 func (s *Service) findLogNode(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	n, err := s.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
@@ -127,11 +137,11 @@ func logProblem(code api.Code, n api.Node, reason string) error {
 
 // relayLogs passes a stream's batches to f until the stream ends.
 func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits logLimits, f func(api.LogBatch) error) error {
-	updates, leave, err := s.Watcher.Subscribe(ctx, logSubject(id))
+	updates, unsubscribe, err := s.Watcher.Subscribe(ctx, logSubject(id))
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer unsubscribe()
 	began, bytes := s.Now(), 0
 	for timeout := logStartTimeout; ; timeout = api.LogSilence {
 		u, err := s.awaitLogBatch(ctx, id, updates, timeout)
@@ -139,7 +149,8 @@ func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits l
 			return err
 		}
 		if u == nil {
-			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster machine show "+n.ID)
+			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+
+				"; check its connection with muster machine show "+n.ID)
 		}
 		if err := f(u.LogBatch); err != nil {
 			return err
@@ -153,7 +164,8 @@ func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits l
 		case u.End:
 			return nil
 		case bytes >= limits.bytes || s.Now().Sub(began) >= limits.duration:
-			return api.Problemf(api.CodeTooLarge, "the log stream of node %s reached its limit of %.0f minutes or %d MiB; request it again to continue", n.Title(), limits.duration.Minutes(), limits.bytes>>20)
+			return api.Problemf(api.CodeTooLarge, "the log stream of node %s reached its limit of %.0f minutes or %d MiB; "+
+				"request it again to continue", n.Title(), limits.duration.Minutes(), limits.bytes>>20)
 		}
 		if err := ctxtime.Sleep(ctx, logBatchInterval); err != nil {
 			return err
@@ -168,15 +180,20 @@ const logLineOverhead = 64
 func (s *Service) awaitLogBatch(ctx context.Context, id string, updates <-chan struct{}, timeout time.Duration) (*api.LogUpload, error) {
 	silence := time.NewTimer(timeout)
 	defer silence.Stop()
-	for expired := false; ; {
-		if u, err := s.takeLogBatch(ctx, s.Now(), id); err != nil || u != nil || expired {
+	expired := false
+	for {
+		u, err := s.takeLogBatch(ctx, s.Now(), id)
+		if err != nil {
 			return u, cmp.Or(ctx.Err(), err)
+		}
+		if u != nil || expired {
+			return u, ctx.Err()
 		}
 		select {
 		case <-updates:
 		case <-s.PollTimer():
 		case <-silence.C:
-			expired = true
+			expired = true // check once more before giving up
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -185,10 +202,16 @@ func (s *Service) awaitLogBatch(ctx context.Context, id string, updates <-chan s
 
 func (op Operations) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogReceipt, err error) {
 	u.Dropped = max(u.Dropped, 0)
-	if r.Accepted, err = op.PutLogBatch(ctx, op.Now(), op.by, u); r.Accepted {
+	r.Accepted, err = op.PutLogBatch(ctx, op.Now(), op.by, u)
+	if r.Accepted {
 		op.Watcher.Wake(logSubject(u.ID))
 	}
-	if err == nil && u.Typed != nil && !u.End { // PutLogBatch has checked that the stream is the caller's
+	if err != nil {
+		return r, err
+	}
+	if u.Typed != nil && !u.End {
+		// The stream is a guest's console, so return the operator's input. PutLogBatch has checked that the
+		// stream belongs to the calling node.
 		r.Input, err = op.power.SerialInputAfter(ctx, u.ID, *u.Typed)
 	}
 	return r, err

@@ -21,38 +21,48 @@ import (
 // agent. Retire waits until the node has no placements, workload claims or erasures, and has
 // left its quorum; a drained reboot or patch waits until the node is quiesced.
 var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
- SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
+ SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service'
+  AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')
  AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.node_id = o.node_id AND e.deadline IS NOT NULL
-  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `) AND (o.kind NOT IN ('reboot_drained', 'patch_drained') OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active))
+ AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `)
+AND (o.kind NOT IN ('reboot_drained', 'patch_drained')
+ OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `
 SELECT kind, requested_at, requested_by, delivered_at FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
 ORDER BY kind`)
 	markCommandsDeliveredQuery = db.Define("node-commands/deliver", `
-UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND kind = $4 AND delivered_at IS NULL AND `+commandDueCondition)
+UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3
+WHERE node_id = $1 AND kind = $4 AND delivered_at IS NULL AND `+commandDueCondition)
 	deliveredRebootsQuery = db.Define("node-commands/reboots", `
-SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
+SELECT kind, boot_id, policy FROM node_commands
+WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
 	bootRecordSeqQuery = db.Define("node-commands/boot-record-seq", `
-SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid WHERE n.node_id = $1 AND b.server_uuid <> '' ORDER BY b.seq DESC LIMIT 1`)
+SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid
+WHERE n.node_id = $1 AND b.server_uuid <> '' ORDER BY b.seq DESC LIMIT 1`)
 	countRebootQuery   = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
-	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
+	setPendingKeyQuery = db.Define("node-commands/key", `
+UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 
 // EnqueueCommand queues a command for a node's agent, to be delivered when it next polls.
 // Repeating a pending command has no effect. Retire also starts the node's graceful
 // removal.
-func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
+func (s *Service) EnqueueCommand(
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind,
+) (c api.NodeCommand, err error) {
 	if err := api.OneOf("kind", kind, api.CommandKinds); err != nil {
-		return o, err
+		return c, err
 	}
 	err = s.Write(ctx, "queuing a node command", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
 		}
-		if o, err = queueCommand(t, m, kind); err != nil {
+		if c, err = queueCommand(t, m, kind); err != nil {
 			return err
 		}
 		if kind == api.CommandReportNow {
@@ -60,36 +70,38 @@ func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Call
 		}
 		return nil
 	})
-	return o, err
+	return c, err
 }
 
-func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.NodeCommand, err error) {
+func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (c api.NodeCommand, err error) {
 	if err := planning.CheckCommandable(t, m); err != nil {
-		return o, err
+		return c, err
 	}
-	if pending, err := store.FindCommand(t, m.Node.ID, kind); err != nil {
-		return o, err
-	} else if pending != nil {
+	pending, err := store.FindCommand(t, m.Node.ID, kind)
+	if err != nil {
+		return c, err
+	}
+	if pending != nil {
 		return *pending, nil
 	}
-	o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
+	c = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
 	switch kind {
 	case api.CommandReboot:
 		if err := planning.CheckForcedReboot(t, m); err != nil {
-			return o, err
+			return c, err
 		}
 	case api.CommandRebootDrained:
-		return o, planning.QueueDrainedReboot(t, m)
+		return c, planning.QueueDrainedReboot(t, m)
 	case api.CommandRetire:
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
-			return o, err
+			return c, err
 		}
 	}
-	return o, t.QueueCommand(m.Node.ID, kind, m.Node.Policy)
+	return c, t.QueueCommand(m.Node.ID, kind, m.Node.Policy)
 }
 
-// queueForcedReboots queues an immediate reboot for all the nodes or for none, and audits the
-// override with its impact, which r must confirm.
+// queueForcedReboots queues an immediate reboot for all the nodes in r or for none, and audits that the
+// disruption budget was overridden. It fails unless r.Confirm confirms the impact.
 func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
 	if r.Reason != "" {
 		if err := store.ValidateReason(r.Reason); err != nil {
@@ -124,8 +136,12 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 	err = s.Snapshot(ctx, "reading the booters' positions", func(r *db.ReadTx) error {
 		stale = false
 		var seq int64
-		if found, err := r.Get(bootRecordSeqQuery, []any{nodeID}, &seq); err != nil || !found {
+		found, err := r.Get(bootRecordSeqQuery, []any{nodeID}, &seq)
+		if err != nil {
 			return err
+		}
+		if !found {
+			return nil // the node has no boot record
 		}
 		booters, err := store.FindBooters(r)
 		if err != nil {
@@ -142,8 +158,12 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 		booters = slices.DeleteFunc(booters, func(b api.BooterStatus) bool { return elsewhere[b.Booter] })
 		confirmations, err := s.BooterConfirmations(r, seq)
 		stale = slices.ContainsFunc(confirmations, func(c api.BooterConfirmation) bool {
-			return !c.Confirmed && !c.LastSeen.Before(since) &&
-				slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Booter == c.Booter && !b.Stopped && b.Seq < seq })
+			if c.Confirmed || c.LastSeen.Before(since) {
+				return false
+			}
+			return slices.ContainsFunc(booters, func(b api.BooterStatus) bool {
+				return b.Booter == c.Booter && !b.Stopped && b.Seq < seq
+			})
 		})
 		return err
 	})
@@ -154,7 +174,7 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 // the given boot, if they are due.
 func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string, kinds []api.CommandKind) error {
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // it answers a command
+		t.AllowOverAuditBudget() // the node cannot flood the audit log here, because each entry needs a command
 		for _, kind := range kinds {
 			if err := markDelivered(t, by.NodeID, bootID, kind); err != nil {
 				return err
@@ -164,6 +184,8 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 	})
 }
 
+// markDelivered marks one command as delivered, if it is due and was not delivered before. For a reboot or
+// an installation of updates, it also records that this work on the machine has begun.
 func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
 	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, t.Now, bootID, string(command))
 	if err != nil {
@@ -200,7 +222,8 @@ func commandAnsweredBy(r resource.Report) api.CommandKind {
 // completeCommand deletes the agent command that an apply report completes. After a
 // completed retire, it advances the node's removal.
 func completeCommand(t *store.Tx, r resource.Report) error {
-	if r.Trigger == resource.TriggerRetire { // a retiring agent answers a request for a report with this trigger too
+	if r.Trigger == resource.TriggerRetire {
+		// A retiring agent uses this trigger even for a requested report, so r also completes such a request.
 		if _, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(api.CommandReportNow)); err != nil {
 			return err
 		}
@@ -209,9 +232,12 @@ func completeCommand(t *store.Tx, r resource.Report) error {
 	if kind == "" {
 		return nil
 	}
-	n, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(kind))
-	if err != nil || n == 0 || kind != api.CommandRetire {
+	deleted, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(kind))
+	if err != nil {
 		return err
+	}
+	if deleted == 0 || kind != api.CommandRetire {
+		return nil
 	}
 	if _, err := t.Audit("retired", store.NodeSubject(t.Caller.NodeID), db.Detail{}); err != nil {
 		return err
@@ -226,12 +252,15 @@ func completeCommand(t *store.Tx, r resource.Report) error {
 
 // checkNotRetiring rejects a declaration for a node that has a retire command.
 func checkNotRetiring(t *store.Tx, n api.Node) error {
-	o, err := store.FindCommand(t, n.ID, api.CommandRetire)
-	if err != nil || o == nil {
+	c, err := store.FindCommand(t, n.ID, api.CommandRetire)
+	if err != nil {
 		return err
 	}
+	if c == nil {
+		return nil
+	}
 	next := "cancel the retirement first (muster machine uncordon " + n.ID + ")"
-	if o.DeliveredAt != nil {
+	if c.DeliveredAt != nil {
 		next = "after the removal, enroll its machine as a new node with a token"
 	}
 	p := api.Problemf(api.CodeConflict, "node %s is being retired, so its agent would not apply this declaration; %s", n.Title(), next)
@@ -243,7 +272,7 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 // node that was drained for the reboot returns to its previous policy.
 func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // it answers a command
+		t.AllowOverAuditBudget() // the node cannot flood the audit log here, because each entry needs a command
 		m, err := t.LoadMachineByNode(by.NodeID)
 		if err != nil {
 			return err
@@ -320,11 +349,11 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 		return k, err
 	}
 	err = op.Write(ctx, "creating a node's next key", op.Now(), op.by, func(t *store.Tx) error {
-		o, err := store.FindCommand(t, op.by.NodeID, api.CommandRekey)
+		c, err := store.FindCommand(t, op.by.NodeID, api.CommandRekey)
 		if err != nil {
 			return err
 		}
-		if o == nil {
+		if c == nil {
 			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", op.by.NodeID)
 		}
 		id, err := op.NewID()
@@ -348,30 +377,34 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 // every certificate issued for it, is invalid from the commit on.
 func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "changing a node's key", now, by, func(t *store.Tx) error {
-		n, found, err := store.FindPendingKey(t, by.KeyID)
-		if err != nil || !found {
-			return err // a concurrent request already activated it
-		}
-		m, err := t.LoadMachine(n.UUID)
+		key, found, err := store.FindPendingKey(t, by.KeyID)
 		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(store.DeleteAgentKeyQuery, n.UUID); err != nil {
+		if !found {
+			return nil // a concurrent request has already activated the key
+		}
+		m, err := t.LoadMachine(key.UUID)
+		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, t.Now, "node:"+n.NodeID, nil); err != nil {
+		if _, err := t.Exec(store.DeleteAgentKeyQuery, key.UUID); err != nil {
 			return err
 		}
-		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {
+		_, err = t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), key.Hash, "", key.UUID, t.Now, "node:"+key.NodeID, nil)
+		if err != nil {
 			return err
 		}
-		if t.Cause, err = store.FindCommandCause(t, n.NodeID, api.CommandRekey); err != nil {
+		if _, err := t.Exec(store.DeleteCommandQuery, key.NodeID, string(api.CommandRekey)); err != nil {
 			return err
 		}
-		if _, err := t.Audit("rekeyed", store.NodeSubject(n.NodeID), db.Detail{"api_key": by.KeyID, "revoked_key": n.Replaces}); err != nil {
+		if t.Cause, err = store.FindCommandCause(t, key.NodeID, api.CommandRekey); err != nil {
 			return err
 		}
-		seq, err := t.Audit("rekeyed", store.RegistrationSubject(n.UUID), db.Detail{"api_key": by.KeyID, "revoked_key": n.Replaces})
+		if _, err := t.Audit("rekeyed", store.NodeSubject(key.NodeID), db.Detail{"api_key": by.KeyID, "revoked_key": key.Replaces}); err != nil {
+			return err
+		}
+		seq, err := t.Audit("rekeyed", store.RegistrationSubject(key.UUID), db.Detail{"api_key": by.KeyID, "revoked_key": key.Replaces})
 		if err != nil {
 			return err
 		}

@@ -18,19 +18,21 @@ var (
 	AbandonedRebootsQuery = db.Define("expiry/abandoned-reboots", `
 SELECT o.node_id FROM node_commands o JOIN nodes n ON n.node_id = o.node_id
 WHERE o.kind = 'reboot_drained' AND o.delivered_at <= $1 AND n.policy <> 'quiesce'`)
-	// A rollout has its own deadline for a download, and deletes that instruction when it ends.
+	// overdueCommandsQuery leaves out the command 'patch', which only downloads updates. Its rollout has a
+	// deadline of its own for that, and deletes the command when the rollout ends.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, kind, requested_at, delivered_at FROM node_commands
 WHERE kind > '' AND kind <> 'patch' AND requested_at <= $1 AND result = ''
 ORDER BY kind, requested_at`)
 )
 
-// hasExpired reports whether a command is too old to be carried out. Only a reboot does harm if it is late.
+// hasExpired reports whether a command is too old to be carried out. Only a forced reboot expires,
+// because no other command does harm if it is carried out late.
 func hasExpired(c api.NodeCommand, now time.Time) bool {
 	return c.Kind == api.CommandReboot && clock.Since(c.RequestedAt, now) >= work.ForcedRebootDeadline
 }
 
-// ExpireForcedReboot cancels a node's reboot without a drain if its deadline has passed.
+// ExpireForcedReboot cancels a node's forced reboot, which is one without a drain, if its deadline has passed.
 func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 	c, err := store.FindCommand(t, nodeID, api.CommandReboot)
 	if err != nil {
@@ -47,8 +49,8 @@ func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 	return true, t.CancelCommand(&n, *c)
 }
 
-// ExpireAbandonedReboot cancels a drained reboot that the agent has put off until after an operator ended
-// the drain. The next drain would otherwise reboot the node.
+// ExpireAbandonedReboot cancels a reboot that was delivered to a drained node, if an operator has ended the
+// drain before the agent rebooted. Otherwise the node's next drain would trigger that reboot.
 func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 	c, err := store.FindCommand(t, nodeID, api.CommandRebootDrained)
 	if err != nil {
@@ -68,7 +70,7 @@ func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error)
 	return true, t.CancelCommand(&n, *c)
 }
 
-// OverdueCommands returns the commands that have been open for long, by node ID.
+// OverdueCommands returns the commands that have been pending for at least work.LongWait, by node ID.
 func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
 	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
 		all := map[string][]api.NodeCommand{}

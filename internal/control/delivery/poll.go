@@ -20,9 +20,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// mustHoldRetire reports whether the node has own data, or a placement whose application must be asked before
-// it stops. A retiring agent would remove either unasked. A removal does not start with own data, but a revert can bring it back.
-func (q *Poll) mustHoldRetire(ctx context.Context) (bool, error) {
+// mustWithholdRetire reports whether the command to retire must not be delivered yet, because a retiring agent
+// removes everything without asking. That is so if the node's own declaration keeps data, or the node has a
+// placement whose application must agree before it stops. A node with such data cannot begin its removal,
+// but the agent may have reverted to a declaration with data since.
+func (q *Poll) mustWithholdRetire(ctx context.Context) (bool, error) {
 	own, err := db.Load(ctx, q.service.Read, "checking for own data", func(r *db.ReadTx) (blueprint.Own, error) {
 		return q.service.FindOwnInEffect(r, q.by.NodeID)
 	})
@@ -33,7 +35,10 @@ func (q *Poll) mustHoldRetire(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	_, target, err := q.service.planning.LoadTarget(ctx)
-	return err == nil && target != nil && blueprint.MustAskBeforeRemoval(target, q.by.NodeID), err
+	if err != nil {
+		return false, err
+	}
+	return target != nil && blueprint.MustAskBeforeRemoval(target, q.by.NodeID), nil
 }
 
 // Timing and limits of agents' long polls.
@@ -59,16 +64,13 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 		return api.LinkResponse{}, err
 	}
 	defer q.End()
-	handle := q.handle // the connection must not keep the rest alive
+	// The callback outlives this request, so it captures only the handle, and the rest of q can be freed.
+	handle := q.handle
 	ratelimit.WatchPeer(ctx, func() { handle.MarkBroken() })
 	if p.Busy {
-		logs, err := q.logRequests(ctx)
-		version := p.Quorum
-		if err == nil && version != "" {
-			version, err = op.quorums.QuorumVersion(ctx, op.by.NodeID)
-		}
-		return op.withTime(api.LinkResponse{Logs: logs, Quorum: version != p.Quorum, NextSeconds: int(api.LinkBusyInterval / time.Second)}), err
+		return q.answerKeepalive(ctx)
 	}
+
 	a, err := q.awaitUpdate(ctx)
 	if errors.Is(context.Cause(ctx), context.Canceled) && !op.Stopping.Load() { // the agent closed the connection
 		if err := q.MarkBroken(context.WithoutCancel(ctx)); err != nil {
@@ -84,7 +86,25 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 	return op.withTime(a), err
 }
 
-// checkpointFor returns a checkpoint that covers a response.
+// answerKeepalive answers the poll of an agent that is busy applying a declaration. The response has only
+// log requests, and whether the node's quorum assignment has changed.
+func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err error) {
+	a.NextSeconds = int(api.LinkBusyInterval / time.Second)
+	if a.Logs, err = q.logRequests(ctx); err != nil {
+		return a, err
+	}
+	if q.request.Quorum != "" {
+		version, err := q.service.quorums.QuorumVersion(ctx, q.by.NodeID)
+		if err != nil {
+			return a, err
+		}
+		a.Quorum = version != q.request.Quorum
+	}
+	return q.service.withTime(a), nil
+}
+
+// checkpointFor returns the signed checkpoint of the audit log to send with response a. If a tells the node
+// to change something, the checkpoint must be current, so that it can reveal a restore that loses the change.
 func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
 	if a.HasNews() {
 		return s.History.Checkpoint(ctx)
@@ -92,7 +112,7 @@ func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string
 	return s.History.RecentCheckpoint(ctx)
 }
 
-// withTime adds the control plane's time to a response that has tickets.
+// withTime adds the control plane's time to a response that has log requests, whose tickets expire.
 func (s *Service) withTime(a api.LinkResponse) api.LinkResponse {
 	if len(a.Logs) > 0 {
 		a.Time = s.Now().UTC()
@@ -100,12 +120,14 @@ func (s *Service) withTime(a api.LinkResponse) api.LinkResponse {
 	return a
 }
 
+// awaitUpdate checks for updates, and checks again whenever the poll is woken. It returns once there is an
+// update, the poll's time is up, or ctx ends.
 func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
-	updates, leave, err := q.service.Watcher.Subscribe(ctx, q.by.NodeID)
+	updates, unsubscribe, err := q.service.Watcher.Subscribe(ctx, q.by.NodeID)
 	if err != nil {
 		return api.LinkResponse{}, err
 	}
-	defer leave()
+	defer unsubscribe()
 	wait := linkWait + rand.N(10*time.Second)
 	if q.request.Shared.Error != "" {
 		wait = sharedRetryWait
@@ -113,10 +135,15 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 	ends, timeout := time.Now().Add(wait), time.NewTimer(wait)
 	defer timeout.Stop()
 	addressAdded := q.service.replicas.AddressAdded()
-	for ended := false; ; {
+
+	ended := false
+	for {
 		a, hasUpdate, err := q.checkInTurn(ctx, ends)
-		if err != nil || hasUpdate || ended || ctx.Err() != nil {
+		if err != nil {
 			return a, err
+		}
+		if hasUpdate || ended || ctx.Err() != nil {
+			return a, nil
 		}
 		var recheck <-chan time.Time
 		if q.missedTurn {
@@ -124,17 +151,21 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		} else if q.rebootWaits {
 			recheck = time.After(waitingRebootInterval)
 		}
+
+		// Wait for a reason to check again. A new DNS zone or list of peers wakes every poll of the fleet,
+		// so that case is answered from memory if possible.
 		for waiting := true; waiting; {
 			waiting = false
 			select {
 			case <-q.sharedOutdated:
-				if len(a.Commands) > 0 || a.Patch != nil { // they may be done by now
-					break
+				if len(a.Commands) > 0 || a.Patch != nil {
+					break // check again, because the commands in a may have been completed meanwhile
 				}
-				if a.Shared = q.sharedUpdates(); len(a.Shared) > 0 {
-					return a, nil // the agent polls again at once for anything else
+				a.Shared = q.sharedUpdates()
+				if len(a.Shared) > 0 {
+					return a, nil // the agent's next poll fetches any other updates
 				}
-				waiting = true
+				waiting = true // the change does not concern this node
 			case <-updates:
 			case <-recheck:
 			case <-timeout.C:
@@ -155,24 +186,26 @@ type Poll struct {
 	request api.LinkPoll
 	handle  *presence.Poll
 
-	wasChecked     bool            // so the request may no longer say what the agent is doing
+	wasChecked     bool            // Check has run before, so request may no longer say what the agent is doing
 	rebootWaits    bool            // the last Check withheld a drained reboot
 	sharedOutdated <-chan struct{} // closed once a shared set has changed since the last Check
-	missedTurn     bool            // the last checkInTurn checked nothing
+	missedTurn     bool            // the last checkInTurn got no turn in the queue, and so did not call Check
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
 // returns the node, the last plan lists it in Probes, or a shared set has a new version.
 func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
-	if err := p.CheckCapability(); err != nil { // the node does not count as connected, so nothing relies on it
+	// Refuse an agent that is too old before its node counts as connected, so that nothing relies on the node.
+	if err := p.CheckCapability(); err != nil {
 		return nil, err
 	}
 	if p.Load != nil {
 		load := *p.Load
-		load.ObservedAt, p.Load = s.Now().UTC(), &load
+		load.ObservedAt = s.Now().UTC()
+		p.Load = &load
 	}
-	skew := api.ClockSkew(p.Time, s.Now()) // before any wait for the database
+	skew := api.ClockSkew(p.Time, s.Now()) // measured first, so that waiting for the database adds no error
 	generation, refusal, err := s.checkPollGeneration(ctx, by, p)
 	if err != nil {
 		return nil, err
@@ -182,7 +215,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err != nil {
 		return nil, err
 	}
-	if refusal != nil { // the node still counts as connected
+	if refusal != nil { // returned only after trackPoll, so that the node still counts as connected
 		handle.End()
 		return nil, refusal
 	}
@@ -193,7 +226,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 // not, the poll may keep waiting. The response repeats commands that were already
 // delivered, in case the agent missed them.
 func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, err error) {
-	if err := q.saveAnswer(ctx); err != nil {
+	if err := q.saveProbeAnswer(ctx); err != nil {
 		return a, false, err
 	}
 	n, err := q.service.PendingUpdates(ctx, q.by.NodeID, q.request.CurrentGeneration)
@@ -208,17 +241,21 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	q.wasChecked = true
 	if n.Rebooting {
-		if rebooted, err := q.completeReboot(ctx); err != nil {
+		rebooted, err := q.completeReboot(ctx)
+		if err != nil {
 			return a, false, err
-		} else if rebooted {
+		}
+		if rebooted {
 			return q.Check(ctx) // check again without the completed command
 		}
 	}
+
+	// Add whatever differs from the state that the agent described in its request.
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
 	if err := q.service.loadShared(ctx, n.Target); err != nil {
 		return a, false, err
 	}
-	q.shareAcknowledgement()
+	q.saveZoneVersionIfAwaited()
 	a.Shared = q.sharedUpdates()
 	a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
 	if n.BurnIn.ID != q.request.BurnIn {
@@ -233,99 +270,120 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.SSHKeys, err = q.changedSSHKeys(ctx); err != nil {
 		return a, false, err
 	}
-	if q.rebootWaits, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
+
+	if q.rebootWaits, err = q.mustWithholdReboot(ctx, n.Commands); err != nil {
 		return a, false, err
 	}
-	a.GiveUp = n.GiveUp
-	var undelivered []api.CommandKind
-	for _, o := range n.Commands {
-		if hasExpired(o, q.service.Now()) { // after an outage, a poll can come before the expiry
-			continue
-		}
-		kind := o.Kind
-		if kind == api.CommandPatchDrained && n.Declaration != nil { // after a restore, only that declaration drains the node again
-			continue
-		}
-		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
-			if n.Patch != nil && n.Patch.ID != q.request.Patching {
-				a.Patch = n.Patch
-			}
-			if o.DeliveredAt == nil {
-				undelivered = append(undelivered, kind)
-			}
-			continue
-		}
-		if kind == api.CommandRetire && o.DeliveredAt == nil {
-			if held, err := q.mustHoldRetire(ctx); err != nil {
-				return a, false, err
-			} else if held {
-				continue
-			}
-		}
-		if kind == api.CommandRebootDrained && q.rebootWaits {
-			continue
-		}
-		a.Commands = append(a.Commands, kind)
-		if o.DeliveredAt == nil {
-			undelivered = append(undelivered, kind)
-		}
+	undelivered, err := q.addCommands(ctx, &a, &n)
+	if err != nil {
+		return a, false, err
 	}
 	if len(undelivered) > 0 {
 		err = q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered)
 	}
+
+	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
 	unseen := a
 	if len(undelivered) == 0 && !q.request.Missed {
 		unseen.Commands, unseen.Patch = nil, nil
 	}
-	if a.Probe = q.handle.TakeProbeRequest(); a.Probe || len(a.Logs) > 0 {
-		a.NextSeconds = 1 // neither request may delay the next update
+	a.Probe = q.handle.TakeProbeRequest()
+	hasRequest := a.Probe || len(a.Logs) > 0
+	if hasRequest {
+		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update
 	}
-	return a, unseen.HasNews() || a.Probe || len(a.Logs) > 0, err
+	return a, unseen.HasNews() || hasRequest, err
 }
 
-// changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,
-// and otherwise nil.
+// addCommands adds to response a those commands in n that may be delivered now. It returns the kinds of
+// the added commands that have never been delivered before.
+func (q *Poll) addCommands(
+	ctx context.Context, a *api.LinkResponse, n *PendingUpdates,
+) (undelivered []api.CommandKind, _ error) {
+	a.GiveUp = n.GiveUp
+	for _, c := range n.Commands {
+		switch {
+		case hasExpired(c, q.service.Now()):
+			continue // after an outage of musterd, a poll can arrive before the expiry task has deleted the command
+		case c.Kind == api.CommandPatchDrained && n.Declaration != nil:
+			continue // after a restore, the node may not be drained until it has applied that declaration
+		case c.Kind == api.CommandRebootDrained && q.rebootWaits:
+			continue
+		case c.Kind == api.CommandRetire && c.DeliveredAt == nil:
+			withheld, err := q.mustWithholdRetire(ctx)
+			if err != nil {
+				return nil, err
+			}
+			if withheld {
+				continue
+			}
+		}
+		// A patch is delivered as its instruction, and not in the list of commands.
+		if c.Kind != api.CommandPatch && c.Kind != api.CommandPatchDrained {
+			a.Commands = append(a.Commands, c.Kind)
+		} else if n.Patch != nil && n.Patch.ID != q.request.Patching {
+			a.Patch = n.Patch
+		}
+		if c.DeliveredAt == nil {
+			undelivered = append(undelivered, c.Kind)
+		}
+	}
+	return undelivered, nil
+}
+
+// changedSSHKeys returns the boot policy's SSH keys if they differ from the node's. It returns nil if they
+// are the same, or if the node does not use the boot policy's keys.
 func (q *Poll) changedSSHKeys(ctx context.Context) (*[]string, error) {
 	if q.request.SSHKeysDigest == "" {
 		return nil, nil
 	}
 	p, err := q.service.netboot.BootPolicy(ctx)
-	if err != nil || api.SSHKeysDigest(api.AuthorizedKeys(p.SSHKeys)) == q.request.SSHKeysDigest {
+	if err != nil {
 		return nil, err
+	}
+	if api.SSHKeysDigest(api.AuthorizedKeys(p.SSHKeys)) == q.request.SSHKeysDigest {
+		return nil, nil
 	}
 	return new(append([]string{}, p.SSHKeys...)), nil // an empty list must not be encoded as null
 }
 
-// mustHoldReboot reports whether due has a drained reboot that must wait for a booter.
-// Booters answer from memory, so one that is behind would serve the node's old image.
-func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool, error) {
+// mustWithholdReboot reports whether due has a reboot after a drain that must not be delivered yet. That is
+// so if the node could not boot now, or if a booter has not received the node's latest boot record. Booters
+// answer from memory, so such a booter would serve the node's old image.
+func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (bool, error) {
 	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
 		return false, nil
 	}
-	// Much may have changed while the node was draining.
-	if err := q.service.netboot.CheckCanBoot(ctx, []string{q.by.NodeID}, "", false); api.IsCode(err, api.CodeConflict) {
+	// This was checked when the reboot was requested, but the result may have changed during the drain.
+	err := q.service.netboot.CheckCanBoot(ctx, []string{q.by.NodeID}, "", false)
+	if api.IsCode(err, api.CodeConflict) {
 		return true, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return false, err
 	}
 	since := q.service.Now().Add(-netboot.BooterSilence)
-	if since.Before(q.service.History.ServingSince()) { // running booters may not have reconnected yet
+	if since.Before(q.service.History.ServingSince()) {
+		// musterd has just started, so a silent booter may be running and not have reconnected yet.
 		since = time.Time{}
 	}
 	return q.service.hasStaleBooter(ctx, q.by.NodeID, since)
 }
 
-// endInterruptedPatch fails an installation that the agent is not running and will not receive again. It
-// would otherwise never end, and exclude other work for good.
+// endInterruptedPatch records a failure for an installation of updates that the agent is not running, and
+// will not receive again because the drain has ended. Otherwise the patch would stay open forever, and
+// block other work on the machine.
 func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error {
 	if !n.PatchWithheld || q.wasChecked {
 		return nil
 	}
-	if q.request.Busy || n.Patch.ID == q.request.Patching { // a keepalive does not name the instruction
+	if q.request.Busy || n.Patch.ID == q.request.Patching { // a busy poll does not say which patch is running
 		return nil
 	}
 	result := api.PatchResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}
-	return q.service.History.UnlessRecovering(ctx, func(ctx context.Context) error { return q.service.planning.As(q.by).LinkPatch(ctx, result) })
+	return q.service.History.UnlessRecovering(ctx, func(ctx context.Context) error {
+		return q.service.planning.As(q.by).LinkPatch(ctx, result)
+	})
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,
@@ -346,8 +404,11 @@ func (q *Poll) MarkBroken(ctx context.Context) error {
 // completeReboot completes the reboot command if the machine has rebooted, and reports
 // whether it has.
 func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
-	if rebooted, err = q.service.HasRebooted(ctx, q.by.NodeID, q.request.BootID); err != nil || !rebooted {
+	if rebooted, err = q.service.HasRebooted(ctx, q.by.NodeID, q.request.BootID); err != nil {
 		return false, err
+	}
+	if !rebooted {
+		return false, nil
 	}
 	return true, q.service.RecordReboot(ctx, q.service.Now(), q.by, q.request.BootID)
 }
@@ -365,10 +426,18 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 		return guest.Node, err == nil
 	}
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
-	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot or patch may now proceed
-	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
-	return id, isNode && (erasable || store.IsBurnInAction(e.Action) ||
-		e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == actionReadLogs || quiesced)
+	if !isNode {
+		return id, false
+	}
+	switch e.Action {
+	case store.ActionDeclare, store.ActionCommand, actionReadLogs:
+		return id, true
+	case store.ActionApproveErasure, string(lifecycle.ReleaseErasure):
+		return id, true
+	case string(lifecycle.Quiesced): // a reboot or patch that waited for the drain may now proceed
+		return id, true
+	}
+	return id, store.IsBurnInAction(e.Action)
 }
 
 // wakePolls wakes the polls of the nodes that the entries concern.
@@ -377,7 +446,7 @@ func (s *Service) wakePolls(_ context.Context, entries []api.AuditEntry) {
 		if id, wakes := NodeToWake(e); wakes {
 			s.Watcher.Wake(id)
 		}
-		if e.Subject == store.BootPolicySubject() { // it concerns every node
+		if e.Subject == store.BootPolicySubject() { // the boot policy's SSH keys concern every node
 			s.Watcher.WakeAll()
 		}
 	}

@@ -15,6 +15,7 @@ type generationCache struct {
 	issued map[string]int64
 }
 
+// covers reports whether the cache shows that the database has issued the generation to the node.
 func (g *generationCache) covers(nodeID string, generation int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -52,21 +53,21 @@ func (g *generationCache) clear() {
 	g.issued = nil
 }
 
-// checkPollGeneration returns the generation to record for a node whose agent polls, and
-// a refusal if the node must not receive anything now.
+// checkPollGeneration returns the generation to record for a node whose agent polls. refusal is the error
+// for the agent if it must not receive anything now, because recovery mode is on or its node is held.
 func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll api.LinkPoll) (generation int64, refusal, err error) {
 	reported := poll.CurrentGeneration
-	v, err := s.History.Recent(ctx)
+	recovery, err := s.History.Recent(ctx)
 	if err != nil {
 		return 0, nil, err
 	}
-	if v.Active {
+	if recovery.Active {
 		refusal = history.ErrRecovering()
 	}
 	if s.generations.covers(by.NodeID, reported) {
 		return reported, refusal, nil
 	}
-	h, err := s.CheckHold(ctx, s.Now(), by, poll, !v.Active)
+	h, err := s.CheckHold(ctx, s.Now(), by, poll, !recovery.Active)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -77,7 +78,8 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll a
 		return reported, refusal, nil
 	}
 	s.generations.remove(by.NodeID)
-	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; an admin must review it with muster admin recovery show", reported)
+	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; "+
+		"an admin must review it with muster admin recovery show", reported)
 	p.Type, p.RetryAfter = api.TypeHeld, history.RetrySeconds
 	if !h.Compared {
 		p.State = api.HeldUncompared

@@ -61,7 +61,7 @@ func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) 
 	if err := op.netboot.CheckCanBoot(ctx, r.NodeIDs, "", false); err != nil {
 		return impact, err
 	}
-	in, _, err := op.planning.ReadInput(ctx, true) // a fleet without modules can have quorums
+	in, _, err := op.planning.ReadInput(ctx, true) // even without modules, a reboot may affect a trust quorum
 	if err != nil {
 		return impact, err
 	}
@@ -89,7 +89,8 @@ func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.Co
 
 var setupImagesQuery = db.Define("images/of-all-machines", store.SelectSetupImages+` ORDER BY b.mac`)
 
-// checkNodeImages is checkNodeImage for many nodes, and loads only those that could fail it.
+// checkNodeImages calls checkNodeImage for many nodes. To save queries, it loads only the nodes whose assigned
+// image may lack an agent. If afterBoot is set, a node fails even if its agent is connected at present.
 func (s *Service) checkNodeImages(ctx context.Context, nodeIDs []string, operation string, afterBoot bool) error {
 	suspects, err := db.Load(ctx, s.Snapshot, "finding the nodes whose image has no agent", func(r *db.ReadTx) (map[string]bool, error) {
 		images, err := store.FindInitrdOnlyImages(r, setupImagesQuery)

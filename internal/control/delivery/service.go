@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service serves the agents that are connected to one replica of musterd. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	secrets  *secrets.Service
@@ -53,14 +53,15 @@ func New(
 		Core: c, secrets: secrets, replicas: replicas, auth: auth, keys: keys, netboot: netboot,
 		quorums: quorums, planning: planning, grants: grants, power: power, nodes: nodes,
 	}
-	s.outageAfter, s.flaps = cmp.Or(outageAfter, DefaultOutageAfter), newFlapTracker()
+	s.outageAfter = cmp.Or(outageAfter, DefaultOutageAfter)
+	s.flaps = newFlapTracker()
 	s.History.OnChange(s.generations.clear)
 	s.shared = newSharedCache(c.Metrics)
 	s.Watcher.Observe(s.wakePolls)
 	s.Watcher.Observe(s.followTarget)
 	s.Tasks.Add(task.Task{
 		Name: "contacts", Interval: presence.FlushInterval, Run: s.flushContacts,
-		DuringRecovery: true, // the review shows which nodes are connected
+		DuringRecovery: true, // an admin's review of the recovery shows which nodes are connected
 		Failure:        "cannot save last-seen times and agents' connection states; will retry",
 	})
 	return s

@@ -7,7 +7,7 @@ import (
 	"muster.internal/api"
 )
 
-// CheckInTurnForTest is Check in the fleet's queue, for a poll that lasts until ends.
+// CheckInTurnForTest exposes checkInTurn to the tests of other packages.
 func (q *Poll) CheckInTurnForTest(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
 	return q.checkInTurn(ctx, ends)
 }
