@@ -22,7 +22,8 @@ import (
 )
 
 var (
-	addProviderQuery      = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	addProviderQuery = db.Define("providers/add", `
+INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	replaceProviderQuery  = db.Define("providers/replace", `UPDATE providers SET address = $2, sealed = $3, roles = $4 WHERE name = $1`)
 	setProviderRolesQuery = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
 	allProvidersQuery     = db.Define("providers/all", `SELECT name, kind, address, added_at, added_by, roles FROM providers ORDER BY name`)
@@ -38,19 +39,24 @@ WHERE name = $1`)
 INSERT INTO grants (name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error)
 VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
 	updateGrantQuery = db.Define("grants/set", `
-UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7, creations = $8, recheck_until = $9 WHERE name = $1`)
+UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6,
+ sealed = $7, creations = $8, recheck_until = $9
+WHERE name = $1`)
 	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.created_at, g.name`)
 	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
-	// Credentials (grants) of nodes that have left the fleet or whose
-	// registration is not approved.
+	// grantsToRevokeQuery selects the grants of nodes that have left the fleet, or whose registration is
+	// not approved.
 	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
-	grantsDueQuery       = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
-	grantsToRecheckQuery = db.Define("grants/to-recheck", grantColumns+` WHERE g.state = 'revoked' AND g.recheck_until IS NOT NULL AND (g.retry_at <= $1 OR g.retry_at > $2)`)
-	revokingGrantsQuery  = db.Define("grants/revoking", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND g.state <> 'wanted' ORDER BY g.retry_at`)
-	liveGrantsQuery      = db.Define("grants/live-at", grantColumns+` WHERE g.provider = $1 AND g.state = 'live'`)
-	keyOfNodeQuery       = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
+	grantsDueQuery = db.Define("grants/due", grantColumns+`
+WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
+	grantsToRecheckQuery = db.Define("grants/to-recheck", grantColumns+`
+WHERE g.state = 'revoked' AND g.recheck_until IS NOT NULL AND (g.retry_at <= $1 OR g.retry_at > $2)`)
+	revokingGrantsQuery = db.Define("grants/revoking", grantColumns+`
+WHERE g.state IN ('wanted', 'revoking') AND g.state <> 'wanted' ORDER BY g.retry_at`)
+	liveGrantsQuery = db.Define("grants/live-at", grantColumns+` WHERE g.provider = $1 AND g.state = 'live'`)
+	keyOfNodeQuery  = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
 )
 
 const grantColumns = `
@@ -72,17 +78,18 @@ const (
 // provider.
 type grantRow struct {
 	api.Grant
-	secret, provider []byte // encrypted
-	creations        int
-	recheckUntil     *int64
+	secret       []byte // the account's encrypted password; empty once the grant is revoked
+	providerURL  []byte // encrypted
+	creations    int    // the number of attempts to create the account that have begun
+	recheckUntil *int64 // until when a revocation is repeated, in Unix microseconds, or nil; see recheckPeriod
 }
 
 func providerOwner(name string) string { return "provider " + name }
 
 func grantOwner(name string) string { return "grant " + name }
 
-// providerFor returns the provider as it would be after n.
-func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err error) {
+// providerAfter validates the request n, and returns the provider as it would be after the request.
+func providerAfter(from db.Querier, n api.AddProviderRequest) (p api.Provider, err error) {
 	if err := n.Validate(); err != nil {
 		return p, err
 	}
@@ -99,13 +106,15 @@ func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err
 	case old == nil:
 		p = api.Provider{Name: n.Name, Kind: n.Kind}
 	case !n.Replace:
-		return p, api.Problemf(api.CodeConflict, "provider %s already exists, at %s; choose another name, or change its URL with --replace", n.Name, old.Address)
+		return p, api.Problemf(api.CodeConflict,
+			"provider %s already exists, at %s; choose another name, or change its URL with --replace", n.Name, old.Address)
 	case old.Kind != n.Kind:
 		return p, api.Invalid("kind", "provider %s is of kind %s, which cannot change", n.Name, old.Kind)
 	default:
 		p = *old
 	}
-	if p.Address = at.Address(); len(n.Roles) > 0 {
+	p.Address = at.Address()
+	if len(n.Roles) > 0 {
 		p.Roles = sortedRoles(n.Roles)
 	}
 	return p, nil
@@ -115,7 +124,7 @@ func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err
 // provider would offer and the accounts of its live grants.
 func (s *Service) previewProvider(ctx context.Context, n api.AddProviderRequest) (roles, accounts []string, err error) {
 	err = s.Snapshot(ctx, "reading a provider", func(r *db.ReadTx) error {
-		p, err := providerFor(r, n)
+		p, err := providerAfter(r, n)
 		if err != nil {
 			return err
 		}
@@ -140,10 +149,11 @@ func (op Operations) AddProvider(ctx context.Context, n api.AddProviderRequest) 
 	return op.SaveProvider(ctx, op.Now(), op.by, n)
 }
 
-// SaveProvider stores a provider and, encrypted, the credential for creating accounts there.
+// SaveProvider adds or replaces a provider. Its URL contains the credential for creating accounts, and is
+// stored encrypted.
 func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
 	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) (err error) {
-		if p, err = providerFor(t, n); err != nil {
+		if p, err = providerAfter(t, n); err != nil {
 			return err
 		}
 		sealed, err := t.Seal([]byte(n.URL), providerOwner(n.Name))
@@ -152,7 +162,8 @@ func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller
 		}
 		detail := db.Detail{"kind": p.Kind, "address": p.Address, "roles": p.Roles}
 		if n.Replace {
-			detail["replace"], err = true, s.replaceProvider(t, p, n.URL, sealed)
+			detail["replace"] = true
+			err = s.replaceProvider(t, p, n.URL, sealed)
 		} else {
 			p.AddedAt, p.AddedBy = t.Now, by.String()
 			_, err = t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, t.Now, p.AddedBy, encodeRoles(p.Roles))
@@ -166,20 +177,26 @@ func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller
 	return p, err
 }
 
-// replaceProvider stores a provider's new URL, and sends it to the nodes whose values it changes.
+// replaceProvider stores a provider's new URL. If the URL changes the values that nodes receive, such as
+// the host name, the nodes with a live grant get a new declaration.
 func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, sealed []byte) error {
 	live, err := findGrants(t, liveGrantsQuery, p.Name)
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(replaceProviderQuery, p.Name, p.Address, sealed, encodeRoles(p.Roles)); err != nil || len(live) == 0 {
+	if err := t.UpdateOne(replaceProviderQuery, p.Name, p.Address, sealed, encodeRoles(p.Roles)); err != nil {
 		return err
+	}
+	if len(live) == 0 {
+		return nil
 	}
 	at, err := provider.Parse(p.Kind, url)
 	if err != nil {
 		return err
 	}
-	if old, err := s.locationOf(&live[0]); err == nil && maps.Equal(old.Values(provider.Role{}), at.Values(provider.Role{})) {
+	// The grants were read before the update, so they have the old URL. If that is unreadable, assume a change.
+	old, err := s.locationOf(&live[0])
+	if err == nil && maps.Equal(old.Values(provider.Role{}), at.Values(provider.Role{})) {
 		return nil
 	}
 	for _, g := range live {
@@ -190,19 +207,20 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 	return nil
 }
 
-// providerWithURL returns a provider and its URL, which has its credential.
+// providerWithURL returns a provider and its decrypted URL, which contains muster's credential.
 func (s *Service) providerWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
 	var sealed []byte
 	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
 		_, err := r.Get(providerByNameQuery, []any{name}, &sealed, db.Fields(&p))
 		return err
 	})
-	if err == nil && sealed == nil {
-		err = api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+	if err != nil {
+		return p, "", err
 	}
-	if err == nil {
-		url, err = s.unseal(sealed, providerOwner(name))
+	if sealed == nil {
+		return p, "", api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
 	}
+	url, err = s.unseal(sealed, providerOwner(name))
 	return p, url, err
 }
 
@@ -215,7 +233,7 @@ func (s *Service) unseal(sealed []byte, owner string) (string, error) {
 }
 
 func (s *Service) locationOf(g *grantRow) (provider.Location, error) {
-	url, err := s.unseal(g.provider, providerOwner(g.Provider))
+	url, err := s.unseal(g.providerURL, providerOwner(g.Provider))
 	if err != nil {
 		return nil, err
 	}
@@ -234,8 +252,9 @@ func (op Operations) SetProviderRoles(ctx context.Context, name string, r api.Pr
 	if err != nil {
 		return p, err
 	}
-	// Roles can be withdrawn while the provider is down.
-	if added := slices.DeleteFunc(slices.Clone(r.Roles), func(role string) bool { return slices.Contains(p.Roles, role) }); len(added) > 0 {
+	// Only added roles are checked at the provider, so that roles can be withdrawn while it is down.
+	added := slices.DeleteFunc(slices.Clone(r.Roles), func(role string) bool { return slices.Contains(p.Roles, role) })
+	if len(added) > 0 {
 		if err := op.checkProvider(ctx, p.Kind, url, added, nil); err != nil {
 			return api.Provider{}, api.Invalid("roles", "cannot use provider %s: %v", name, err)
 		}
@@ -267,10 +286,14 @@ func (s *Service) SaveProviderRoles(ctx context.Context, now time.Time, by api.C
 // RemoveProviderRoles stops offering roles at a provider, and reports whether it offered any of them.
 func RemoveProviderRoles(t *store.Tx, name string, roles []string) (bool, error) {
 	p, err := findProvider(t, name)
-	if err != nil || p == nil {
+	if err != nil {
 		return false, err
 	}
-	return setProviderRoles(t, *p, slices.DeleteFunc(slices.Clone(p.Roles), func(r string) bool { return slices.Contains(roles, r) }))
+	if p == nil {
+		return false, nil
+	}
+	remaining := slices.DeleteFunc(slices.Clone(p.Roles), func(r string) bool { return slices.Contains(roles, r) })
+	return setProviderRoles(t, *p, remaining)
 }
 
 func setProviderRoles(t *store.Tx, p api.Provider, roles []string) (changed bool, err error) {
@@ -289,7 +312,7 @@ func sortedRoles(roles []string) []string {
 }
 
 func encodeRoles(roles []string) string {
-	text, _ := json.Marshal(append([]string{}, roles...)) // strings only
+	text, _ := json.Marshal(append([]string{}, roles...)) // cannot fail; no roles must become [], not null
 	return string(text)
 }
 
@@ -298,7 +321,8 @@ func checkRoleOffered(p api.Provider, role string) error {
 	if slices.Contains(p.Roles, role) {
 		return nil
 	}
-	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster secret provider ls, or ask an admin to run muster secret provider set-roles", role, p.Name)
+	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; "+
+		"see muster secret provider ls, or ask an admin to run muster secret provider set-roles", role, p.Name)
 }
 
 func findProvider(from db.Querier, name string) (*api.Provider, error) {
@@ -329,7 +353,8 @@ func (op Operations) RemoveProvider(ctx context.Context, name string) error {
 			return err
 		}
 		if active > 0 {
-			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(active, "grant is active", "grants are active"), name)
+			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish",
+				api.Count(active, "grant is active", "grants are active"), name)
 		}
 		if _, err := t.Exec(dropRevokedQuery, name); err != nil {
 			return err
@@ -372,10 +397,12 @@ func (op Operations) GrantNode(ctx context.Context, nodeID string, n api.CreateG
 			return err
 		}
 		if active != nil {
-			if g = active.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
+			g = active.Grant
+			if g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
 				return nil // the same grant already exists
 			}
-			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
+			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; "+
+				"revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
 			p.State = string(g.State)
 			return p
 		}
@@ -388,15 +415,28 @@ func (op Operations) GrantNode(ctx context.Context, nodeID string, n api.CreateG
 	return g, err
 }
 
+// createGrant stores a pending grant with a random account name and password. A background task creates the
+// account at the provider.
 func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
 	random, err := t.Store.RandomBytes(32)
 	if err != nil {
 		return g, err
 	}
 	encoding := base32.StdEncoding.WithPadding(base32.NoPadding)
-	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(encoding.EncodeToString(random[:8])), MemberOf: memberOf,
-		State: api.GrantPending, CreatedAt: t.Now, CreatedBy: t.Caller.String(), ChangedAt: t.Now, RetryAt: &t.Now}
+	account := "muster_" + strings.ToLower(encoding.EncodeToString(random[:8]))
 	password := encoding.EncodeToString(random[8:])
+	g = api.Grant{
+		NodeID:    nodeID,
+		Provider:  at.Name,
+		Kind:      at.Kind,
+		Name:      account,
+		MemberOf:  memberOf,
+		State:     api.GrantPending,
+		CreatedAt: t.Now,
+		CreatedBy: t.Caller.String(),
+		ChangedAt: t.Now,
+		RetryAt:   &t.Now,
+	}
 	sealed, err := t.Seal([]byte(password), grantOwner(g.Name))
 	if err != nil {
 		return g, err
@@ -410,7 +450,7 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 
 func findGrants(from db.Querier, q *db.Query, args ...any) ([]grantRow, error) {
 	return db.Collect(from, q, args, func(scan db.Scan) (g grantRow, err error) {
-		err = scan(&g.secret, &g.provider, &g.creations, &g.recheckUntil, db.Fields(&g.Grant))
+		err = scan(&g.secret, &g.providerURL, &g.creations, &g.recheckUntil, db.Fields(&g.Grant))
 		if g.State != api.GrantPending && g.State != api.GrantRevoking {
 			g.RetryAt = nil
 		}
@@ -460,8 +500,8 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
-// RevokeGrant starts revoking a node's credential. It is idempotent. Only the revocation of a live
-// credential has impacts to confirm, because no placement works with any other.
+// RevokeGrant starts revoking a node's credential. It is idempotent. The caller must confirm the impact
+// on placements only if the credential is live, because placements cannot be using one in another state.
 func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfRevoke, Nodes: []string{nodeID}, Provider: provider})
 	in, _, err := op.planning.ReadInput(ctx, false)
@@ -497,7 +537,9 @@ func startRevocation(t *store.Tx, g *grantRow) (api.Grant, error) {
 	if g.State == api.GrantRevoking {
 		return g.Grant, nil
 	}
-	g.State, g.ChangedAt, g.Attempts, g.Error, g.RetryAt = api.GrantRevoking, t.Now, 0, "", &t.Now
+	g.State, g.ChangedAt = api.GrantRevoking, t.Now
+	g.Attempts, g.Error = 0, ""
+	g.RetryAt = &t.Now
 	if err := setGrant(t, g); err != nil {
 		return g.Grant, err
 	}
@@ -510,7 +552,8 @@ func setGrant(t *store.Tx, g *grantRow) error {
 	if g.RetryAt != nil {
 		retryAt = *g.RetryAt
 	}
-	secret := append([]byte{}, g.secret...) // SQLite reads an empty value as nil, which is NULL
+	// SQLite returns an empty value as a nil slice, which would be written back as NULL.
+	secret := append([]byte{}, g.secret...)
 	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), g.ChangedAt, g.Attempts, retryAt, g.Error, secret, g.creations, g.recheckUntil)
 	return err
 }
@@ -523,7 +566,8 @@ func (s *Service) AddGrants(from db.Querier, nodeID string, d *resource.Declarat
 		return err
 	}
 	for _, g := range all {
-		if g.State != api.GrantLive || len(g.secret) == 0 { // a recovery cannot restore the secret
+		// A live grant lacks its secret if it was rebuilt during a recovery, which cannot restore secrets.
+		if g.State != api.GrantLive || len(g.secret) == 0 {
 			continue
 		}
 		secret, err := s.unseal(g.secret, grantOwner(g.Name))
@@ -559,22 +603,31 @@ func (s *Service) openProvider(kind api.ProviderKind, url string) (provider.Prov
 	return provider.New(kind, url, s.sender)
 }
 
-// checkProvider returns an error unless the credential in url can grant roles. If there are
-// accounts, one of them must exist: at another server, every revocation would seem to succeed.
+// checkProvider returns an error unless the credential in url can grant roles. accounts names the provider's
+// live grants. If there are any, at least one must exist at url. Otherwise url probably leads to another
+// server, where every revocation would seem to succeed while the real accounts remain.
 func (s *Service) checkProvider(ctx context.Context, kind api.ProviderKind, url string, roles, accounts []string) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()
 	p, err := s.openProvider(kind, url)
-	if err == nil {
-		err = p.Check(ctx, roles)
-	}
-	if err != nil || len(accounts) == 0 {
+	if err != nil {
 		return err
 	}
+	if err := p.Check(ctx, roles); err != nil {
+		return err
+	}
+	if len(accounts) == 0 {
+		return nil
+	}
 	for _, name := range accounts[:min(len(accounts), maxSampledGrants)] {
-		if exists, err := p.Exists(ctx, name); err != nil || exists {
+		exists, err := p.Exists(ctx, name)
+		if err != nil {
 			return err
 		}
+		if exists {
+			return nil
+		}
 	}
-	return fmt.Errorf("this server lacks the accounts of its live grants, such as %s; for another server, add a provider with another name", accounts[0])
+	return fmt.Errorf("this server lacks the accounts of its live grants, such as %s; "+
+		"for another server, add a provider with another name", accounts[0])
 }

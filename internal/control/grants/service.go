@@ -1,5 +1,5 @@
-// Package grants gives nodes their own accounts at providers, and revokes them. Package provider has the
-// drivers.
+// Package grants gives nodes their own accounts at providers, such as PostgreSQL servers, and revokes them.
+// A grant is the record of one such account. Package provider has the drivers.
 package grants
 
 import (
@@ -20,7 +20,7 @@ type Config struct {
 	Allow    []netip.Prefix // see egress.NewSender
 }
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages providers and grants on one replica of musterd. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg      Config
@@ -36,7 +36,7 @@ func New(c *core.Core, cfg Config, planning *planning.Service) *Service {
 	s.OnStop(s.sender.Close)
 	s.Tasks.Add(task.Task{
 		Name: "grant-eligibility", Interval: task.Tick, Run: s.AtNow(s.RevokeIneligibleGrants),
-		DuringRecovery: true, // the status shows the revocations that wait for its end
+		DuringRecovery: true, // so that the status shows the revocations that wait for recovery mode to end
 		Failure:        "cannot find the credentials (grants) to revoke; will retry",
 	})
 	s.Tasks.Add(task.Task{

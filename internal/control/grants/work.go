@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	// GrantTimeout limits one attempt to create or revoke an account. Other replicas leave a
-	// creation alone for as long.
+	// GrantTimeout limits one attempt to create or revoke an account. Once a replica has begun a
+	// creation, the other replicas do not start another attempt for this long.
 	GrantTimeout = 25 * time.Second
 
 	grantRetryDelay    = time.Second
 	maxGrantRetryDelay = time.Minute
-	// recheckPeriod is how long a request that got no response is assumed to be under way. It
-	// could create an account after its revocation, so the revocation is repeated meanwhile.
+	// recheckPeriod is how long a provider might still carry out a creation that got no response. That could
+	// create the account after it was revoked, so a revocation is repeated during this period.
 	recheckPeriod = time.Hour
 )
 
@@ -51,9 +51,11 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 			}
 			for _, g := range all {
 				w := GrantWork{Grant: g.Grant, Creations: g.creations}
-				w.Secret, err = s.unseal(g.secret, grantOwner(g.Name))
-				if w.URL, w.Err = s.unseal(g.provider, providerOwner(g.Provider)); g.State == api.GrantPending { // revocation works without the secret
-					w.Err = cmp.Or(w.Err, err)
+				w.URL, w.Err = s.unseal(g.providerURL, providerOwner(g.Provider))
+				var secretErr error
+				w.Secret, secretErr = s.unseal(g.secret, grantOwner(g.Name))
+				if g.State == api.GrantPending { // a revocation works without the account's secret
+					w.Err = cmp.Or(w.Err, secretErr)
 				}
 				due = append(due, w)
 			}
@@ -87,27 +89,33 @@ func findPendingGrant(from db.Querier, w GrantWork) (*grantRow, error) {
 		return nil, api.Problemf(api.CodeConflict, "account %s no longer needs to be created", w.Name)
 	}
 	p, err := findProvider(from, w.Provider)
-	if err != nil || p == nil {
-		return nil, cmp.Or[error](err, api.Problemf(api.CodeConflict, "provider %s was removed", w.Provider))
+	if err != nil {
+		return nil, err
+	}
+	if p == nil {
+		return nil, api.Problemf(api.CodeConflict, "provider %s was removed", w.Provider)
 	}
 	return &all[0], checkRoleOffered(*p, w.MemberOf)
 }
 
 // BeginGrantCreation records that an attempt to create w's account begins, and increments
-// w.Creations. From then on an account of that name is muster's.
+// w.Creations. From then on muster regards an account of that name as its own, and may change or delete it.
 func (s *Service) BeginGrantCreation(ctx context.Context, now time.Time, w *GrantWork) error {
 	err := s.Write(ctx, "beginning to create a credential", now, api.SystemCaller, func(t *store.Tx) error {
 		g, err := findPendingGrant(t, *w)
 		if err != nil {
 			return err
 		}
-		g.creations, g.RetryAt, g.recheckUntil = g.creations+1, new(t.Now.Add(GrantTimeout)), new(db.Micros(t.Now.Add(recheckPeriod)))
+		g.creations++
+		g.RetryAt = new(t.Now.Add(GrantTimeout))
+		g.recheckUntil = new(db.Micros(t.Now.Add(recheckPeriod)))
 		return setGrant(t, g)
 	})
-	if err == nil {
-		w.Creations++
+	if err != nil {
+		return err
 	}
-	return err
+	w.Creations++
+	return nil
 }
 
 // CheckGrantPending returns an error if the attempt w must not continue.
@@ -125,17 +133,23 @@ func (s *Service) RevokeIneligibleGrants(ctx context.Context, now time.Time) err
 		grants, err := findGrants(r, grantsToRevokeQuery)
 		found = len(grants) > 0
 		return err
-	}); err != nil || !found {
+	}); err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	return s.Write(ctx, "revoking grants", now, api.SystemCaller, func(t *store.Tx) error {
 		grants, err := findGrants(t, grantsToRevokeQuery)
+		if err != nil {
+			return err
+		}
 		for i := range grants {
-			if err == nil {
-				_, err = startRevocation(t, &grants[i])
+			if _, err := startRevocation(t, &grants[i]); err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
 }
 
@@ -145,8 +159,11 @@ func (s *Service) RevokeIneligibleGrants(ctx context.Context, now time.Time) err
 func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantWork, failure error) error {
 	return s.Write(ctx, "recording the result of creating or revoking a credential", now, api.SystemCaller, func(t *store.Tx) error {
 		all, err := findGrants(t, grantByNameQuery, w.Name)
-		if err != nil || len(all) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(all) == 0 {
+			return nil // the grant was deleted in the meantime
 		}
 		g := &all[0]
 		switch {
@@ -157,6 +174,7 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 		case failure != nil:
 			return recordGrantFailure(t, g, failure)
 		}
+
 		action := actionGrantRevoked
 		if g.State == api.GrantRevoking {
 			g.State, g.secret = api.GrantRevoked, []byte{}
@@ -165,11 +183,13 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 			if g.secret, err = t.Seal([]byte(w.Secret), grantOwner(g.Name)); err != nil {
 				return err
 			}
-			if g.creations == 1 { // every request got its response
+			if g.creations == 1 {
+				// The only attempt succeeded, so no unanswered request can create the account again later.
 				g.recheckUntil = nil
 			}
 		}
-		g.ChangedAt, g.Attempts, g.Error, g.RetryAt = t.Now, 0, "", nil
+		g.ChangedAt, g.RetryAt = t.Now, nil
+		g.Attempts, g.Error = 0, ""
 		if err := setGrant(t, g); err != nil {
 			return err
 		}
@@ -180,42 +200,54 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 	})
 }
 
+// recordGrantFailure schedules the next attempt for g. Only the first failure in a row is audited.
 func recordGrantFailure(t *store.Tx, g *grantRow, failure error) error {
-	g.Attempts, g.Error = g.Attempts+1, failure.Error()
+	g.Attempts++
+	g.Error = failure.Error()
 	g.RetryAt = new(t.Now.Add(backoff.Delay(grantRetryDelay, maxGrantRetryDelay, g.Attempts)))
-	if err := setGrant(t, g); err != nil || g.Attempts > 1 {
+	if err := setGrant(t, g); err != nil {
 		return err
 	}
-	_, err := t.Audit(actionGrantFailed, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name, "state": g.State, "error": g.Error})
+	if g.Attempts > 1 {
+		return nil
+	}
+	detail := db.Detail{"provider": g.Provider, "role": g.Name, "state": g.State, "error": g.Error}
+	_, err := t.Audit(actionGrantFailed, store.NodeSubject(g.NodeID), detail)
 	return err
 }
 
-// scheduleRecheck decides when the revocation of a revoked grant is repeated, after w ended.
+// scheduleRecheck decides whether and when to repeat the revocation of g, which is already revoked. w is
+// the attempt that has just ended, and failure is its error. See recheckPeriod for the reason.
 func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error {
 	switch {
-	case w.State == api.GrantPending && w.Creations > 0: // this creation may have come last
-		g.RetryAt, g.recheckUntil = &t.Now, new(db.Micros(t.Now.Add(recheckPeriod)))
+	case w.State == api.GrantPending && w.Creations > 0:
+		// The attempt was a creation, which may have reached the provider after the revocation.
+		g.RetryAt = &t.Now
+		g.recheckUntil = new(db.Micros(t.Now.Add(recheckPeriod)))
 	case w.State != api.GrantRevoked || g.recheckUntil == nil:
 		return nil
 	case failure == nil && db.Micros(t.Now) > *g.recheckUntil:
 		g.recheckUntil = nil
 	default:
-		g.RetryAt = new(t.Now.Add(min(max(t.Now.Sub(g.ChangedAt), grantRetryDelay), maxGrantRetryDelay)))
+		// The pause grows with the time since the revocation.
+		pause := min(max(t.Now.Sub(g.ChangedAt), grantRetryDelay), maxGrantRetryDelay)
+		g.RetryAt = new(t.Now.Add(pause))
 	}
 	return setGrant(t, g)
 }
 
-// grantBatchTime is how long a worker continues with grants before they are read again.
+// grantBatchTime is how long a worker spends on one batch. The rest of the batch is then read again from
+// the database, because it may be outdated.
 const grantBatchTime = 5 * time.Second
 
-// A grantQueue has one worker at a time. A provider that hangs therefore delays no other, and
-// a creation never delays a revocation.
+// A grantQueue identifies the grants that one worker processes in sequence. There is a queue for each provider
+// and state, so a provider that hangs delays no other provider, and a creation never delays a revocation.
 type grantQueue struct {
 	provider string
 	state    api.GrantState
 }
 
-// findBatches returns the grants that are due. Several replicas may work on them at once.
+// findBatches returns the grants that are due, by queue. Several replicas may work on them at once.
 func (s *Service) findBatches(ctx context.Context) (map[grantQueue][]GrantWork, error) {
 	due, err := s.GrantsDue(ctx, s.Now())
 	batches := map[grantQueue][]GrantWork{}
@@ -234,7 +266,8 @@ func (s *Service) processGrants(ctx context.Context, _ grantQueue, batch []Grant
 			return
 		}
 		if err := s.RecordGrantResult(ctx, s.Now(), w, failure); err != nil {
-			s.Log.Warn("cannot record the result of creating or revoking a credential; will retry", "provider", w.Provider, "role", w.Name, "error", err)
+			s.Log.Warn("cannot record the result of creating or revoking a credential; will retry",
+				"provider", w.Provider, "role", w.Name, "error", err)
 		}
 		if time.Since(start) > grantBatchTime {
 			return
@@ -242,7 +275,7 @@ func (s *Service) processGrants(ctx context.Context, _ grantQueue, batch []Grant
 	}
 }
 
-// processGrant makes one attempt, and updates w's attempt number and secret.
+// processGrant makes one attempt to create or revoke w's account. A creation updates w.Creations and w.Secret.
 func (s *Service) processGrant(ctx context.Context, w *GrantWork) error {
 	if w.State != api.GrantPending && w.Creations == 0 {
 		return nil // muster never created the account
@@ -261,10 +294,13 @@ func (s *Service) processGrant(ctx context.Context, w *GrantWork) error {
 		return p.Revoke(ctx, r)
 	}
 	if w.Creations == 0 {
-		if exists, err := p.Exists(ctx, w.Name); err != nil {
+		exists, err := p.Exists(ctx, w.Name)
+		if err != nil {
 			return err
-		} else if exists {
-			return fmt.Errorf("account %s exists, and muster did not create it; revoke this grant, which leaves the account alone, and grant again", w.Name)
+		}
+		if exists {
+			return fmt.Errorf("account %s exists, and muster did not create it; "+
+				"revoke this grant, which leaves the account alone, and grant again", w.Name)
 		}
 	}
 	if err := s.BeginGrantCreation(ctx, s.Now(), w); err != nil {

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Audit actions of a confirmation.
+// Audit actions for the confirmation of a BMC, in which an admin gives muster its address and password.
 const (
 	actionConfirmBMC        = "confirm_bmc"
 	actionAcceptBMCIdentity = "accept_bmc_identity"
@@ -32,24 +32,28 @@ func (p powerTarget) bmcIdentity() (id BMCIdentity, err error) {
 	}
 	if m := p.registered; m != nil {
 		if slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.AssignedUUID == m.UUID }) {
-			return BMCIdentity{Serial: m.Registration.Serial}, nil // its BMC knows only the firmware's UUID
+			// muster assigned the machine's UUID, so the BMC does not know it.
+			return BMCIdentity{Serial: m.Registration.Serial}, nil
 		}
 		return BMCIdentity{m.UUID, m.Registration.Serial}, nil
 	}
 	if p.expected.Serial == "" {
-		return id, api.Problemf(api.CodeConflict, "cannot confirm a BMC for machine %s: without a serial number, muster cannot check that the BMC is its own; import the serial number, or wait until the machine has booted", p.name)
+		return id, api.Problemf(api.CodeConflict, "cannot confirm a BMC for machine %s: "+
+			"without a serial number, muster cannot check that the BMC is its own; "+
+			"import the serial number, or wait until the machine has booted", p.name)
 	}
 	return BMCIdentity{Serial: p.expected.Serial}, nil
 }
 
 // BMCIdentity returns the identity that a machine's BMC must prove, or a conflict if the
-// machine cannot have one.
+// machine cannot have a BMC.
 func (s *Service) BMCIdentity(ctx context.Context, machine string) (id BMCIdentity, err error) {
 	err = s.Snapshot(ctx, "reading a machine's identity", func(r *db.ReadTx) error {
 		p, err := findPowerTarget(r, machine)
-		if err == nil {
-			id, err = p.bmcIdentity()
+		if err != nil {
+			return err
 		}
+		id, err = p.bmcIdentity()
 		return err
 	})
 	return id, err
@@ -60,7 +64,7 @@ type VerifiedBMC struct {
 	api.ConfirmBMCRequest
 	Identity BMCIdentity
 	bmc.Dialect
-	// ReportedUUID and ReportedSerial are what the BMC reported, unless that is nothing or a placeholder.
+	// ReportedUUID and ReportedSerial are what the BMC reported. A placeholder is replaced by "".
 	ReportedUUID, ReportedSerial string
 	ClockSkew                    time.Duration
 	PowerObservation
@@ -72,8 +76,10 @@ type VerifiedBMC struct {
 func bmcOwner(id string) string { return "bmc " + id }
 
 // SaveVerifiedBMC stores a machine's BMC in place of any other. A pending operation is dropped,
-// because it was meant for the old one.
-func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC) (out api.MachinePower, err error) {
+// because it was meant for the old BMC.
+func (s *Service) SaveVerifiedBMC(
+	ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC,
+) (out api.MachinePower, err error) {
 	id, err := s.NewUUID(now.UnixMilli())
 	if err != nil {
 		return out, err
@@ -83,50 +89,40 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if identity, err := p.bmcIdentity(); err != nil {
+		identity, err := p.bmcIdentity()
+		if err != nil {
 			return err
-		} else if identity != v.Identity {
+		}
+		if identity != v.Identity {
 			return api.Problemf(api.CodeConflict, "cannot confirm the BMC of machine %s: the machine's identity changed meanwhile; try again", p.name)
 		}
-		b := &store.BMC{ID: id, State: v.State, ObservedAt: v.At, DueAt: t.Now.Add(powerPollInterval), LeasedUntil: t.Now, BMC: api.BMC{
-			Protocol: v.Protocol, Address: v.Address, Username: v.Username, Fingerprint: v.Fingerprint, CipherSuite: v.CipherSuite, AllowCipherSuite3: v.AllowCipherSuite3,
-			SystemPath: v.SystemPath, Sessions: v.Sessions, AcceptedIdentity: v.AcceptIdentity,
-			UUID: v.Identity.UUID, Serial: v.Identity.Serial, ConfirmedAt: t.Now, ConfirmedBy: by.String()}}
 		if v.AcceptIdentity != "" {
 			if err := p.acceptIdentity(t, v); err != nil {
 				return err
 			}
 		}
-		if v.ClockSkew.Abs() >= api.MinBMCClockSkew {
-			b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
-		}
+
+		b := v.newRecord(id, t.Now, by)
 		if p.registered == nil {
 			// Anyone can read a serial number from the chassis, so the machine that later claims this
 			// BMC must also have the UUID that the BMC reported.
 			b.ExpectedID, b.UUID = p.id, v.ReportedUUID
 		} else {
 			b.ServerUUID = p.id
-			// Otherwise the machine could escape fencing by registering in another way.
+			// Store the ownership explicitly. Otherwise the machine could become shared by registering in
+			// another way, and so escape fencing.
 			if _, err := t.Exec(PutOwnershipQuery, p.id, string(api.FleetOwned)); err != nil {
 				return err
 			}
 		}
-		var logCursor string // is kept, so that events that were acknowledged do not return
-		if old := p.bmc; old != nil {
-			if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
-				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster machine power status shows the result", p.name)
-			}
-			if !isSameSystem(old.BMC, b.BMC) {
-				// A restore repeats a removal. Otherwise it would bring back a binding to the wrong server.
-				err = t.RemoveBMC(old, "an operator confirmed another one")
-			} else if _, err = t.Get(logCursorQuery, []any{old.ID}, &logCursor); err == nil {
-				err = t.DeleteBMC(old)
-			}
-			if err != nil {
+		var logCursor string
+		if p.bmc != nil {
+			if logCursor, err = p.removeReplacedBMC(t, b); err != nil {
 				return err
 			}
-			b.ExpectedID = old.ExpectedID
+			b.ExpectedID = p.bmc.ExpectedID
 		}
+
 		if b.Sealed, err = t.SealJSON(v.ConfirmBMCRequest, bmcOwner(id)); err != nil {
 			return err
 		}
@@ -148,19 +144,72 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 	return out, err
 }
 
-// isSameSystem reports whether two confirmations for one machine are known to be of the same hardware. An accepted
-// identity need not be unique, so its address counts too.
-func isSameSystem(a, b api.BMC) bool {
-	return strings.EqualFold(a.Serial, b.Serial) && a.AcceptedIdentity == b.AcceptedIdentity &&
-		(a.AcceptedIdentity == "" || a.Address == b.Address)
+// newRecord returns the record to store for v, without its machine and its password.
+func (v VerifiedBMC) newRecord(id string, now time.Time, by api.Caller) *store.BMC {
+	b := &store.BMC{
+		ID:          id,
+		State:       v.State,
+		ObservedAt:  v.At,
+		DueAt:       now.Add(powerPollInterval),
+		LeasedUntil: now,
+		BMC: api.BMC{
+			Protocol:          v.Protocol,
+			Address:           v.Address,
+			Username:          v.Username,
+			Fingerprint:       v.Fingerprint,
+			CipherSuite:       v.CipherSuite,
+			AllowCipherSuite3: v.AllowCipherSuite3,
+			SystemPath:        v.SystemPath,
+			Sessions:          v.Sessions,
+			AcceptedIdentity:  v.AcceptIdentity,
+			UUID:              v.Identity.UUID,
+			Serial:            v.Identity.Serial,
+			ConfirmedAt:       now,
+			ConfirmedBy:       by.String(),
+		},
+	}
+	if v.ClockSkew.Abs() >= api.MinBMCClockSkew {
+		b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
+	}
+	return b
 }
 
-// acceptIdentity audits that an admin vouches for a BMC. It refuses one that is evidently another machine's.
+// removeReplacedBMC removes the machine's current BMC, which next replaces. If both are the same hardware, it
+// returns how far the event log was read, so that acknowledged events are not reported again.
+func (p powerTarget) removeReplacedBMC(t *store.Tx, next *store.BMC) (logCursor string, _ error) {
+	old := p.bmc
+	if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
+		return "", api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; "+
+			"try again when muster machine power status shows the result", p.name)
+	}
+	if !isSameSystem(old.BMC, next.BMC) {
+		// Unlike DeleteBMC, RemoveBMC is repeated after a restore, which would otherwise bind the machine to
+		// the wrong server again.
+		return "", t.RemoveBMC(old, "an operator confirmed another one")
+	}
+	if _, err := t.Get(logCursorQuery, []any{old.ID}, &logCursor); err != nil {
+		return "", err
+	}
+	return logCursor, t.DeleteBMC(old)
+}
+
+// isSameSystem reports whether two BMC records of one machine are known to describe the same hardware. An
+// identity that an admin accepted need not be unique, so in that case the addresses must be equal too.
+func isSameSystem(a, b api.BMC) bool {
+	if !strings.EqualFold(a.Serial, b.Serial) || a.AcceptedIdentity != b.AcceptedIdentity {
+		return false
+	}
+	return a.AcceptedIdentity == "" || a.Address == b.Address
+}
+
+// acceptIdentity audits that an admin has accepted the identity that a BMC reports as the machine's. It
+// returns a conflict if the BMC evidently belongs to another machine.
 func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 	owner, err := p.findOtherOwner(t, v)
 	if err != nil {
 		return err
-	} else if owner != "" {
+	}
+	if owner != "" {
 		return api.Problemf(api.CodeConflict, "cannot accept identity %s for machine %s: that BMC is machine %s's; "+
 			"check the address, or remove that machine or its BMC first", v.AcceptIdentity, p.name, owner)
 	}
@@ -171,8 +220,9 @@ func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 	return err
 }
 
-// findOtherOwner returns the ID of another machine that has v's system as its BMC, or the UUID or serial
-// number that v reported. The nodes of one board may share their serial number.
+// findOtherOwner returns the ID of a machine other than p to which the BMC v evidently belongs, or "". That is
+// a machine whose confirmed BMC is the same system, or which has the UUID or serial number that v reported.
+// A serial number that p also has is ignored, because the machines in one chassis may share it.
 func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, error) {
 	all, err := store.FindBMCs(from, store.AllBMCsQuery)
 	if err != nil {
@@ -181,10 +231,12 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 	for _, b := range all {
 		isOwn := b.MachineID() == p.id || p.expected != nil && b.ExpectedID == p.expected.ID
 		sameSystem := b.Address == v.Address && b.SystemPath == v.SystemPath
-		if !isOwn && (sameSystem || v.ReportedUUID != "" && api.SameUUID(b.UUID, v.ReportedUUID)) {
+		sameUUID := v.ReportedUUID != "" && api.SameUUID(b.UUID, v.ReportedUUID)
+		if !isOwn && (sameSystem || sameUUID) {
 			return b.MachineID(), nil
 		}
 	}
+
 	var claimants []string
 	if v.ReportedSerial != "" && !strings.EqualFold(v.ReportedSerial, v.Identity.Serial) {
 		evidence := []any{"serial", strings.ToLower(v.ReportedSerial)}
@@ -196,9 +248,12 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 		claimants = append(claimants, v.ReportedUUID, api.SwapUUID(v.ReportedUUID))
 	}
 	for _, uuid := range claimants {
-		if m, err := store.FindMachine(from, uuid); err != nil {
+		m, err := store.FindMachine(from, uuid)
+		if err != nil {
 			return "", err
-		} else if m.UUID != p.id && m.StoredState != lifecycle.NoRegistration { // it is found in either byte order
+		}
+		// Compare m.UUID and not uuid, because FindMachine also finds a machine by its byte-swapped UUID.
+		if m.UUID != p.id && m.StoredState != lifecycle.NoRegistration {
 			return m.UUID, nil
 		}
 	}
@@ -220,13 +275,21 @@ func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
 // that it may be sent to.
 func (s *Service) bmcCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
 	plain, err := s.Vault.Open(b.Sealed, bmcOwner(b.ID))
-	if err != nil || json.Unmarshal(plain, &r) != nil {
-		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster machine bmc confirm %s again", b.MachineID())
+	if err != nil {
+		return r, undecryptableError(b)
+	}
+	if err := json.Unmarshal(plain, &r); err != nil {
+		return r, undecryptableError(b)
 	}
 	return r, nil
 }
 
-// These are shorter than the client's timeouts, so that the caller learns the cause.
+func undecryptableError(b *store.BMC) error {
+	return fmt.Errorf("cannot decrypt the BMC's password with this master key; "+
+		"run muster machine bmc confirm %s again", b.MachineID())
+}
+
+// These timeouts are shorter than the API client's, so that the operator receives the cause of a failure.
 const (
 	probeBMCTimeout   = 25 * time.Second
 	confirmBMCTimeout = api.LongTimeout - time.Minute
@@ -248,7 +311,7 @@ func (s *Service) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCC
 
 // normalizeBMC validates r, and gives its fingerprint the canonical form.
 func normalizeBMC(r *api.ConfirmBMCRequest) error {
-	fingerprint, notFingerprint := api.ParseFingerprint(r.Fingerprint)
+	fingerprint, fingerprintErr := api.ParseFingerprint(r.Fingerprint)
 	isLine := func(s string) bool { return s != "" && len(s) <= 256 && api.Printable(s) }
 	switch redfish := r.Protocol == api.BMCRedfish; {
 	case !redfish && r.Protocol != api.BMCIPMI:
@@ -259,7 +322,7 @@ func normalizeBMC(r *api.ConfirmBMCRequest) error {
 		return api.Invalid("password", "must be one line of 1 to 256 bytes")
 	case r.AcceptIdentity != "" && (len(r.AcceptIdentity) > 1024 || !api.Printable(r.AcceptIdentity)):
 		return api.Invalid("accept_identity", "must be one of the values that the BMC's refusal lists")
-	case redfish && notFingerprint != nil:
+	case redfish && fingerprintErr != nil:
 		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
 	case !redfish && r.Fingerprint != "":
 		return api.Invalid("fingerprint", "applies only to redfish; IPMI has no certificate")
@@ -276,42 +339,52 @@ func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.Confi
 	if v.Identity, err = op.BMCIdentity(ctx, machine); err != nil {
 		return out, err
 	}
-	if api.IsDryRun(ctx) { // it never sends the password
+	if api.IsDryRun(ctx) { // a dry run checks only the address, and never sends the password
 		if _, err := op.resolveBMC(ctx, r.Address); err != nil {
 			return out, bmcProblem(err)
 		}
 		return out, api.ErrDryRun
 	}
-	old, err := db.Load(ctx, op.Snapshot, "reading a machine's BMC", func(from *db.ReadTx) (powerTarget, error) { return findPowerTarget(from, machine) })
+	old, err := db.Load(ctx, op.Snapshot, "reading a machine's BMC", func(from *db.ReadTx) (powerTarget, error) {
+		return findPowerTarget(from, machine)
+	})
 	if err != nil {
 		return out, err
 	}
 	if old.bmc != nil && old.bmc.Address == r.Address {
-		v.Sessions = old.bmc.Sessions // finding that out again would take an attempt
+		// Finding out again that the BMC needs sessions would cost a refused login.
+		v.Sessions = old.bmc.Sessions
 	}
+
 	for {
 		if err := op.verifyBMC(ctx, &v); err != nil {
 			return out, bmcProblem(err)
 		}
-		if out, err = op.SaveVerifiedBMC(ctx, op.Now(), op.by, machine, v); !api.IsCode(err, api.CodeConflict) {
+		out, err = op.SaveVerifiedBMC(ctx, op.Now(), op.by, machine, v)
+		if !api.IsCode(err, api.CodeConflict) {
 			return out, err
 		}
-		// An imported machine that boots meanwhile gains a UUID, which the BMC must then prove too.
+		// An imported machine that has booted meanwhile has gained a UUID, which the BMC must prove too. That is
+		// the only conflict after which the verification is repeated.
 		current, readErr := op.BMCIdentity(ctx, machine)
-		if readErr != nil || v.Identity.UUID != "" || current.UUID == "" {
+		if readErr != nil {
+			return out, err
+		}
+		if v.Identity.UUID != "" || current.UUID == "" {
 			return out, err
 		}
 		v.Identity = current
 	}
 }
 
-// verifyBMC logs in to a BMC that is not stored yet, and completes v.
+// verifyBMC logs in to a BMC that is not stored yet, and fills in the fields of v that the BMC reports.
 func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
 	defer cancel()
 	logins := new(loginRecord)
-	controller, err := s.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), logins, bmc.Endpoint{Dialect: bmc.Dialect{Sessions: v.Sessions}})
-	if errors.Is(err, bmc.ErrCredentials) && logins.sent {
+	endpoint := bmc.Endpoint{Dialect: bmc.Dialect{Sessions: v.Sessions}}
+	controller, err := s.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), logins, endpoint)
+	if errors.Is(err, bmc.ErrCredentials) && logins.answered {
 		return fmt.Errorf("%w (%s)", err, logins.describeAttemptsLeft())
 	}
 	if err != nil {
@@ -320,7 +393,8 @@ func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
 	defer controller.Close()
 	v.account = logins.account
 	info := controller.Info()
-	v.Dialect, v.ReportedUUID, v.ReportedSerial = info.Dialect, info.UniqueUUID(), inventory.RealSerial(info.Serial)
+	v.Dialect = info.Dialect
+	v.ReportedUUID, v.ReportedSerial = info.UniqueUUID(), inventory.RealSerial(info.Serial)
 	if clock := controller.Clock(ctx); !clock.IsZero() {
 		v.ClockSkew = clock.Sub(s.Now())
 	}

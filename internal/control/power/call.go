@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// withTimeToSave returns a context that ends five seconds after ctx. A result is then saved during a
-// shutdown too, and is not lost at other times only because the database is slow.
+// withTimeToSave returns a context that ends five seconds after ctx. A result can then still be
+// saved while musterd shuts down, and at other times no fixed timeout loses it when the database is slow.
 func withTimeToSave(ctx context.Context) (context.Context, context.CancelFunc) {
 	saving, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := safego.OnDone(ctx, func() { safego.After(5*time.Second, cancel) })
@@ -30,16 +30,17 @@ func withTimeToSave(ctx context.Context) (context.Context, context.CancelFunc) {
 const lastReadingTimeout = 30 * time.Second
 
 // callDueBMCs polls BMCs and carries out power actions. Each leased BMC gets its own goroutine, so
-// one that hangs holds up nothing but itself.
+// a BMC that hangs delays no other.
 func (s *Service) callDueBMCs(ctx context.Context) error {
 	leases, err := s.LeaseBMCs(ctx, s.Now(), s.MarkConnected)
 	for _, l := range leases {
 		s.Tasks.Spawn(func() { s.useBMCLease(ctx, l) })
 	}
-	return errors.Join(err, s.stopPollsInTheWay(ctx))
+	return errors.Join(err, s.stopConflictingPolls(ctx))
 }
 
-// A heldLease is a lease that is renewed while it is in use. Each renewal replaces it.
+// A heldLease shares a lease between the goroutine that calls the BMC and the one that renews the lease.
+// Each renewal replaces current, because a lease is identified by its expiry time.
 type heldLease struct {
 	mu      sync.Mutex
 	current BMCLease
@@ -52,7 +53,8 @@ func (h *heldLease) use(f func(*BMCLease) error) error {
 	return safego.Call(func() error { return f(&h.current) })
 }
 
-// renewBMCLease renews h until ctx ends. If it cannot, it calls onLost before the lease expires.
+// renewBMCLease renews h until ctx ends. It calls onLost if the lease was lost, or if renewals have failed
+// for so long that the lease is about to expire.
 func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()) {
 	const interval, safeTerm = BMCLeaseTerm / 4, BMCLeaseTerm * 3 / 4
 	expiry := safego.After(safeTerm, onLost)
@@ -74,7 +76,7 @@ func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()
 	}
 }
 
-// useBMCLease makes the calls of l, renewing it meanwhile, and saves their result.
+// useBMCLease carries out the poll or operation of lease l, renews the lease meanwhile, and saves the result.
 func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
@@ -91,6 +93,7 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	interrupted := callCtx.Err() != nil
 	stop()
 	renewal.Wait()
+
 	l = h.current
 	saveCtx, cancel := withTimeToSave(ctx)
 	defer cancel()
@@ -104,7 +107,8 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 		err = s.ReleaseBMC(saveCtx, s.Now(), l, seen, describeBMCError(failure))
 	}
 	if err != nil {
-		s.Log.Warn("cannot save the result of a call to a BMC; the call is repeated when its lease expires", "machine", l.MachineID(), "error", err)
+		s.Log.Warn("cannot save the result of a call to a BMC; the call is repeated when its lease expires",
+			"machine", l.MachineID(), "error", err)
 	}
 }
 
@@ -123,7 +127,8 @@ func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerO
 	}
 	controller, err := s.connectBMC(ctx, l.BMC, use)
 	if err != nil {
-		if l.Run != nil && !l.Run.OffAt.IsZero() { // another replica began the cycle
+		if l.Run != nil && !l.Run.OffAt.IsZero() {
+			// An earlier attempt at this power cycle has already switched the machine off.
 			err = fmt.Errorf("%w: %w", errLeftOff, err)
 		}
 		return PowerObservation{State: api.PowerUnknown, At: s.Now()}, err
@@ -133,14 +138,15 @@ func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerO
 		return s.observePower(ctx, controller)
 	}
 	failure := s.runPowerAction(ctx, controller, l, h)
-	// The action has read back its own effect, so its result does not wait long for this.
+	// The action has already read back its effect, so this last reading gets little time, and may fail.
 	ctx, cancel = context.WithTimeout(ctx, lastReadingTimeout)
 	defer cancel()
 	seen, _ := s.observePower(ctx, controller)
 	return seen, failure
 }
 
-// observePower takes the time first, so that the evidence is never older than it claims.
+// observePower reads the power state. It records the time before the read, so that the state is never older
+// than its timestamp says.
 func (s *Service) observePower(ctx context.Context, controller bmc.Controller) (seen PowerObservation, err error) {
 	seen.At = s.Now()
 	seen.State, err = controller.Power(ctx)
@@ -182,7 +188,8 @@ func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l B
 		})
 		if err != nil {
 			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster machine power on %s", err, l.MachineID())
-		} else if !proceed {
+		}
+		if !proceed {
 			return errors.New("the machine was left off, because the cycle was canceled")
 		}
 	}

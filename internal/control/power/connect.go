@@ -13,7 +13,7 @@ import (
 )
 
 // resolveBMC returns address with its host replaced by an IP address that musterd may call.
-// The drivers get no name, so a later DNS answer cannot bypass the check.
+// The drivers receive only that address, so a later DNS answer cannot bypass the check of --bmc-allow.
 func (s *Service) resolveBMC(ctx context.Context, address string) (string, error) {
 	host, port, err := api.SplitBMCAddress(address)
 	if err != nil {
@@ -31,22 +31,30 @@ func (s *Service) resolveBMC(ctx context.Context, address string) (string, error
 	return net.JoinHostPort(ip.String(), port), nil
 }
 
-// dialBMC logs in to a BMC and checks its identity. Every connection begins here, so every login is counted.
-func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, logins *loginRecord, e bmc.Endpoint) (bmc.Controller, error) {
+// dialBMC logs in to a BMC and checks its identity. It completes logins and e from the address and
+// credentials in r. Every connection to a BMC begins here, so every refused login is counted.
+func (s *Service) dialBMC(
+	ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, logins *loginRecord, e bmc.Endpoint,
+) (bmc.Controller, error) {
 	address, err := s.resolveBMC(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
-	logins.s, logins.account = s, accountNames(r.Username, address, r.Address)
-	e.Protocol, e.Address, e.Username, e.Password, e.Fingerprint = r.Protocol, address, r.Username, r.Password, r.Fingerprint
-	e.AllowCipherSuite3, e.AcceptedIdentity = r.AllowCipherSuite3, r.AcceptIdentity
-	e.Logins, e.Confirmed = logins, logins.bmc != nil
+	logins.s = s
+	logins.account = accountNames(r.Username, address, r.Address)
+	e.Protocol, e.Address = r.Protocol, address
+	e.Username, e.Password = r.Username, r.Password
+	e.Fingerprint = r.Fingerprint
+	e.AllowCipherSuite3 = r.AllowCipherSuite3
+	e.AcceptedIdentity = r.AcceptIdentity
+	e.Logins = logins
+	e.Confirmed = logins.bmc != nil
 	return bmc.Connect(ctx, e, id)
 }
 
 // A bmcUse says what a connection is for. The zero value is for an action or a console.
 type bmcUse struct {
-	isPoll     bool // or a health check
+	isPoll     bool // for a poll of the power state, or a health check
 	isFence    bool
 	legacyBoot bool // matters only to SetNextBoot
 	beforeRead func(context.Context)
@@ -67,7 +75,7 @@ func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc
 	})
 }
 
-// bmcProblem turns the failure of a call to a BMC into an error for the operator. It is not
+// bmcProblem turns the failure of a call to a BMC into an error for the operator. Its code is not
 // CodeUnavailable, because a client would retry that and could lock the BMC's account.
 func bmcProblem(err error) error {
 	if errors.As(err, new(*api.Problem)) {
@@ -80,7 +88,8 @@ func bmcProblem(err error) error {
 	return p
 }
 
-// describeBMCError returns one printable line. It may quote the BMC, which is untrusted.
+// describeBMCError returns err as one printable line of limited length, because err may quote untrusted
+// text from the BMC.
 func describeBMCError(err error) string {
 	return fmt.Sprintf("%.800s", api.OneLine(err.Error()))
 }

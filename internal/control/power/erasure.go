@@ -7,7 +7,8 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// checkBootersKnowErasure refuses to power on an expunged machine for its erasure while a booter could start its node.
+// checkBootersKnowErasure refuses to power on an expunged machine for its erasure until all its booters know
+// of the erasure. A booter that is behind could boot the machine as the expunged node again.
 func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction) error {
 	if !p.erasing || !action.PowersOn() || p.registered.Tombstone == nil {
 		return nil
@@ -27,8 +28,9 @@ func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction)
 	return nil
 }
 
-// applyPowerToErasure records an operator's action that was carried out on a machine whose erasure is due.
-// The BMC keeps only its latest operation, so it cannot tell who wants the machine off.
+// applyPowerToErasure records, on a machine's due erasure, whether an operator has switched the machine off or
+// on again. o is the operation that was just carried out. The BMC's record cannot serve for this, because it
+// keeps only the latest operation.
 func applyPowerToErasure(t *store.Tx, uuid string, o *api.PowerOperation) error {
 	switchesPower := o.Action.PowersOn() || o.Action.CutsPower()
 	if !switchesPower || o.RequestedBy == api.SystemCaller.String() {
@@ -63,8 +65,8 @@ func FindBootersBehind(s *store.Store, from db.Querier, x *store.MachineErasure)
 	return names, err
 }
 
-// wasOnToErase reports whether the machine's erasure ended so recently that it explains why the
-// machine was seen on.
+// wasOnToErase reports whether the machine's erasure ended so recently that the last reading of its power
+// may date from the erasure, when the machine was meant to be on.
 func wasOnToErase(t *store.Tx, uuid string) (bool, error) {
 	n, err := store.FindNode(t, uuid)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 // ActionExpungedSeenOn is the audit action for an expunged machine that was switched on again.
 const ActionExpungedSeenOn = "expunged_seen_on"
 
-// A failed power-off is retried after half the time since the expunge, within these bounds.
+// The pause before a failed power-off is retried is half the time from the expunge to the failure, but stays
+// within these bounds.
 const (
 	MinFenceRetry = time.Minute
 	MaxFenceRetry = maxPowerBackoff
@@ -28,15 +29,16 @@ SELECT server_uuid FROM tombstones UNION SELECT server_uuid FROM nodes WHERE fen
 UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, seq = $6 WHERE node_id = $1 AND fence = 'pending'`)
 )
 
-// fenceWork is what the fencing of one machine needs now.
+// fenceWork says what must be done now to fence one machine, which means making sure that an expunged node
+// no longer runs on it.
 type fenceWork struct {
 	seenOff  []api.Node // unfenced nodes of the machine, which has been seen off since their expunge
-	powerOff bool
-	returned bool // the machine is on although it was powered off or fenced
+	powerOff bool       // a power-off must be requested
+	returned bool       // the machine is on although it was powered off or fenced
 }
 
-// EnforceFences fences the nodes whose machines have been seen off, and has expunged machines
-// powered off until they are readmitted.
+// EnforceFences marks expunged nodes as fenced once their BMCs have reported the power as off. It also keeps
+// expunged machines powered off until they are readmitted.
 func (s *Service) EnforceFences(ctx context.Context, now time.Time) error {
 	var due []string
 	err := s.Snapshot(ctx, "looking for machines to fence", func(r *db.ReadTx) error {
@@ -57,7 +59,10 @@ func (s *Service) EnforceFences(ctx context.Context, now time.Time) error {
 		return nil
 	})
 	for _, uuid := range due {
-		err = errors.Join(err, s.Write(ctx, "fencing a machine", now, api.SystemCaller, func(t *store.Tx) error { return enforceFence(t, uuid) }))
+		writeErr := s.Write(ctx, "fencing a machine", now, api.SystemCaller, func(t *store.Tx) error {
+			return enforceFence(t, uuid)
+		})
+		err = errors.Join(err, writeErr)
 	}
 	return err
 }
@@ -76,9 +81,11 @@ func enforceFence(t *store.Tx, uuid string) error {
 			return err
 		}
 	}
-	if erased, err := wasOnToErase(t, uuid); err != nil {
+	erased, err := wasOnToErase(t, uuid)
+	if err != nil {
 		return err
-	} else if w.returned && !erased {
+	}
+	if w.returned && !erased {
 		if _, err := t.Audit(ActionExpungedSeenOn, store.RegistrationSubject(uuid), db.Detail{"observed_at": b.ObservedAt}); err != nil {
 			return err
 		}
@@ -89,7 +96,7 @@ func enforceFence(t *store.Tx, uuid string) error {
 	return nil
 }
 
-// findFenceWork decides what to do about the machine of b, which may be nil.
+// findFenceWork decides what to do about the machine whose BMC is b. b may be nil.
 func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, err error) {
 	if !b.Controllable() {
 		return w, nil
@@ -97,30 +104,44 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	unfenced := false
 	if err := from.Each(unfencedNodesQuery, []any{b.ServerUUID}, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
+		if err != nil {
+			return err
+		}
 		unfenced = true
-		if err == nil && b.OffSince(n.Fence.Since, now) {
+		if b.OffSince(n.Fence.Since, now) {
 			w.seenOff = append(w.seenOff, n)
 		}
-		return err
+		return nil
 	}); err != nil {
 		return w, err
 	}
-	if erasing, err := store.IsErasureDue(from, b.ServerUUID); err != nil || erasing && !unfenced {
+
+	erasing, err := store.IsErasureDue(from, b.ServerUUID)
+	if err != nil {
 		return w, err
+	}
+	if erasing && !unfenced {
+		return w, nil // the machine may run, to erase its disks
 	}
 	tombstone, err := store.FindTombstone(from, b.ServerUUID)
-	if err != nil || tombstone == nil || b.OffSince(tombstone.At, now) {
+	if err != nil {
 		return w, err
 	}
+	if tombstone == nil || b.OffSince(tombstone.At, now) {
+		return w, nil // the machine is not expunged, or is known to be off
+	}
+
 	o, on := b.Operation, b.StateAt(now) == api.PowerOn
 	switch {
-	case o == nil || o.Action != api.PowerActionOff || !o.Force || o.StartAt.Before(tombstone.At):
+	case !isForcedPowerOff(o) || o.StartAt.Before(tombstone.At):
 		// No power-off has been requested since the expunge.
-		w.powerOff, w.returned = true, on && !unfenced && b.ObservedAt.After(tombstone.At)
+		w.powerOff = true
+		w.returned = on && !unfenced && b.ObservedAt.After(tombstone.At)
 	case o.IsPending(): // wait for its result
 	case o.Outcome == api.PowerSucceeded:
 		w.powerOff, w.returned = on, on
-	default: // It failed. Once the node is fenced, it is retried only if the machine is seen on.
+	default:
+		// The power-off failed. Once the node is fenced, it is retried only if the machine is seen on.
 		delay := min(max(o.FinishedAt.Sub(tombstone.At)/2, MinFenceRetry), MaxFenceRetry)
 		if on && b.ObservedAt.After(o.FinishedAt) {
 			delay = MinFenceRetry
@@ -133,7 +154,7 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 // actionFence is the audit action that records the evidence of a fence.
 const actionFence = "fence"
 
-// Fence records evidence that an expunged node has stopped, unless it already has some.
+// Fence records evidence that an expunged node has stopped, unless the node is already fenced.
 func Fence(t *store.Tx, n api.Node, evidence api.FenceEvidence, reason string) error {
 	if !n.Unfenced() {
 		return nil

@@ -17,15 +17,16 @@ import (
 const (
 	// HealthInterval is how often a BMC is asked for its machine's health, sensors and event log.
 	HealthInterval = 5 * time.Minute
-	// healthTimeout is shorter, so that two checks of one BMC never overlap. It is also the term of a check's lease.
+	// healthTimeout limits one check, and is also the term of its lease. It is shorter than HealthInterval, so
+	// that two checks of one BMC never overlap.
 	healthTimeout = 4 * time.Minute
 
-	// BIOS settings and firmware versions are read as part of a check.
+	// A check also reads the BIOS settings and firmware versions, but only at these intervals.
 	inventoryInterval      = 6 * time.Hour
 	inventoryRetryInterval = time.Hour
 
-	// 10,000 BMCs need 34 checks a second. These limits of one replica leave room for 15 seconds
-	// each, and for catching up after an outage.
+	// 10,000 BMCs need 34 checks a second. These limits apply to each replica. They allow each check to
+	// take 15 seconds, and leave room for catching up after an outage.
 	maxChecksPerTick = 100
 	maxRunningChecks = 512
 )
@@ -40,7 +41,8 @@ AND leased_until <= $1 ORDER BY check_due_at LIMIT $2`)
 	logCursorQuery = db.Define("bmcs/log-cursor", `SELECT log_cursor FROM bmcs WHERE bmc_id = $1`)
 )
 
-// A HealthCheck is one replica's turn to read a BMC. Its lease is a poll's, so no operation waits for it.
+// A HealthCheck is one replica's claim to read the health of a BMC's machine. Its lease is marked as that of
+// a poll, so a power operation takes the BMC over without waiting for the check.
 type HealthCheck struct {
 	BMCLease
 	logCursor      string
@@ -56,8 +58,9 @@ func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, er
 	})
 }
 
-// nextCheck returns when a BMC is due after a check that starts now. Each has its own phase, so
-// BMCs that were confirmed together, or were overdue after an outage, spread out again.
+// nextCheck returns when a BMC is due again after a check that starts now. That is the BMC's first slot after
+// the check has timed out. The slots are HealthInterval apart, with an offset derived from the BMC's ID, so
+// BMCs that were confirmed together, or were all overdue after an outage, spread out again.
 func nextCheck(bmcID string, now time.Time) time.Time {
 	hash := fnv.New32a()
 	hash.Write([]byte(bmcID))
@@ -65,15 +68,18 @@ func nextCheck(bmcID string, now time.Time) time.Time {
 	return now.Add(healthTimeout - phase).Truncate(HealthInterval).Add(HealthInterval + phase)
 }
 
-// ClaimHealthChecks returns at most limit checks that are due, and schedules the next ones. If the replica
-// crashes, they are left out, and their leases expire.
+// ClaimHealthChecks returns at most limit checks that are due, and schedules each BMC's next check. If the
+// replica crashes, the claimed checks are skipped, and their leases expire.
 func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit int) (checks []HealthCheck, err error) {
 	var due []HealthCheck
 	if err := s.Read(ctx, "looking for BMCs to check", func(r *db.ReadTx) (err error) {
 		due, err = findDueChecks(r, now, min(limit, 1))
 		return err
-	}); err != nil || len(due) == 0 {
+	}); err != nil {
 		return nil, err
+	}
+	if len(due) == 0 {
+		return nil, nil
 	}
 	err = s.Write(ctx, "claiming checks of BMCs", now, api.SystemCaller, func(t *store.Tx) (err error) {
 		checks = nil
@@ -88,9 +94,10 @@ func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit in
 			c.BMC = found[0]
 			next := nextCheck(c.ID, t.Now)
 			if c.Operation.IsPending() {
-				next = t.Now.Add(powerPollInterval)
+				next = t.Now.Add(powerPollInterval) // postpone the check until after the power operation
 			} else if c.Controllable() {
-				c.LeasedUntil, c.Polling = t.Now.Add(healthTimeout).Truncate(time.Microsecond), true
+				c.LeasedUntil = t.Now.Add(healthTimeout).Truncate(time.Microsecond)
+				c.Polling = true
 				if err := t.PutBMC(c.BMC); err != nil {
 					return err
 				}
@@ -123,13 +130,16 @@ func (s *Service) checkDueBMCs(ctx context.Context) error {
 	return err
 }
 
+// runHealthCheck reads and saves a machine's health, and then gives up the check's lease.
 func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error) {
 	defer func() {
 		ctx, cancel := withTimeToSave(ctx)
 		defer cancel()
-		err = cmp.Or(err, s.AbandonBMC(ctx, s.Now(), c.BMCLease))
+		abandonErr := s.AbandonBMC(ctx, s.Now(), c.BMCLease)
+		err = cmp.Or(err, abandonErr)
 	}()
-	// A BMC that fails its power polls is left to them. Dead BMCs then take up no check's place.
+	// Do not call a BMC whose polls of the power state keep failing. Otherwise dead BMCs would use up
+	// maxRunningChecks while their checks time out.
 	if c.Failures > 1 {
 		health := bmc.Unchecked(c.logCursor, c.Error)
 		health.Findings = []condition.Finding{{
@@ -147,19 +157,20 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error)
 	if panicked := safego.Do(func() { health, found = s.readHealth(calls, c) }); panicked != nil {
 		health = bmc.Unchecked(c.logCursor, panicked.Error())
 	}
-	if calls.Err() != nil { // it gave way to an operation, which says nothing about the BMC
-		return nil
+	if calls.Err() != nil {
+		return nil // a power operation or a shutdown interrupted the check, so its failures are not the BMC's
 	}
 	return s.saveHealthCheck(ctx, c, health, found)
 }
 
-// readHealth also returns the inventory if that is due.
+// readHealth connects to the BMC and reads its machine's health. The inventory is nil unless it was due.
 func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *bmc.Inventory) {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
 	var controller bmc.Controller
 	polledAt := c.ObservedAt
-	poll := func(ctx context.Context) { // in place of those that wait for the lease
+	// The check's lease blocks the regular polls of the power state, so the check makes them itself.
+	poll := func(ctx context.Context) {
 		if controller != nil && s.Now().Sub(polledAt) >= powerPollInterval {
 			polledAt = s.Now()
 			s.pollDuringCheck(ctx, controller, c.BMCLease)
@@ -178,7 +189,8 @@ func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *b
 	return health, &found
 }
 
-// pollDuringCheck saves the power state. It leaves a failure to the next poll, which finds it again.
+// pollDuringCheck reads and saves the power state. It ignores a failure, because the next regular poll will
+// record that if it persists.
 func (s *Service) pollDuringCheck(ctx context.Context, controller bmc.Controller, l BMCLease) {
 	ctx, cancel := context.WithTimeout(ctx, lastReadingTimeout)
 	defer cancel()
@@ -190,7 +202,8 @@ func (s *Service) pollDuringCheck(ctx context.Context, controller bmc.Controller
 	}
 }
 
-// saveHealthCheck writes only if there is news. found may be nil.
+// saveHealthCheck stores the result of a check. found is the inventory, or nil if that was not read. If
+// nothing has changed, saveHealthCheck starts no write transaction.
 func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc.Health, found *bmc.Inventory) error {
 	now := s.Now()
 	if found == nil && health.LogCursor == c.logCursor {
@@ -198,17 +211,25 @@ func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc
 		if err := s.Read(ctx, "reading a machine's conditions", func(r *db.ReadTx) (err error) {
 			differ, err = store.ConditionsDiffer(r, c.ServerUUID, health.Report, now)
 			return err
-		}); err != nil || !differ {
+		}); err != nil {
 			return err
+		}
+		if !differ {
+			return nil
 		}
 	}
 	return s.Write(ctx, "saving a machine's health", now, api.SystemCaller, func(t *store.Tx) error {
-		if b, err := store.FindBMC(t, c.ServerUUID); err != nil || !b.Controllable() || b.ID != c.ID {
-			return err // it was removed or replaced meanwhile
+		b, err := store.FindBMC(t, c.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if !b.Controllable() || b.ID != c.ID {
+			return nil // the BMC was removed or replaced meanwhile
 		}
 		inventoryDue := c.inventoryDueAt
 		if found != nil {
-			if inventoryDue = now.Add(inventoryInterval); found.Settings == nil || found.Firmware == nil {
+			inventoryDue = now.Add(inventoryInterval)
+			if found.Settings == nil || found.Firmware == nil {
 				inventoryDue = now.Add(inventoryRetryInterval)
 			}
 			if err := t.SaveBMCInventory(c.ServerUUID, found.Settings, found.Firmware); err != nil {

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// powerPollTimeout and powerActionTimeout limit the calls of one lease. The second leaves each
-	// step of a cycle its two minutes: the login, the power-off and the power-on.
+	// powerPollTimeout and powerActionTimeout limit the calls to a BMC under one lease. An action gets
+	// enough for the three steps of a power cycle to take two minutes each: login, power-off and power-on.
 	powerPollTimeout   = 90 * time.Second
 	powerActionTimeout = 7 * time.Minute
 	// BMCLeaseTerm is how long a lease lasts unless it is renewed, and so how long a replica
@@ -36,18 +36,20 @@ const (
 	// that nobody expects any more.
 	powerStartDeadline = 10 * time.Minute
 
-	// maxPowerOnsPerLease keeps separate requests, and those that waited through an outage,
-	// from starting together.
+	// maxPowerOnsPerLease and maxPollsPerLease limit one call of LeaseBMCs. The first keeps many machines from
+	// powering on at once, if they were requested separately or their requests waited through an outage.
 	maxPowerOnsPerLease = 2
 	maxPollsPerLease    = 250
 
-	archBIOS = 0 // in DHCP option 93
+	archBIOS = 0 // the client architecture in DHCP option 93 that means a BIOS boot
 )
 
 var (
-	dueBMCsQuery   = db.Define("bmcs/due", store.SelectBMCs+` WHERE pending = $1 AND due_at <= $2 AND leased_until <= $2 ORDER BY due_at LIMIT $3`)
-	anyDueBMCQuery = db.Define("bmcs/any-due", `SELECT 1 FROM bmcs WHERE pending IN (TRUE, FALSE) AND due_at <= $1 AND leased_until <= $1 LIMIT 1`)
-	bmcByIDQuery   = db.Define("bmcs/get", store.SelectBMCs+` WHERE bmc_id = $1`)
+	dueBMCsQuery = db.Define("bmcs/due", store.SelectBMCs+`
+WHERE pending = $1 AND due_at <= $2 AND leased_until <= $2 ORDER BY due_at LIMIT $3`)
+	anyDueBMCQuery = db.Define("bmcs/any-due", `
+SELECT 1 FROM bmcs WHERE pending IN (TRUE, FALSE) AND due_at <= $1 AND leased_until <= $1 LIMIT 1`)
+	bmcByIDQuery = db.Define("bmcs/get", store.SelectBMCs+` WHERE bmc_id = $1`)
 )
 
 // A BMCLease gives one replica the sole use of a BMC until LeasedUntil.
@@ -66,14 +68,17 @@ type PowerObservation struct {
 }
 
 // LeaseBMCs leases the BMCs that are due for an operation or a poll. The caller must pass
-// each lease to ReleaseBMC; after a crash it expires.
+// each lease to ReleaseBMC or AbandonBMC; if the replica crashes, the lease expires.
 func (s *Service) LeaseBMCs(ctx context.Context, now time.Time, fill store.LinkFiller) (leases []BMCLease, err error) {
 	due := false
 	if err := s.Read(ctx, "looking for due BMCs", func(r *db.ReadTx) (err error) {
 		due, err = r.Get(anyDueBMCQuery, []any{now}, new(int))
 		return err
-	}); err != nil || !due {
+	}); err != nil {
 		return nil, err
+	}
+	if !due {
+		return nil, nil
 	}
 	err = s.Write(ctx, "leasing BMCs", now, api.SystemCaller, func(t *store.Tx) error {
 		leases = nil
@@ -88,7 +93,8 @@ func (s *Service) LeaseBMCs(ctx context.Context, now time.Time, fill store.LinkF
 		poweredOn := 0
 		for _, b := range append(operations, polls...) {
 			if b.Operation.IsPending() && b.Operation.Action.PowersOn() {
-				if poweredOn++; poweredOn > maxPowerOnsPerLease {
+				poweredOn++
+				if poweredOn > maxPowerOnsPerLease {
 					continue
 				}
 			}
@@ -108,22 +114,27 @@ func (s *Service) LeaseBMCs(ctx context.Context, now time.Time, fill store.LinkF
 	return leases, nil
 }
 
-// leaseBMC returns a zero lease for a BMC that must not be called.
+// leaseBMC leases b for its pending operation, or else for a poll. An operation that is no longer allowed is
+// failed first. The result is a zero lease if the BMC must not be called.
 func leaseBMC(t *store.Tx, b *store.BMC, fill store.LinkFiller) (l BMCLease, err error) {
 	if b.Operation.IsPending() {
 		refusal, err := findStartRefusal(t, b, fill)
-		if err == nil && refusal != "" {
-			err = t.FinishPower(b, refusal)
-		}
 		if err != nil {
 			return l, err
+		}
+		if refusal != "" {
+			if err := t.FinishPower(b, refusal); err != nil {
+				return l, err
+			}
 		}
 	}
 	if !b.Controllable() {
 		b.DueAt = t.Now.Add(powerPollInterval)
 		return l, t.PutBMC(b)
 	}
-	l.BMC, b.LeasedUntil, b.Polling = b, leaseExpiry(t.Now), !b.Operation.IsPending()
+	l.BMC = b
+	b.LeasedUntil = leaseExpiry(t.Now)
+	b.Polling = !b.Operation.IsPending()
 	if b.Operation.IsPending() {
 		l.Run = b.Operation
 		if l.Run.Action == api.PowerActionNextBoot && b.ServerUUID != "" {
@@ -146,7 +157,9 @@ func leaseExpiry(now time.Time) time.Time { return now.Add(BMCLeaseTerm).Truncat
 // findStartRefusal returns why the pending operation of b must not start or go on, or "".
 func findStartRefusal(t *store.Tx, b *store.BMC, fill store.LinkFiller) (refusal string, err error) {
 	o := b.Operation
-	since := cmp.Or(o.OffAt, o.StartAt) // a cycle that started late must still power its machine on
+	// The deadline restarts once a cycle has switched its machine off, so that a cycle that started late
+	// still switches the machine on again.
+	since := cmp.Or(o.OffAt, o.StartAt)
 	if t.Now.Sub(since) > powerStartDeadline {
 		refusal = fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline)
 	} else if refusal, err = findStateRefusal(t, b, fill); err != nil {
@@ -164,53 +177,93 @@ func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC, fill 
 	err := s.Snapshot(ctx, "checking a power action", func(r *db.ReadTx) error {
 		refusal = "the action was canceled"
 		found, err := store.FindBMCs(r, bmcByIDQuery, leased.ID)
-		if err == nil && len(found) > 0 && found[0].Operation.IsPending() && leased.Operation != nil && found[0].Operation.ID == leased.Operation.ID {
+		if err != nil {
+			return err
+		}
+		if len(found) > 0 && isStillPending(leased.Operation, found[0]) {
 			refusal, err = findStateRefusal(r, found[0], fill)
 		}
 		return err
 	})
-	if err == nil && refusal != "" {
+	if err != nil {
+		return bmc.Temporary(err)
+	}
+	if refusal != "" {
 		return errors.New(refusal)
 	}
-	return bmc.Temporary(err)
+	return nil
+}
+
+// isStillPending reports whether o, which may be nil, is the pending operation of b.
+func isStillPending(o *api.PowerOperation, b *store.BMC) bool {
+	return o != nil && b.Operation.IsPending() && b.Operation.ID == o.ID
 }
 
 // findStateRefusal returns why the machine's state forbids the pending operation of b, or "".
 func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (string, error) {
-	o, find := b.Operation, findPowerTarget
-	if b.ServerUUID != "" { // so that an ambiguous UUID does not prevent fencing
-		find = findRegisteredTarget
-	}
-	p, err := find(from, b.MachineID())
-	if err == nil {
-		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(from, b))
-	}
-	force := o.Force || !o.OffAt.IsZero()
-	if err == nil {
-		err = p.checkAction(from, o)
-	}
-	if m := p.registered; err == nil && !force && o.Action.CutsPower() && m != nil && m.HasLiveNode() {
-		var impacts []api.Impact
-		if impacts, err = findQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
-			err = quorumRefusal(impacts[0])
-		}
-	}
-	if problem, refused := err.(*api.Problem); refused && (problem.Code == api.CodeConflict || problem.Code == api.CodeNotFound) {
+	err := checkPendingOperation(from, b, fill)
+	if problem, ok := err.(*api.Problem); ok && (problem.Code == api.CodeConflict || problem.Code == api.CodeNotFound) {
 		return problem.Detail, nil
 	}
 	return "", err
 }
 
-// updateLeased saves change's edits to a leased BMC, unless it was removed or leased again.
-// current reports whether the lease's operation is still the pending one.
-func (s *Service) updateLeased(ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, current bool) error) error {
+// checkPendingOperation returns a problem if the machine's state forbids the pending operation of b.
+func checkPendingOperation(from db.Querier, b *store.BMC, fill store.LinkFiller) error {
+	find := findPowerTarget
+	if b.ServerUUID != "" {
+		// findPowerTarget refuses a UUID that is also an imported machine's ID. That must not prevent fencing.
+		find = findRegisteredTarget
+	}
+	p, err := find(from, b.MachineID())
+	if err != nil {
+		return err
+	}
+	if err := p.checkFleetOwned("control"); err != nil {
+		return err
+	}
+	if err := p.checkNoOtherMachine(from, b); err != nil {
+		return err
+	}
+	o := b.Operation
+	if err := p.checkAction(from, o); err != nil {
+		return err
+	}
+
+	// Unless it is forced, cutting a node's power must not endanger its trust quorum.
+	willCutPower := o.Action.CutsPower() && o.OffAt.IsZero()
+	hasNode := p.registered != nil && p.registered.HasLiveNode()
+	if o.Force || !willCutPower || !hasNode {
+		return nil
+	}
+	impacts, err := findQuorumImpacts(from, []string{p.registered.Node.ID}, fill)
+	if err != nil {
+		return err
+	}
+	if len(impacts) > 0 {
+		return quorumRefusal(impacts[0])
+	}
+	return nil
+}
+
+// updateLeased calls change with the stored record of a leased BMC, and saves its edits. It does nothing if the
+// BMC was removed or the lease was lost. current reports whether the lease's operation is still pending.
+func (s *Service) updateLeased(
+	ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, current bool) error,
+) error {
 	return s.Write(ctx, "saving a power state", now, api.SystemCaller, func(t *store.Tx) error {
 		found, err := store.FindBMCs(t, bmcByIDQuery, l.ID)
-		if err != nil || len(found) == 0 || !found[0].LeasedUntil.Equal(l.LeasedUntil) || found[0].Polling != l.Polling {
+		if err != nil {
 			return err
 		}
+		if len(found) == 0 {
+			return nil
+		}
 		b := found[0]
-		if err := change(t, b, l.Run != nil && b.Operation.IsPending() && b.Operation.ID == l.Run.ID); err != nil {
+		if !b.LeasedUntil.Equal(l.LeasedUntil) || b.Polling != l.Polling {
+			return nil // another lease has replaced l
+		}
+		if err := change(t, b, isStillPending(l.Run, b)); err != nil {
 			return err
 		}
 		return t.PutBMC(b)
@@ -240,24 +293,37 @@ func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (rene
 func (s *Service) ReadPower(ctx context.Context, machine string) (api.MachinePower, error) {
 	const timeout, interval = 10 * time.Second, 200 * time.Millisecond
 	last, err := s.MachinePower(ctx, machine)
-	if err != nil || last.BMC == nil || s.History.CheckNotRecovering(ctx) != nil {
+	if err != nil {
 		return last, err
 	}
-	if requested, err := s.RequestPowerPoll(ctx, s.Now(), machine); err != nil || !requested {
+	if last.BMC == nil || s.History.CheckNotRecovering(ctx) != nil {
+		return last, nil // there is no BMC to poll, or recovery mode has paused the polls
+	}
+	requested, err := s.RequestPowerPoll(ctx, s.Now(), machine)
+	if err != nil {
 		return last, err
 	}
+	if !requested {
+		return last, nil
+	}
+
+	// Any replica may make the poll, so wait for its result to appear in the database.
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
 		if err := ctxtime.Sleep(ctx, interval); err != nil {
 			return last, err
 		}
-		if m, err := s.MachinePower(ctx, machine); err != nil || !m.ObservedAt.Equal(last.ObservedAt) {
+		m, err := s.MachinePower(ctx, machine)
+		if err != nil {
 			return m, err
+		}
+		if !m.ObservedAt.Equal(last.ObservedAt) {
+			return m, nil
 		}
 	}
 	return last, nil
 }
 
-// RequestPowerPoll makes a machine's BMC due, and reports whether a new observation will follow.
+// RequestPowerPoll makes a machine's BMC due for a poll, and reports whether a new observation will follow.
 // It leaves a BMC alone that was just read, is busy, or is failing.
 func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine string) (requested bool, err error) {
 	err = s.Write(ctx, "requesting a power reading", now, api.SystemCaller, func(t *store.Tx) error {
@@ -266,7 +332,8 @@ func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine s
 			return err
 		}
 		b := p.bmc
-		requested = b.Controllable() && b.Failures == 0 && !b.Operation.IsPending() && t.Now.Sub(b.ObservedAt) >= minPowerReadInterval
+		isAvailable := b.Controllable() && b.Failures == 0 && !b.Operation.IsPending()
+		requested = isAvailable && t.Now.Sub(b.ObservedAt) >= minPowerReadInterval
 		if !requested || !b.DueAt.After(t.Now) {
 			return nil
 		}
@@ -276,11 +343,12 @@ func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine s
 	return requested, err
 }
 
-// SaveCycleOff records that a cycle has seen its machine off, so that it is not switched off
+// SaveCycleOff records that a power cycle has seen its machine off, so that the machine is not switched off
 // twice after a crash. It reports whether the machine may now be switched on.
 func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation) (proceed bool, err error) {
 	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
-		b.State, b.ObservedAt, proceed = seen.State, seen.At, false
+		proceed = false
+		b.State, b.ObservedAt = seen.State, seen.At
 		if !current {
 			return nil
 		}
@@ -289,13 +357,19 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 		}
 		b.Operation.OffAt = seen.At
 		refusal, err := findStartRefusal(t, b, nil) // with the power off, the quorum is not checked
-		proceed = refusal == ""
-		if err != nil || proceed {
+		if err != nil {
 			return err
 		}
-		return t.FinishPower(b, refusal)
+		if refusal != "" {
+			return t.FinishPower(b, refusal)
+		}
+		proceed = true
+		return nil
 	})
-	return proceed && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return proceed, nil
 }
 
 // ReleaseBMC ends a lease, saves its observation and finishes its operation. failure is empty
@@ -303,13 +377,15 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation, failure string) error {
 	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
 		previous := PowerObservation{b.State, b.ObservedAt}
-		b.State, b.ObservedAt, b.LeasedUntil = seen.State, seen.At, t.Now
+		b.State, b.ObservedAt = seen.State, seen.At
+		b.LeasedUntil = t.Now
 		if failure != "" && seen.State == api.PowerUnknown {
 			b.Error, b.Failures = failure, b.Failures+1
 		} else {
 			b.Error, b.Failures = "", 0
 		}
-		// An action can take effect although its call fails.
+
+		// A request to cut the power can take effect although the call to the BMC fails.
 		seenCut := current && b.Operation.Action.CutsPower() && seen.State == api.PowerOff
 		if current && failure == "" || seenCut {
 			if err := recordEffect(t, b); err != nil {
@@ -322,10 +398,12 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 			}
 		}
 		if b.Operation.IsPending() {
-			return nil
+			return nil // a newer operation is waiting, and has set when the BMC is due
 		}
+
+		// Remember when the machine was last seen off. Its node then counts as disconnected while it boots,
+		// although the agent's poll from before the power-off may still seem open.
 		isSwitchedOn := previous.State == api.PowerOff && seen.State == api.PowerOn
-		// A node stays disconnected while it boots, although its last poll may still be open.
 		if isSwitchedOn && b.Operation != nil {
 			b.Operation.OffAt = previous.At
 		}
@@ -336,7 +414,7 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 // recordEffect applies the consequences of the pending operation of b, which the BMC has carried out.
 func recordEffect(t *store.Tx, b *store.BMC) error {
 	if b.ServerUUID == "" {
-		return nil // the machine has not appeared, so it has no work
+		return nil // the machine was imported and has not booted yet, so the operation affects no work
 	}
 	if err := applyPowerToErasure(t, b.ServerUUID, b.Operation); err != nil {
 		return err
@@ -353,9 +431,11 @@ func recordEffect(t *store.Tx, b *store.BMC) error {
 	return t.BeginWork(m, kind, "power "+string(b.Operation.Action)+" was carried out")
 }
 
-// schedulePoll sets when b is due. The backoff does not outlast the pause after a refused login.
+// schedulePoll sets when b is due for its next poll, with a backoff after failures. If logins are paused because
+// the BMC refused one, the poll is due no later than the end of that pause.
 func schedulePoll(t *store.Tx, b *store.BMC) error {
-	if b.DueAt = t.Now.Add(powerPollDelay(b.Failures)); b.Failures == 0 {
+	b.DueAt = t.Now.Add(powerPollDelay(b.Failures))
+	if b.Failures == 0 {
 		return nil
 	}
 	refused, err := findRefusals(t, t.Now, accountNames(b.Username, b.Address))
@@ -382,36 +462,44 @@ func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) err
 	})
 }
 
-// findQuorumImpacts returns the impact of stopping nodes at once on their quorums.
+// findQuorumImpacts returns how stopping all the nodes at the same time would affect their trust quorums.
 func findQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller) (all []api.Impact, err error) {
-	seen := map[string]bool{"": true}
+	seen := map[string]bool{}
 	for _, id := range nodeIDs {
 		name, _, err := store.FindStanding(from, id)
 		if err != nil {
 			return nil, err
-		} else if seen[name] {
+		}
+		if name == "" || seen[name] {
 			continue
 		}
+		seen[name] = true
 		q, err := quorums.FindQuorum(from, name)
-		if q == nil {
+		if err != nil {
 			return nil, err
+		}
+		if q == nil {
+			return nil, nil
 		}
 		if err := quorums.LinkNodes(from, q.Nodes, fill); err != nil {
 			return nil, err
 		}
-		seen[name], all = true, append(all, q.Impacts(nodeIDs)...)
+		all = append(all, q.Impacts(nodeIDs)...)
 	}
 	return all, nil
 }
 
-// bootsByBIOS prefers the machine's own report, because boot requests no longer change the record of a node.
+// bootsByBIOS reports whether a machine boots by BIOS and not by UEFI. It prefers the machine's own report to
+// its boot record, because the record is no longer updated from DHCP requests once the machine is a node.
 func bootsByBIOS(t *store.Tx, m *store.Machine) (bool, error) {
 	var sysinfo string
 	if _, err := t.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 		return false, err
 	}
-	if facts, _ := inventory.Parse([]byte(sysinfo)); facts.Firmware != "" { // it may have sent no sysinfo
+	if facts, _ := inventory.Parse([]byte(sysinfo)); facts.Firmware != "" { // the machine may have sent no sysinfo
 		return facts.Firmware == "bios", nil
 	}
-	return slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS }), nil
+	return slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool {
+		return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS
+	}), nil
 }

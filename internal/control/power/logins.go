@@ -32,7 +32,7 @@ ON CONFLICT (account) DO UPDATE SET refusals = $2, proven = $3, outdated = $4, r
 // BMC's address. Redfish and IPMI share the account, so their default ports are left out.
 func accountNames(username string, addresses ...string) (names []string) {
 	for _, address := range addresses {
-		host, port, _ := api.SplitBMCAddress(address) // it was validated
+		host, port, _ := api.SplitBMCAddress(address) // the address was validated earlier
 		if port == "443" || port == "623" {
 			port = ""
 		}
@@ -41,19 +41,22 @@ func accountNames(username string, addresses ...string) (names []string) {
 	return slices.Compact(names)
 }
 
-// refusals are the logins that an account has refused in a row.
+// refusals counts the logins to one account that a BMC has refused in a row.
 type refusals struct {
 	count  int
-	proven int // those of a password that had worked before
-	// outdated is set if that password has used up all attempts of an earlier window.
+	proven int // how many of them used the stored password, which had worked before
+	// outdated is set if the stored password has used up all attempts in an earlier bmc.LockoutWindow, and so
+	// has probably been changed on the BMC.
 	outdated bool
 	lastAt   time.Time
 }
 
-// refusalRetention covers the window after the last refusal, and the next one, which needs refusals.outdated.
+// refusalRetention is how long refusals are stored. They count for one bmc.LockoutWindow, and determine
+// refusals.outdated for a second window.
 const refusalRetention = 2 * bmc.LockoutWindow
 
-// findNameRefusals returns what still counts of the refusals under one name of an account.
+// findNameRefusals returns the refusals stored under one of an account's names. The counts are zero once
+// bmc.LockoutWindow has passed since the last refusal.
 func findNameRefusals(from db.Querier, now time.Time, name string) (r refusals, _ error) {
 	if _, err := from.Get(refusalsQuery, []any{name}, &r.count, &r.proven, &r.outdated, &r.lastAt); err != nil {
 		return r, err
@@ -80,7 +83,7 @@ func countRefusal(t *store.Tx, name string, proven bool) error {
 	return err
 }
 
-// clearRefusals starts the count of an account anew.
+// clearRefusals resets an account's count of refused logins, under all of its names.
 func clearRefusals(t *store.Tx, names []string) error {
 	for _, name := range names {
 		if _, err := t.Exec(clearRefusalsQuery, name); err != nil {
@@ -107,16 +110,19 @@ func findRefusals(from db.Querier, now time.Time, names []string) (most refusals
 	return most, nil
 }
 
-// end returns when the count starts anew, for a message.
+// end returns the time at which the count is reset, formatted for a message.
 func (r refusals) end() string { return r.lastAt.Add(bmc.LockoutWindow).UTC().Format(time.RFC3339) }
 
-// A loginRecord is the bmc.LoginRecord of one connection. Confirmations, polls, actions and consoles on all
-// replicas, and for all machines that use the account, share its count, so that together they cannot lock it.
-// The count starts at zero after an accepted login, or bmc.LockoutWindow without a refusal.
+// A loginRecord is the bmc.LoginRecord of one connection. The count of an account's refused logins is in the
+// database, so all connections to that account, on all replicas, together cannot lock it. The count is reset
+// by an accepted login, or after bmc.LockoutWindow without a refusal.
 //
-// Polls and health checks get only the first attempt, so that they never use up the one that a fence needs. If only
-// other passwords were refused, a fence keeps an attempt beyond the limit, so no typing error stops it.
-// Once the stored password is outdated, it gets one attempt in each window, which leaves the other to a confirmation.
+// An account has bmc.MaxRefusedLogins (two) attempts, which are shared out as follows:
+//   - Polls and health checks may use only the first attempt, so that the second remains for fencing.
+//   - If only other passwords than the stored one were refused, fencing gets an attempt beyond the limit. So
+//     an admin who mistypes a password cannot block fencing.
+//   - Once the stored password is outdated, it gets one attempt in each window. The other attempt remains for
+//     an admin who confirms the BMC with a new password.
 type loginRecord struct {
 	s       *Service
 	account []string   // see accountNames
@@ -124,13 +130,14 @@ type loginRecord struct {
 	isPoll  bool
 	isFence bool
 
-	seen   refusals // as Check last read them, and Save has changed them
-	proven bool     // as Check was last told
-	paused bool     // since the last refusal
-	sent   bool     // the login that Check was last asked about was answered
+	seen     refusals // the account's refusals as of the last call of Check or Save
+	proven   bool     // the argument of the last call of Check
+	paused   bool     // Check has waited for bmc.LoginPause since the last login
+	answered bool     // the BMC has accepted or refused a login since the last call of Check
 }
 
-// A loginQueue names the logins that take turns on one replica. Polls have their own, so that no fence waits for one.
+// A loginQueue identifies a group of logins that one replica makes one at a time. Polls have a queue of their
+// own, so that fencing never waits for a poll.
 type loginQueue struct {
 	account string
 	isPoll  bool
@@ -148,7 +155,7 @@ func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
 }
 
 func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool, _ error) {
-	l.proven, l.sent = proven, false
+	l.proven, l.answered = proven, false
 	exists := true
 	if err := l.s.Snapshot(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
 		if l.bmc != nil {
@@ -161,12 +168,13 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	}); err != nil {
 		return false, bmc.Temporary(err)
 	}
+
 	now := l.s.Now()
 	age := max(now.Sub(l.seen.lastAt), 0)
 	onlyOthersRefused := proven && l.seen.proven == 0
 	hasSpareAttempt := l.isFence && onlyOthersRefused
 	switch {
-	case !exists: // its password may be outdated
+	case !exists: // the password that this connection has loaded may be outdated
 		return false, errors.New("the BMC was removed or confirmed again meanwhile")
 	case l.seen.count == 0:
 		return false, nil
@@ -179,7 +187,8 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	case l.isPoll:
 		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for an action or a fence; "+
 			"to end that, run muster machine bmc confirm %s", bmc.ErrCredentials, l.seen.end(), l.bmc.MachineID())
-	case !proven || onlyOthersRefused: // there is no sign that the BMC is starting
+	case !proven || onlyOthersRefused:
+		// Do not wait. Only the refusal of a password that has worked suggests that the BMC is starting.
 		return false, nil
 	case age < bmc.LoginPause && !l.paused:
 		for end := now.Add(bmc.LoginPause - age); l.s.Now().Before(end); {
@@ -193,7 +202,7 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	return age < bmc.StartTime, nil
 }
 
-// describeRemedy ends the message about an account that has no attempt left.
+// describeRemedy returns the end of the error message for an account that has no attempt left.
 func (l *loginRecord) describeRemedy() string {
 	switch {
 	case l.bmc == nil:
@@ -204,7 +213,7 @@ func (l *loginRecord) describeRemedy() string {
 	return "; then run muster machine bmc confirm " + l.bmc.MachineID()
 }
 
-// describeAttemptsLeft tells an admin whose confirmation was refused how many more muster would send.
+// describeAttemptsLeft tells an admin whose password was refused how many more logins muster will attempt.
 func (l *loginRecord) describeAttemptsLeft() string {
 	if left := bmc.MaxRefusedLogins - l.seen.count; left > 0 {
 		return fmt.Sprintf("%s left before muster pauses for %.0f minutes, to keep the account from being locked",
@@ -214,12 +223,13 @@ func (l *loginRecord) describeAttemptsLeft() string {
 }
 
 func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
-	l.paused, l.sent = false, true
+	l.paused, l.answered = false, true
 	if accepted && l.seen.count == 0 && !l.seen.outdated {
 		return nil
 	}
 	if accepted && l.bmc == nil && l.seen.proven > 0 {
-		// Polls would send the refused password again, so the count stays until SaveVerifiedBMC replaces that password.
+		// An admin's new password was accepted, but the refused one is still stored, and polls would send it
+		// again if the count were reset. SaveVerifiedBMC resets the count when it replaces the password.
 		return nil
 	}
 	ctx, cancel := withTimeToSave(ctx)

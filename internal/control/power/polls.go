@@ -10,15 +10,16 @@ import (
 
 var actingBMCsQuery = db.Define("bmcs/acting", `SELECT bmc_id FROM bmcs WHERE pending = $1 AND due_at <= $2`)
 
-// addPoll records how to stop a call to a BMC that only reads, until remove is called.
+// addPoll registers a running poll or health check of a BMC, so that stopConflictingPolls can cancel it with
+// stop. The caller must call remove when it has finished.
 func (s *Service) addPoll(bmcID string, stop context.CancelFunc) (remove func()) {
 	s.polls.Store(&stop, bmcID)
 	return func() { s.polls.Delete(&stop) }
 }
 
-// stopPollsInTheWay stops this replica's polls of the BMCs on which any replica acts, because a BMC
-// has few sessions and may answer one request at a time.
-func (s *Service) stopPollsInTheWay(ctx context.Context) error {
+// stopConflictingPolls cancels this replica's polls of the BMCs that have a due power operation, whichever
+// replica carries that out. A BMC has few sessions, and may answer only one request at a time.
+func (s *Service) stopConflictingPolls(ctx context.Context) error {
 	polls := maps.Collect(s.polls.Range)
 	if len(polls) == 0 {
 		return nil
@@ -26,9 +27,10 @@ func (s *Service) stopPollsInTheWay(ctx context.Context) error {
 	return s.Read(ctx, "looking for power actions", func(r *db.ReadTx) error {
 		acting, err := db.Select[string](r, actingBMCsQuery, true, s.Now())
 		slices.Sort(acting)
-		for stop, id := range polls {
+		for key, id := range polls {
 			if _, found := slices.BinarySearch(acting, id.(string)); found {
-				(*stop.(*context.CancelFunc))()
+				stop := *key.(*context.CancelFunc)
+				stop()
 			}
 		}
 		return err

@@ -26,7 +26,7 @@ INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLI
 type powerTarget struct {
 	id, name   string
 	ownership  api.Ownership
-	registered *store.Machine       // nil if it has not appeared
+	registered *store.Machine       // nil if the machine was imported and has not booted yet
 	expected   *api.ExpectedMachine // nil if it was not imported
 	bmc        *store.BMC           // nil if none is confirmed
 	erasing    bool                 // it boots only to erase its disks
@@ -35,24 +35,28 @@ type powerTarget struct {
 // findPowerTarget looks up a server UUID or the ID of an expected machine. It refuses an ID
 // that names two machines, which can happen because a machine chooses its own UUID.
 func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
-	xs, err := store.FindExpected(from, expectedPowerQuery, id)
+	rows, err := store.FindExpected(from, expectedPowerQuery, id)
 	if err != nil {
 		return p, err
 	}
-	if len(xs) == 0 || xs[0].ServerUUID == id {
+	if len(rows) == 0 || rows[0].ServerUUID == id {
 		return findRegisteredTarget(from, id)
 	}
-	x := &xs[0]
-	name := inventory.ExpectedName(x.ExpectedRow)
-	if m, err := store.FindMachine(from, id); err != nil {
+	expected := &rows[0]
+	name := inventory.ExpectedName(expected.ExpectedRow)
+	m, err := store.FindMachine(from, id)
+	if err != nil {
 		return p, err
-	} else if m.StoredState != lifecycle.NoRegistration || m.Tombstone != nil {
-		return p, api.Problemf(api.CodeConflict, "cannot tell which machine %s is: it is the ID of imported machine %s, and another machine reported it as its UUID; delete that registration, or remove the row and import it again", id, name)
 	}
-	if x.ServerUUID != "" {
-		return findRegisteredTarget(from, x.ServerUUID)
+	if m.StoredState != lifecycle.NoRegistration || m.Tombstone != nil {
+		return p, api.Problemf(api.CodeConflict, "cannot tell which machine %s is: "+
+			"it is the ID of imported machine %s, and another machine reported it as its UUID; "+
+			"delete that registration, or remove the row and import it again", id, name)
 	}
-	p = powerTarget{id: id, name: name, ownership: api.FleetOwned, expected: x}
+	if expected.ServerUUID != "" {
+		return findRegisteredTarget(from, expected.ServerUUID)
+	}
+	p = powerTarget{id: id, name: name, ownership: api.FleetOwned, expected: expected}
 	p.bmc, err = store.FindExpectedBMC(from, id)
 	return p, err
 }
@@ -67,17 +71,20 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 		return p, api.Problemf(api.CodeNotFound, "no registered or expected machine has the ID %.64q; list machines with muster machine ls", id)
 	}
 	p = powerTarget{id: m.UUID, name: cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID), registered: m}
-	if xs, err := store.FindExpected(from, store.MatchedExpectedQuery, m.UUID); err != nil {
+	matched, err := store.FindExpected(from, store.MatchedExpectedQuery, m.UUID)
+	if err != nil {
 		return p, err
-	} else if len(xs) > 0 {
-		p.expected = &xs[0]
+	}
+	if len(matched) > 0 {
+		p.expected = &matched[0]
 	}
 	if p.erasing, err = store.IsErasureDue(from, m.UUID); err != nil {
 		return p, err
 	}
 	if p.bmc, err = store.FindBMC(from, m.UUID); err != nil {
 		return p, err
-	} else if p.bmc != nil {
+	}
+	if p.bmc != nil {
 		p.name, p.ownership = p.bmc.Name(), p.bmc.Ownership
 		return p, nil
 	}
@@ -85,17 +92,22 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 	return p, err
 }
 
+// findMachinePower returns a machine's power state. If the machine has no confirmed BMC, the result suggests
+// the address from its import or its inventory.
 func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
 	p, err := findPowerTarget(from, id)
+	if err != nil {
+		return api.MachinePower{}, err
+	}
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
 	switch {
-	case err != nil:
 	case p.bmc != nil:
 		out = p.bmc.Power(now)
 	case p.expected != nil && p.expected.BMC != "":
 		out.SuggestedAddress, out.SuggestedBy = p.expected.BMC, api.SuggestedByImport
 	case p.registered != nil:
-		if out.SuggestedAddress, err = findReportedBMC(from, p.id); out.SuggestedAddress != "" {
+		out.SuggestedAddress, err = findReportedBMC(from, p.id)
+		if out.SuggestedAddress != "" {
 			out.SuggestedBy = api.SuggestedByInventory
 		}
 	}
@@ -109,8 +121,11 @@ func findReportedBMC(from db.Querier, uuid string) (string, error) {
 		return "", err
 	}
 	h, err := c.Hardware()
-	if _, _, malformed := api.SplitBMCAddress(h.BMCAddress); err != nil || malformed != nil {
+	if err != nil {
 		return "", err
+	}
+	if _, _, malformed := api.SplitBMCAddress(h.BMCAddress); malformed != nil {
+		return "", nil
 	}
 	return h.BMCAddress, nil
 }
@@ -164,32 +179,33 @@ func (p powerTarget) checkFleetOwned(operation string) error {
 	if p.ownership == api.FleetOwned {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine set %s --ownership fleet", operation, p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; "+
+		"if it belongs to the fleet, run muster machine set %s --ownership fleet", operation, p.name, p.id)
 }
 
 func (p powerTarget) checkControllable(from db.Querier) error {
 	if err := p.checkFleetOwned("control"); err != nil {
 		return err
-	} else if p.bmc != nil {
+	}
+	if p.bmc != nil {
 		return p.checkNoOtherMachine(from, p.bmc)
 	}
 	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster machine bmc confirm %s", p.name, p.id)
 }
 
-// isWorking reports whether cutting the power would interrupt a node. A drained node has already passed
-// the disruption budget.
+// isWorking reports whether cutting the power would interrupt a node. That is not so for a drained node,
+// because the disruption budget has already allowed it to stop.
 func (p powerTarget) isWorking() bool {
 	m := p.registered
-	return m != nil && m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged && !isDrained(m)
+	return m != nil && hasUnexpungedNode(m) && !isDrained(m)
+}
+
+func hasUnexpungedNode(m *store.Machine) bool {
+	return m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
 }
 
 func isDrained(m *store.Machine) bool {
 	return m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
-}
-
-// isInUse reports whether m is being set up, or has a node that is not expunged.
-func isInUse(m *store.Machine) bool {
-	return m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
 }
 
 // checkAction returns a conflict if the machine's state forbids an action. It runs when the
@@ -217,14 +233,16 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 		return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: its drain has not finished; "+
 			"see what it waits for with muster machine explain %s, or override the disruption budget with --now", p.name, m.Node.Ref())
 	}
-	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, m.Node.Ref())
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; "+
+		"run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, m.Node.Ref())
 }
 
 // checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
 // machine also has, and that machine must not be powered by mistake. This happens when a node
 // conflicts with its imported row, or has returned under a new UUID.
 func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
-	if (b.UUID != "" || b.AcceptedIdentity != "") && b.ServerUUID != "" {
+	isRegistered := b.ServerUUID != ""
+	if isRegistered && (b.UUID != "" || b.AcceptedIdentity != "") {
 		return nil
 	}
 	others, err := db.Select[string](from, store.EvidenceHoldersQuery, "serial", strings.ToLower(b.Serial))
@@ -243,9 +261,14 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 		if err != nil {
 			return err
 		}
-		offLimits := m.Tombstone != nil || m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
-		if isInUse(m) || b.ServerUUID == "" && offLimits {
-			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster machine bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
+		isInUse := m.StoredState == api.SettingUp || hasUnexpungedNode(m)
+		isShared := m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
+		isExpungedOrShared := m.Tombstone != nil || isShared
+		if isInUse || !isRegistered && isExpungedOrShared {
+			return api.Problemf(api.CodeConflict, "cannot control machine %s: "+
+				"its BMC is known only by serial number %s, which machine %s also has; "+
+				"if the BMC is that machine's, run muster machine bmc confirm %s and control it by that ID",
+				p.name, b.Serial, uuid, uuid)
 		}
 	}
 	return nil
@@ -267,7 +290,7 @@ func (s *Service) KnownPower(ctx context.Context, uuid string) (api.MachinePower
 // ActionSetOwnership is the audit action that marks a machine as fleet-owned or shared.
 const ActionSetOwnership = "set_ownership"
 
-// FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
+// FindOwnership returns whether a machine is fleet-owned or shared. An unknown machine counts as shared.
 func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
 	_, err = from.Get(ownershipQuery, []any{uuid}, &o)
 	return o, err
@@ -288,9 +311,11 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	if _, err := t.Audit(store.ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
 		return err
 	}
-	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
+	o.RequestedBy = t.Caller.String()
+	o.Outcome = api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt
-	if b.Polling { // an operation never waits for a poll, whose result is then discarded
+	if b.Polling {
+		// End the lease of a running poll, so that the operation need not wait. The poll's result is discarded.
 		b.LeasedUntil, b.Polling = t.Now, false
 	}
 	return t.PutBMC(b)
@@ -311,16 +336,26 @@ const powerOffRetryInterval = time.Minute
 
 // RequestPowerOff queues a power-off regardless of the disruption budget, in place of any other
 // action. It does nothing if the machine has no BMC that muster may use, or if such a request is
-// pending or has just failed. BMC.OffSince reports the result. Check that first, because it is
-// false while a request is pending.
+// pending or has just failed. store.BMC.OffSince reports the result. Call OffSince before this
+// function, because OffSince is false while a request is pending.
 func RequestPowerOff(t *store.Tx, uuid, reason string) error {
 	b, err := store.FindBMC(t, uuid)
-	if err != nil || !b.Controllable() {
+	if err != nil {
 		return err
 	}
-	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
-		(o.IsPending() || o.Outcome == api.PowerFailed && clock.Since(o.FinishedAt, t.Now) < powerOffRetryInterval) {
+	if !b.Controllable() {
 		return nil
 	}
+	if o := b.Operation; isForcedPowerOff(o) {
+		justFailed := o.Outcome == api.PowerFailed && clock.Since(o.FinishedAt, t.Now) < powerOffRetryInterval
+		if o.IsPending() || justFailed {
+			return nil
+		}
+	}
 	return QueueAutomaticPower(t, b, api.PowerActionOff, reason)
+}
+
+// isForcedPowerOff reports whether o, which may be nil, is a power-off that ignores the disruption budget.
+func isForcedPowerOff(o *api.PowerOperation) bool {
+	return o != nil && o.Action == api.PowerActionOff && o.Force
 }

@@ -44,8 +44,8 @@ func validatePowerRequest(r api.PowerRequest) error {
 	return nil
 }
 
-// mayReplace reports whether an action takes the place of a pending one. Powering on is the way
-// to call off a staggered cycle.
+// mayReplace reports whether a new action may replace a machine's pending action. A power-off always may.
+// A power-on may replace a cycle, which lets an operator cancel a staggered cycle that has not started yet.
 func mayReplace(action, pending api.PowerAction) bool {
 	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
 }
@@ -54,7 +54,8 @@ func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out 
 	if r.Action.CutsPower() {
 		core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfCutPower, Machines: r.Machines, Force: r.Force})
 	}
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // nothing would carry it out
+	// Recovery mode pauses the task that carries out power actions.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return out, err
 	}
 	if r.Action == api.PowerActionCycle && !r.Force {
@@ -68,12 +69,16 @@ func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out 
 			return out, err
 		}
 	}
-	return op.QueueRequest(ctx, op.Now(), op.by, r, op.MarkConnected, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
+	impactsOf := func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) }
+	return op.QueueRequest(ctx, op.Now(), op.by, r, op.MarkConnected, impactsOf)
 }
 
 // QueueRequest queues an action for all the machines or for none. impactsOf returns the effect
 // of stopping nodes at once; it is needed only with r.Force.
-func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
+func (s *Service) QueueRequest(
+	ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest,
+	fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact,
+) (out api.RequestedPower, err error) {
 	if err := validatePowerRequest(r); err != nil {
 		return out, err
 	}
@@ -85,7 +90,8 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 		if err != nil {
 			return err
 		}
-		// A member of the quorum may have failed since the node was drained.
+
+		// Check the trust quorums even for drained nodes, because another member may have failed since the drain.
 		if out.Impacts, err = findQuorumImpacts(t, stopped, fill); err != nil {
 			return err
 		}
@@ -99,9 +105,12 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 		if len(interrupted) > 0 {
 			out.Impacts = append(impactsOf(slices.Clone(interrupted)), out.Impacts...)
 		}
+
+		// Audit each node for which r.Force overrides a refusal. The operator must have confirmed the impacts.
 		override := planning.Override{Impacts: out.Impacts, Confirm: r.Confirm}
 		for _, id := range overridden {
-			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
+			detail := db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}
+			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), detail); err != nil {
 				return err
 			}
 		}
@@ -111,7 +120,8 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 }
 
 func quorumRefusal(i api.Impact) error {
-	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or uncordon its other members first, or override the disruption budget with --now", i)
+	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; "+
+		"start or uncordon its other members first, or override the disruption budget with --now", i)
 }
 
 // queuePowerRequest queues the action of r on each of its machines. It returns the IDs of the
@@ -124,7 +134,10 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 		if err != nil {
 			return nil, nil, err
 		}
-		if err := cmp.Or(p.checkControllable(t), p.checkAction(t, &o)); err != nil {
+		if err := p.checkControllable(t); err != nil {
+			return nil, nil, err
+		}
+		if err := p.checkAction(t, &o); err != nil {
 			return nil, nil, err
 		}
 		if earlier := p.bmc.Operation; earlier.IsPending() {
@@ -132,7 +145,9 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 				continue // the request names the machine twice
 			}
 			if !mayReplace(r.Action, earlier.Action) {
-				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster machine power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
+				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: "+
+					"the action %s that %s requested has not finished; see muster machine power status %s",
+					p.name, earlier.Action, earlier.RequestedBy, p.id)
 			}
 		}
 		if err := checkBootersKnowErasure(t, p, r.Action); err != nil {
@@ -154,8 +169,8 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 	return stopped, interrupted, nil
 }
 
-// checkMachinesCanBoot is netboot.Service.CheckCanBoot for those of the machines whose agents are
-// connected. A power cycle cannot make things worse for the others.
+// checkMachinesCanBoot returns a conflict if a machine with a connected agent could not boot again after a
+// power cycle. Machines without a connected agent are not checked, because a cycle cannot make them worse.
 func (s *Service) checkMachinesCanBoot(ctx context.Context, machines []string) error {
 	var ids []string
 	for _, uuid := range machines[:min(len(machines), api.MaxPowerMachines)] {

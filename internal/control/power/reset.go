@@ -17,7 +17,8 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// An earlier key may have been revoked because it leaked, so only that of the node is told.
+// restartByAgentQuery marks a node's revoked key, so that an agent that presents it is told to restart its
+// machine. The machine's older keys are not marked, because they may have been revoked for having leaked.
 var restartByAgentQuery = db.Define("revoked-keys/restart", `UPDATE revoked_keys SET restart = TRUE WHERE server_uuid = $1 AND node_id = $2`)
 
 func (s *Service) PlanReset(ctx context.Context, serverUUID string) (plan api.ResetPlan, err error) {
@@ -60,7 +61,8 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 	if err := op.by.Require(api.ActPower, "restart a machine"); err != nil {
 		return reset, err
 	}
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // nothing would carry it out
+	// In recovery mode the restart would not be carried out.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return reset, err
 	}
 	connected, err := op.isConnected(ctx, uuid)
@@ -72,7 +74,8 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 		if err != nil {
 			return err
 		}
-		// The reset ends the node's work, so the restart is checked against that work first.
+		// Check the restart before the reset, because the reset cancels work, such as a patch, that must
+		// prevent the restart.
 		possible, err := p.chooseRestart(t, connected)
 		if err != nil {
 			return err
@@ -121,13 +124,13 @@ func (p powerTarget) chooseRestart(from db.Querier, agentConnected bool) (api.Re
 	refuse := func(format string, args ...any) (api.RestartMethod, error) {
 		return "", api.Problemf(api.CodeConflict, "cannot %s: %s", operation, fmt.Sprintf(format, args...))
 	}
-	const byHand = "after the reset, restart it yourself so that it boots from the network"
+	const manualRestart = "after the reset, restart it yourself so that it boots from the network"
 	m := p.registered
-	if remedy := whyNotServed(m); remedy != "" {
-		return refuse("%s; %s", remedy, byHand)
+	if reason := enrollmentBlocker(m); reason != "" {
+		return refuse("%s; %s", reason, manualRestart)
 	}
 	if p.ownership != api.FleetOwned {
-		return refuse("it is shared, and muster never restarts a shared machine; %s", byHand)
+		return refuse("it is shared, and muster never restarts a shared machine; %s", manualRestart)
 	}
 	if err := store.CheckWork(from, m, work.PowerCut, operation); err != nil {
 		return "", err
@@ -145,11 +148,11 @@ func (p powerTarget) chooseRestart(from db.Querier, agentConnected bool) (api.Re
 	case agentCanRestart:
 		return api.RestartByAgent, nil
 	}
-	return refuse("it has no confirmed BMC, and no connected agent that can do that; %s", byHand)
+	return refuse("it has no confirmed BMC, and no connected agent that can do that; %s", manualRestart)
 }
 
-// whyNotServed returns why a network boot would not enroll the machine after its reset, or "".
-func whyNotServed(m *store.Machine) string {
+// enrollmentBlocker returns why a network boot would not enroll the machine after its reset, or "".
+func enrollmentBlocker(m *store.Machine) string {
 	reason := "muster has not booted it from the network"
 	for _, r := range m.BootRecords {
 		switch {

@@ -13,7 +13,8 @@ import (
 )
 
 var (
-	addSerialQuery      = db.Define("serial/add", `INSERT INTO serial_sessions (session_id, target_id, opened_by, token_id, expires_at, received) VALUES ($1, $2, $3, $4, $5, 0)`)
+	addSerialQuery = db.Define("serial/add", `
+INSERT INTO serial_sessions (session_id, target_id, opened_by, token_id, expires_at, received) VALUES ($1, $2, $3, $4, $5, 0)`)
 	getSerialQuery      = db.Define("serial/get", `SELECT opened_by, token_id, received, input FROM serial_sessions WHERE session_id = $1`)
 	serialOfTargetQuery = db.Define("serial/of-target", `SELECT session_id, opened_by FROM serial_sessions WHERE target_id = $1`)
 	countSerialQuery    = db.Define("serial/count", `SELECT count(*) FROM serial_sessions`)
@@ -42,27 +43,31 @@ const (
 type SerialSession struct {
 	ID       string
 	Target   string     // the ID of its BMC, or of its guest's placement
-	Title    string     // as in "machine web1"
-	Subject  string     // in the audit log
+	Title    string     // names the target in messages, as in "machine web1"
+	Subject  string     // the subject of its audit entries
 	BMC      *store.BMC // nil for a guest
-	TookOver bool
+	TookOver bool       // it has replaced another operator's session
 }
 
 // serialRow is a row of serial_sessions.
 type serialRow struct {
 	openedBy, tokenID string
-	received          int64
-	sealed            []byte
+	received          int64  // the bytes of input received since the session was opened
+	sealed            []byte // the encrypted end of that input, which has not been typed yet
 }
 
 func serialOwner(id string) string { return "serial input " + id }
 
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
 	found, err := from.Get(getSerialQuery, []any{id}, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
-	if err == nil && !found {
-		err = api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; see muster audit ls --search %s", ActionOpenSerialConsole)
+	if err != nil {
+		return row, err
 	}
-	return row, err
+	if !found {
+		return row, api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; "+
+			"see muster audit ls --search %s", ActionOpenSerialConsole)
+	}
+	return row, nil
 }
 
 func (s *Service) openSerialInput(id string, row serialRow) ([]byte, error) {
@@ -74,7 +79,9 @@ func (s *Service) openSerialInput(id string, row serialRow) ([]byte, error) {
 
 // OpenSerialSession reserves a machine's console and audits that. The caller must call
 // CloseSerialSession.
-func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.Caller, machine string, r api.SerialConsoleRequest) (session SerialSession, err error) {
+func (s *Service) OpenSerialSession(
+	ctx context.Context, now time.Time, by api.Caller, machine string, r api.SerialConsoleRequest,
+) (session SerialSession, err error) {
 	if session.ID, err = s.RandomHex(16); err != nil {
 		return session, err
 	}
@@ -86,13 +93,16 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		if err := p.checkControllable(t); err != nil {
 			return err
 		}
-		session.BMC, session.Target, session.Title, session.Subject = p.bmc, p.bmc.ID, "machine "+p.name, store.PowerSubject(p.id)
+		session.BMC, session.Target = p.bmc, p.bmc.ID
+		session.Title = "machine " + p.name
+		session.Subject = store.PowerSubject(p.id)
 		return session.Reserve(t, r, db.Detail{"address": p.bmc.Address})
 	})
 	return session, err
 }
 
-// Reserve stores the session for the transaction's caller, and audits that with the given detail.
+// Reserve stores the session for the transaction's caller, and audits that with the given detail. A console
+// has one session at a time, so an existing session is a conflict unless r.TakeOver is set.
 func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
 	if _, err := t.Exec(expireSerialQuery, t.Now, clock.Horizon(t.Now, serialLease)); err != nil {
 		return err
@@ -103,7 +113,8 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 	}
 	if session.TookOver {
 		if !r.TakeOver {
-			return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %s has it open; ask them, or take it over (--take-over)", session.Title, holder)
+			return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %s has it open; ask them, or take it over (--take-over)",
+				session.Title, holder)
 		}
 		detail["taken_from"] = holder
 		if err := t.UpdateOne(dropSerialQuery, other); err != nil {
@@ -115,7 +126,8 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 		return err
 	}
 	if open >= maxSerialSessions {
-		return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %d serial consoles are open, which is the limit; close one", session.Title, open)
+		return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %d serial consoles are open, which is the limit; close one",
+			session.Title, open)
 	}
 	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, t.Now.Add(serialLease)); err != nil {
 		return err
@@ -124,7 +136,8 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 	return err
 }
 
-// CloseSerialSession frees a console and audits why: the cause of ctx, which may have ended, or else result.
+// CloseSerialSession frees a console, even if ctx has ended. result is the error with which the session ended.
+// The audit entry gives the cause of ctx or result as the reason, if one of them is an api.Problem.
 func (s *Service) CloseSerialSession(ctx context.Context, by api.Caller, session SerialSession, result error) {
 	reason := "the operator disconnected"
 	var p *api.Problem
@@ -185,70 +198,87 @@ func (op Operations) SendSerialInput(ctx context.Context, id string, in api.Seri
 func (s *Service) checkSerialBMC(ctx context.Context, session SerialSession) error {
 	return s.Read(ctx, "reading a serial console's BMC", func(r *db.ReadTx) error {
 		bmcs, err := store.FindBMCs(r, bmcByIDQuery, session.Target)
-		if err != nil || len(bmcs) > 0 && bmcs[0].Controllable() {
+		if err != nil {
 			return err
+		}
+		if len(bmcs) > 0 && bmcs[0].Controllable() {
+			return nil
 		}
 		return api.Problemf(api.CodeGone, "the serial console session has ended: the BMC of %s was removed or replaced, "+
 			"or the machine is now shared", session.Title)
 	})
 }
 
-// SerialInputAfter returns the input of a session that follows the first typed bytes, and deletes
-// those. Input stays until the caller has counted it, so a lost response to an agent loses no key.
+// SerialInputAfter returns the next input to type into a session's console. typed is the total number of bytes
+// that the caller has typed so far, and those bytes are deleted. The returned input stays stored until a later
+// call counts it as typed, so no keystroke is lost if a response to an agent is lost.
 func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) (input []byte, err error) {
 	var done int64 // how much of the stored input has been typed
 	read := func(from db.Querier) (row serialRow, err error) {
 		if row, err = findSerialRow(from, id); err != nil {
 			return row, err
 		}
-		input, err = s.openSerialInput(id, row)
-		done = min(max(max(typed, 0)-(row.received-int64(len(input))), 0), int64(len(input)))
-		input = input[done:]
-		return row, err
+		stored, err := s.openSerialInput(id, row)
+		if err != nil {
+			return row, err
+		}
+		size := int64(len(stored))
+		offset := row.received - size // the position of stored within all input of the session
+		done = min(max(max(typed, 0)-offset, 0), size)
+		input = stored[done:]
+		return row, nil
 	}
 	err = s.Read(ctx, "reading serial console input", func(r *db.ReadTx) error {
 		_, err := read(r)
 		return err
 	})
-	if err == nil && done > 0 {
+	if err != nil {
+		return nil, err
+	}
+	if done > 0 {
 		err = s.Write(ctx, "taking serial console input", s.Now(), api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			row, err := read(t)
-			if row.sealed = nil; err == nil && len(input) > 0 {
-				row.sealed, err = t.Seal(input, serialOwner(id))
-			}
 			if err != nil {
 				return err
 			}
-			return t.UpdateOne(putSerialQuery, id, row.received, row.sealed)
+			var remaining []byte
+			if len(input) > 0 {
+				if remaining, err = t.Seal(input, serialOwner(id)); err != nil {
+					return err
+				}
+			}
+			return t.UpdateOne(putSerialQuery, id, row.received, remaining)
 		})
 	}
 	return input[:min(len(input), api.MaxSerialInput)], err
 }
 
 // KeepSerialSession returns a function for the replica that serves a session to call every few seconds.
-// It renews the lease, and returns a problem once the session must end.
+// The function renews the session's lease, and returns a problem once the session must end.
 func (s *Service) KeepSerialSession(id string) func(context.Context) error {
-	renewed, typed, received := s.Now(), s.Now(), int64(0)
+	renewedAt, lastInputAt := s.Now(), s.Now()
+	var received int64
 	return func(ctx context.Context) error {
 		var row serialRow
 		err := s.Read(ctx, "reading a serial console session", func(r *db.ReadTx) (err error) {
 			row, err = findSerialRow(r, id)
 			return err
 		})
+		if err != nil {
+			return err
+		}
 		now := s.Now()
 		if row.received > received {
-			typed, received = now, row.received
+			lastInputAt, received = now, row.received
 		}
 		switch {
-		case err != nil:
-			return err
-		case now.Sub(typed) >= api.SerialIdleTimeout:
+		case now.Sub(lastInputAt) >= api.SerialIdleTimeout:
 			return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
-		case now.Sub(renewed) < serialKeepalive:
+		case now.Sub(renewedAt) < serialKeepalive:
 			return nil
 		}
-		renewed = now
+		renewedAt = now
 		return s.Write(ctx, "renewing a serial console session", now, api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			_, err := t.Exec(extendSerialQuery, id, now.Add(serialLease))

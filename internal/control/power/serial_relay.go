@@ -1,7 +1,6 @@
 package power
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -15,11 +14,13 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// The replica that the operator's stream reaches holds the session with the BMC. Input can
-// reach any replica, so it passes through the database, sealed. Output is never stored.
+// The replica that streams a console's output to the operator holds the session with the BMC. The operator's
+// input can reach any replica, so it passes through the database, encrypted. Output is never stored.
 const (
-	serialCheckInterval = time.Second      // for a takeover, or a BMC that was removed
-	serialKeepalive     = 10 * time.Second // of the stream and of the lease
+	// serialCheckInterval is how often a session checks whether it was taken over, or its BMC was removed.
+	serialCheckInterval = time.Second
+	// serialKeepalive is how often an idle stream sends an empty event, and how often the lease is renewed.
+	serialKeepalive = 10 * time.Second
 	// serialOpenTimeout is below the time for which a client waits for a stream's first event.
 	serialOpenTimeout = 45 * time.Second
 )
@@ -27,34 +28,43 @@ const (
 // serialSubject is the key under which a session's relay is woken.
 func serialSubject(id string) string { return "serial/" + id }
 
-func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) (err error) {
+func (op Operations) OpenSerialConsole(
+	ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error,
+) (err error) {
 	if err := core.CheckText("id", machine); err != nil {
 		return err
 	}
-	// If the client left during the commit, nobody would close the session.
+	// The write ignores cancellation. Otherwise it could commit and still return an error, and the session
+	// would never be closed.
 	serial, err := op.OpenSerialSession(context.WithoutCancel(ctx), op.Now(), op.by, machine, r)
 	if err != nil {
 		return err
 	}
 	defer func() { op.CloseSerialSession(ctx, op.by, serial, err) }()
+
+	// The first error that is passed to stop ends the session, and is its result.
 	relay, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	slow := safego.After(serialOpenTimeout, func() {
+	openTimer := safego.After(serialOpenTimeout, func() {
 		stop(serialProblem(serial, errors.New("its BMC did not answer in time; check that IPMI over LAN is enabled")))
 	})
-	defer slow.Stop()
+	defer openTimer.Stop()
 	controller, err := op.connectBMC(relay, serial.BMC, bmcUse{})
-	var console io.ReadWriteCloser
-	if err == nil {
-		defer controller.Close()
-		console, err = activateConsole(relay, controller, serial.TookOver)
-	}
-	slow.Stop()
 	if err != nil {
 		stop(serialProblem(serial, err))
 		return context.Cause(relay)
 	}
-	output, keep := make(chan []byte), op.KeepSerialSession(serial.ID)
+	defer controller.Close()
+	console, err := activateConsole(relay, controller, serial.TookOver)
+	openTimer.Stop()
+	if err != nil {
+		stop(serialProblem(serial, err))
+		return context.Cause(relay)
+	}
+
+	// One goroutine reads the console's output, another types the input, and this one streams the output.
+	output := make(chan []byte)
+	keep := op.KeepSerialSession(serial.ID)
 	var work sync.WaitGroup
 	safego.Go(&work, func() { stop(serialProblem(serial, readSerialOutput(relay, console, output))) })
 	safego.Go(&work, func() {
@@ -75,7 +85,10 @@ func serialProblem(serial SerialSession, err error) error {
 func activateConsole(ctx context.Context, c bmc.Controller, tookOver bool) (io.ReadWriteCloser, error) {
 	for {
 		console, err := c.Console(ctx)
-		if !tookOver || !errors.Is(err, bmc.ErrConsoleInUse) || ctxtime.Sleep(ctx, serialCheckInterval/4) != nil {
+		if !tookOver || !errors.Is(err, bmc.ErrConsoleInUse) {
+			return console, err
+		}
+		if ctxtime.Sleep(ctx, serialCheckInterval/4) != nil {
 			return console, err
 		}
 	}
@@ -96,8 +109,11 @@ func readSerialOutput(ctx context.Context, console io.Reader, output chan<- []by
 	}
 }
 
+// sendSerialOutput passes a console's output to f until ctx ends or f fails. It sends an event without data at
+// the start, which gives the client the session's ID, and whenever the console has been silent for a while.
 func sendSerialOutput(ctx context.Context, id string, output <-chan []byte, f func(api.SerialOutput) error) error {
-	for data := []byte(nil); ; {
+	var data []byte
+	for {
 		if err := f(api.SerialOutput{SessionID: id, Data: data}); err != nil {
 			return err
 		}
@@ -111,16 +127,21 @@ func sendSerialOutput(ctx context.Context, id string, output <-chan []byte, f fu
 	}
 }
 
-// relaySerialInput types a session's input until the session must end.
+// relaySerialInput writes the operator's input to console until the session must end. keep is the result of
+// KeepSerialSession.
 func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, keep func(context.Context) error, console io.Writer) error {
-	updates, leave, err := s.Watcher.Subscribe(ctx, serialSubject(serial.ID))
+	updates, unsubscribe, err := s.Watcher.Subscribe(ctx, serialSubject(serial.ID))
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer unsubscribe()
 	var backlog []byte
-	for typed := int64(0); ; {
-		if err := cmp.Or(keep(ctx), s.checkSerialBMC(ctx, serial)); err != nil {
+	var typed int64
+	for {
+		if err := keep(ctx); err != nil {
+			return err
+		}
+		if err := s.checkSerialBMC(ctx, serial); err != nil {
 			return err
 		}
 		if len(backlog) == 0 {
@@ -129,12 +150,13 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, ke
 			}
 		}
 		if len(backlog) > 0 {
-			// In pieces, so that a long paste does not delay the checks.
+			// Write in pieces, so that a long paste does not delay the checks.
 			n, err := console.Write(backlog[:min(len(backlog), 64)])
 			if err != nil {
 				return serialProblem(serial, err)
 			}
-			backlog, typed = backlog[n:], typed+int64(n)
+			backlog = backlog[n:]
+			typed += int64(n)
 			continue
 		}
 		select {

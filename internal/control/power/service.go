@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service polls and controls BMCs from one replica of musterd. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	netboot      *netboot.Service
@@ -26,11 +26,11 @@ type Service struct {
 
 	allow         []netip.Prefix
 	polls         sync.Map // BMC IDs by *context.CancelFunc; see addPoll
-	loginTurns    sync.Map // a chan struct{} by loginQueue
+	loginTurns    sync.Map // maps a loginQueue to the channel that serves as its lock
 	runningChecks atomic.Int32
 }
 
-// New returns the service, and adds its tasks to c. allow is as for egress.Resolve.
+// New returns the service, and adds its tasks to c. allow lists the networks of --bmc-allow; see egress.Resolve.
 func New(
 	c *core.Core, allow []netip.Prefix, netboot *netboot.Service, planning *planning.Service,
 	registration *registration.Service,
@@ -61,9 +61,11 @@ type Operations struct {
 // As returns the operations for a caller who has been authorized.
 func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
 
-var powerGauge = metrics.Gauge("muster_machine_power", "Machines with a confirmed BMC, by power state. A BMC that does not answer counts as unknown.", "state")
+var powerGauge = metrics.Gauge("muster_machine_power",
+	"Machines with a confirmed BMC, by power state. A BMC that does not answer counts as unknown.", "state")
 
-var powerOperations = metrics.Gauge("muster_power_operations", "Machines with a confirmed BMC, by the outcome of their latest power action.", "outcome")
+var powerOperations = metrics.Gauge("muster_power_operations",
+	"Machines with a confirmed BMC, by the outcome of their latest power action.", "outcome")
 
 func (s *Service) collectPower(ctx context.Context, scrape metrics.Scrape) {
 	all, err := api.All(ctx, s.PowerStates, api.PowerFilter{})
