@@ -25,13 +25,20 @@ func (u httpURL) origin() string { return u.scheme + "://" + u.host }
 // parseHTTPURL parses a URL with a credential, a path of one segment, and only the given parameters.
 func parseHTTPURL(kind api.ProviderKind, text string, parameters ...string) (httpURL, error) {
 	u, err := egress.ParseURL(text)
-	// With a second @, a part of the password could be taken for the host or path, which are shown.
-	if err != nil || strings.Count(text, "@") != 1 || u.Fragment != "" || strings.Count(u.EscapedPath(), "/") != 1 || len(u.Path) < 2 || !api.Printable(u.Path) {
+	if err != nil {
 		return httpURL{}, errURLForm(kind)
 	}
+	hasOneSegment := strings.Count(u.EscapedPath(), "/") == 1 && len(u.Path) > 1 && api.Printable(u.Path)
+	if !hasOneSegment || u.Fragment != "" {
+		return httpURL{}, errURLForm(kind)
+	}
+	// With a second @, a part of the password could be taken for the host or path, which operators can see.
 	password, _ := u.User.Password()
+	if strings.Count(text, "@") != 1 || password == "" || u.User.Username() == "" {
+		return httpURL{}, errURLForm(kind)
+	}
 	query, err := url.ParseQuery(u.RawQuery)
-	if err != nil || password == "" || u.User.Username() == "" {
+	if err != nil {
 		return httpURL{}, errURLForm(kind)
 	}
 	for name := range query {
@@ -39,7 +46,15 @@ func parseHTTPURL(kind api.ProviderKind, text string, parameters ...string) (htt
 			return httpURL{}, fmt.Errorf("has an unknown parameter; only %s may follow the ?", strings.Join(parameters, " and "))
 		}
 	}
-	return httpURL{u.Scheme, u.Host, u.Hostname(), u.User.Username(), password, u.Path[1:], query}, nil
+	return httpURL{
+		scheme:   u.Scheme,
+		host:     u.Host,
+		hostname: u.Hostname(),
+		user:     u.User.Username(),
+		password: password,
+		path:     u.Path[1:],
+		query:    query,
+	}, nil
 }
 
 // unexpectedStatus describes a response without its body, which could echo the credential.
@@ -50,5 +65,6 @@ func unexpectedStatus(host string, status int) error {
 	return fmt.Errorf("%s returned %d %s", host, status, http.StatusText(status))
 }
 
-// probeName returns the name of an account that does not exist.
+// probeName returns a random account name, with which Check can try out operations without affecting an
+// existing account.
 func probeName() string { return "muster_check_" + strings.ToLower(rand.Text()) }

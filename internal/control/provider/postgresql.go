@@ -30,7 +30,7 @@ type postgresql struct {
 func quote(name string) string { return pgx.Identifier{name}.Sanitize() }
 
 // Check implements Provider. The rules for granting a role depend on PostgreSQL's version, so
-// it tries, in a transaction that it rolls back.
+// Check creates a role and grants it the given roles, in a transaction that it rolls back.
 func (p postgresql) Check(ctx context.Context, roles []string) error {
 	return p.withServers(ctx, func(primaries, _ []server) error {
 		t, err := primaries[0].Begin(ctx)
@@ -44,11 +44,11 @@ func (p postgresql) Check(ctx context.Context, roles []string) error {
 		} else if err != nil {
 			return err
 		}
-		signals := false
-		if err := t.QueryRow(ctx, "SELECT pg_has_role('pg_signal_backend', 'USAGE')").Scan(&signals); err != nil {
+		canSignal := false
+		if err := t.QueryRow(ctx, "SELECT pg_has_role('pg_signal_backend', 'USAGE')").Scan(&canSignal); err != nil {
 			return err
 		}
-		if !signals {
+		if !canSignal {
 			return errors.New("its user lacks pg_signal_backend, and could not end sessions; grant it that role")
 		}
 		for _, role := range roles {
@@ -68,17 +68,20 @@ func (p postgresql) Check(ctx context.Context, roles []string) error {
 	})
 }
 
-// checkRevocable returns an error if a member of role could get itself another login. With
-// SET ROLE, it can act as any role that it belongs to, and can set that role's password.
+// checkRevocable returns an error if a member of role could give itself another login, which would outlast a
+// revocation. With SET ROLE, a member can act as any role that it belongs to. It could then set the password
+// of a role that has LOGIN, or create a new role.
 func checkRevocable(ctx context.Context, t pgx.Tx, role string) error {
 	var name, attribute string
 	err := t.QueryRow(ctx, `
 SELECT rolname, CASE WHEN rolsuper THEN 'SUPERUSER' WHEN rolcreaterole THEN 'CREATEROLE' ELSE 'LOGIN' END FROM pg_roles
-WHERE (rolsuper OR rolcreaterole OR rolcanlogin) AND pg_has_role($1::name, oid, 'MEMBER') ORDER BY rolname <> $1::name, rolname LIMIT 1`, role).Scan(&name, &attribute)
+WHERE (rolsuper OR rolcreaterole OR rolcanlogin) AND pg_has_role($1::name, oid, 'MEMBER')
+ORDER BY rolname <> $1::name, rolname LIMIT 1`, role).Scan(&name, &attribute)
 	if err != nil {
 		return ignore(pgx.ErrNoRows, err)
 	}
-	return fmt.Errorf("a node with role %q could keep access after its revocation, because it can act as %q, which has %s; grant the privileges to a role without that attribute", role, name, attribute)
+	return fmt.Errorf("a node with role %q could keep access after its revocation, because it can act as %q, which has %s; "+
+		"grant the privileges to a role without that attribute", role, name, attribute)
 }
 
 // Exists implements Provider.
@@ -98,7 +101,7 @@ func readRole(ctx context.Context, c *pgx.Conn, name string) (exists, canLogIn b
 // Create implements Provider. It sends only the password's SCRAM verifier, which is
 // what PostgreSQL stores.
 func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context.Context) error) (string, error) {
-	verifier, err := scramVerifier(r.Secret)
+	verifier, err := PostgreSQLVerifier(r.Secret)
 	if err != nil {
 		return "", err
 	}
@@ -112,17 +115,22 @@ func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context
 			verb = "ALTER"
 		}
 		return pgx.BeginFunc(ctx, c, func(t pgx.Tx) error {
-			// The timeout keeps a replica that freezes from holding the role's lock. These
-			// statements take no parameters. A verifier contains only letters, digits and $ : + / =.
-			if _, err := t.Exec(ctx, fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = '5s'; %s ROLE %s WITH LOGIN PASSWORD '%s'; GRANT %s TO %[2]s",
-				verb, quote(r.Name), verifier, quote(r.MemberOf))); err != nil {
+			// The timeout keeps a frozen replica of musterd from holding the role's lock. PostgreSQL allows no
+			// parameters in these statements. Inserting the verifier is safe, because it contains only letters,
+			// digits and $ : + / =.
+			statements := fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = '5s'; "+
+				"%s ROLE %s WITH LOGIN PASSWORD '%s'; GRANT %s TO %[2]s",
+				verb, quote(r.Name), verifier, quote(r.MemberOf))
+			if _, err := t.Exec(ctx, statements); err != nil {
 				return err
 			}
-			if err := checkRevocable(ctx, t, r.MemberOf); err != nil { // it may have changed since Check
+			// The group role may have gained attributes since Check.
+			if err := checkRevocable(ctx, t, r.MemberOf); err != nil {
 				return err
 			}
-			// Other attempts now wait for this transaction, so if it commits after a
-			// revocation, none of them can have led to the password's delivery.
+			// This transaction now holds the role's lock, so no other attempt can succeed before it ends. If the
+			// grant is still pending, the node therefore has not received the password. Even if this commit
+			// comes after a revocation, it gives the node no access.
 			return stillWanted(ctx)
 		})
 	})
@@ -136,13 +144,18 @@ func (p postgresql) Revoke(ctx context.Context, r Role) error {
 		var failures []error
 		for _, s := range primaries {
 			found, err := disable(ctx, s, r)
-			exists, failures = exists || found, append(failures, s.describe(err))
+			exists = exists || found
+			failures = append(failures, s.wrapError(err))
 		}
-		return errors.Join(append(failures, eachServer(standbys, func(s server) error { return disconnect(ctx, s.Conn, r.Name, exists) }))...)
-	}); err != nil || !exists {
+		standbysErr := eachServer(standbys, func(s server) error { return disconnect(ctx, s.Conn, r.Name, exists) })
+		return errors.Join(append(failures, standbysErr)...)
+	}); err != nil {
 		return err
 	}
-	// Only now, because the sessions of a dropped role cannot be found by its name.
+	if !exists {
+		return nil
+	}
+	// The role is dropped last, because the sessions of a dropped role cannot be found by its name.
 	return p.withPrimary(ctx, func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "DROP ROLE IF EXISTS "+quote(r.Name)); err != nil && !hasDependents(err) {
 			return err
@@ -153,11 +166,16 @@ func (p postgresql) Revoke(ctx context.Context, r Role) error {
 
 // disable ends a role's access at a primary, and reports whether the role exists.
 func disable(ctx context.Context, s server, r Role) (bool, error) {
-	if exists, _, err := readRole(ctx, s.Conn, r.Name); err != nil || !exists {
+	exists, _, err := readRole(ctx, s.Conn, r.Name)
+	if err != nil {
 		return false, err
 	}
+	if !exists {
+		return false, nil
+	}
+
 	// A node can lock its own role, by changing its password in a transaction that it leaves
-	// open. So its sessions are terminated from a second connection while this one waits.
+	// open. So while ALTER ROLE waits for that lock, a second connection terminates the node's sessions.
 	second, err := pgx.ConnectConfig(ctx, s.Config())
 	if err != nil {
 		return true, err
@@ -175,10 +193,12 @@ func disable(ctx context.Context, s server, r Role) (bool, error) {
 		case err = <-altered:
 			waiting = false
 		case <-time.After(pollInterval):
-			_, _ = terminate(ctx, second, r.Name) // disconnect reports failures
+			_, _ = terminate(ctx, second, r.Name) // if this fails, disconnect fails below too
 		}
 	}
-	if err := errors.Join(err, disconnect(ctx, s.Conn, r.Name, false)); err != nil {
+
+	disconnectErr := disconnect(ctx, s.Conn, r.Name, false)
+	if err := errors.Join(err, disconnectErr); err != nil {
 		return true, err
 	}
 	if _, err := s.Exec(ctx, "REVOKE "+quote(r.MemberOf)+" FROM "+quote(r.Name)); err != nil && !isUndefinedRole(err) {
@@ -192,8 +212,9 @@ func terminate(ctx context.Context, c *pgx.Conn, role string) (sessions int, err
 	return sessions, err
 }
 
-// disconnect terminates a role's sessions until it has none and cannot log in. If the role is
-// expected, a server that lacks it is a standby that has yet to replay its creation.
+// disconnect terminates a role's sessions on one server, until the role has none and cannot log in. expected
+// says that the role exists on the primary. A standby that lacks it has then not replayed its creation yet,
+// so disconnect waits for that.
 func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) error {
 	timeout := fmt.Errorf("role %s can still log in or has a session; if this is a standby, check its replication", role)
 	lockedOut := func() (bool, error) {
@@ -202,11 +223,13 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) er
 			return false, err
 		}
 		sessions, err := terminate(ctx, c, role)
-		return sessions == 0 && !canLogIn && (exists || !expected), err
+		isBehind := expected && !exists
+		return sessions == 0 && !canLogIn && !isBehind, err
 	}
 	if err := poll(ctx, timeout, lockedOut); err != nil {
 		return err
 	}
+	// A session that is still starting does not show its role yet, so wait for those and search once more.
 	if err := db.SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) }); err != nil {
 		return err
 	}
@@ -225,17 +248,16 @@ func isUndefinedRole(err error) bool { return sqlState(err) == "42704" }
 func hasDependents(err error) bool { return sqlState(err) == "2BP01" }
 
 func sqlState(err error) string {
-	var p *pgconn.PgError
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return p.Code
 	}
 	return ""
 }
 
-// scramVerifier returns the verifier that PostgreSQL stores for a password (RFC 5803),
-// which keeps the password out of statements and statement logs. Our passwords are
-// alphanumeric, so SASLprep (RFC 4013) does not change them.
-func scramVerifier(password string) (string, error) {
+// PostgreSQLVerifier returns the SCRAM verifier that PostgreSQL stores for a password (RFC 5803),
+// which keeps the password out of statements and statement logs. The password must be
+// alphanumeric, so that SASLprep (RFC 4013) would not change it.
+func PostgreSQLVerifier(password string) (string, error) {
 	const rounds = 4096
 	salt := make([]byte, 16)
 	rand.Read(salt)

@@ -30,11 +30,12 @@ const (
 	maxMessageBytes = 1 << 20
 )
 
-// postgresURL matches a list of hosts, which net/url cannot parse.
+// postgresURL captures the hosts and the database of a URL. net/url cannot parse a URL with several hosts.
 var postgresURL = regexp.MustCompile(`^postgres(?:ql)?://[^/]*@([^/@?#]+)/+([^?#/][^?#]*)(?:[?#].*)?$`)
 
-// parsePostgreSQL leaves the rest to pgx, which also reads the files that the URL names. A
-// replica that lacks those must still be able to deliver declarations.
+// parsePostgreSQL extracts the hosts and the database from a URL. It does not use pgx, because pgx also reads
+// the certificate files that the URL names. A replica that lacks those files must still be able to deliver
+// declarations, which contain the hosts.
 func parsePostgreSQL(text string) (Location, error) {
 	m := postgresURL.FindStringSubmatch(text)
 	if m == nil {
@@ -47,7 +48,10 @@ func parsePostgreSQL(text string) (Location, error) {
 	p := postgresql{url: text, database: database}
 	for host := range strings.SplitSeq(m[1], ",") {
 		u, err := url.Parse("//" + host)
-		if err != nil || u.Hostname() == "" {
+		if err != nil {
+			return nil, errURLForm(api.ProviderPostgreSQL)
+		}
+		if u.Hostname() == "" {
 			return nil, errURLForm(api.ProviderPostgreSQL)
 		}
 		p.hosts = append(p.hosts, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "5432")))
@@ -62,13 +66,21 @@ func (p postgresql) Address() string { return strings.Join(p.hosts, ",") + "/" +
 
 // Values implements Location.
 func (p postgresql) Values(r Role) map[string]string {
-	host, port, _ := net.SplitHostPort(p.hosts[0]) // parsePostgreSQL joined them
-	return map[string]string{"user": r.Name, "password": r.Secret, "host": host, "port": port, "hosts": strings.Join(p.hosts, ","), "database": p.database}
+	host, port, _ := net.SplitHostPort(p.hosts[0]) // cannot fail, because parsePostgreSQL built the string
+	return map[string]string{
+		"user":     r.Name,
+		"password": r.Secret,
+		"host":     host,
+		"port":     port,
+		"hosts":    strings.Join(p.hosts, ","),
+		"database": p.database,
+	}
 }
 
 // withConfig calls use with the connection settings, and removes the password from its error.
 func (p postgresql) withConfig(use func(*pgx.ConnConfig) error) error {
-	// pgx would take a part of some malformed passwords for the host, and name it in errors.
+	// Check the URL first, because pgx would take a part of some malformed passwords for the host, and
+	// quote that part in its errors.
 	if _, err := db.ParseLocation(p.url); err != nil {
 		return fmt.Errorf("cannot use the provider's URL: %w", err)
 	}
@@ -86,7 +98,7 @@ func (p postgresql) withConfig(use func(*pgx.ConnConfig) error) error {
 		return nil
 	}
 	text := err.Error()
-	if conf.Password != "" { // a server that asked for it in clear text could repeat it
+	if conf.Password != "" { // a server that received the password in clear text could echo it
 		text = strings.ReplaceAll(text, conf.Password, "(hidden)")
 	}
 	return fmt.Errorf("%.1000s", strings.Join(strings.Fields(text), " "))
@@ -112,7 +124,8 @@ type server struct {
 	standby bool
 }
 
-func (s server) describe(err error) error {
+// wrapError adds the server's address to err. It returns nil for nil.
+func (s server) wrapError(err error) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.address, err)
 	}
@@ -121,7 +134,7 @@ func (s server) describe(err error) error {
 
 // eachServer calls f for all servers at once, so that a slow one does not delay the others.
 func eachServer(all []server, f func(server) error) error {
-	return inParallel(len(all), func(i int) error { return all[i].describe(f(all[i])) })
+	return inParallel(len(all), func(i int) error { return all[i].wrapError(f(all[i])) })
 }
 
 func inParallel(n int, f func(i int) error) error {
@@ -134,8 +147,9 @@ func inParallel(n int, f func(i int) error) error {
 	return errors.Join(failures...)
 }
 
-// withServers calls use with the servers that respond, if one is a primary. It returns an
-// error if any does not respond, because that one may still be serving nodes.
+// withServers connects to all servers in the URL, and calls use with those that respond, provided that one
+// of them is a primary. Even if use succeeds, an unreachable server is an error, because it may still be
+// serving nodes.
 func (p postgresql) withServers(ctx context.Context, use func(primaries, standbys []server) error) error {
 	return p.withConfig(func(conf *pgx.ConnConfig) error {
 		hosts := splitByHost(conf)
@@ -163,23 +177,27 @@ func (p postgresql) withServers(ctx context.Context, use func(primaries, standby
 	})
 }
 
-// splitByHost returns settings for each host. A host keeps its fallback, such as from TLS to
-// plain text for sslmode=prefer.
+// splitByHost returns settings for each host. pgx lists further hosts as fallbacks. A fallback for the same
+// host, such as from TLS to plain text for sslmode=prefer, stays with that host.
 func splitByHost(conf *pgx.ConnConfig) (all []*pgx.ConnConfig) {
-	for _, f := range append([]*pgconn.FallbackConfig{{Host: conf.Host, Port: conf.Port, TLSConfig: conf.TLSConfig}}, conf.Fallbacks...) {
+	first := &pgconn.FallbackConfig{Host: conf.Host, Port: conf.Port, TLSConfig: conf.TLSConfig}
+	for _, f := range append([]*pgconn.FallbackConfig{first}, conf.Fallbacks...) {
 		if n := len(all); n > 0 && all[n-1].Host == f.Host && all[n-1].Port == f.Port {
 			all[n-1].Fallbacks = append(all[n-1].Fallbacks, f)
 			continue
 		}
 		c := conf.Copy()
-		c.Host, c.Port, c.TLSConfig, c.Fallbacks = f.Host, f.Port, f.TLSConfig, nil
+		c.Host, c.Port = f.Host, f.Port
+		c.TLSConfig = f.TLSConfig
+		c.Fallbacks = nil
 		all = append(all, c)
 	}
 	return all
 }
 
 // connectHost connects to every address of a host, because one name may stand for a whole
-// cluster. It tries IPv6 only if IPv4 reaches no server: both usually lead to the same ones.
+// cluster. It tries IPv6 only if IPv4 reaches no server, because both usually lead to the same servers.
+// If only some addresses fail, it returns the other connections together with the error.
 func connectHost(ctx context.Context, conf *pgx.ConnConfig) (connected []server, err error) {
 	lookup, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -191,7 +209,8 @@ func connectHost(ctx context.Context, conf *pgx.ConnConfig) (connected []server,
 			all[i], err = connectAddress(ctx, conf, family[i])
 			return err
 		})
-		if connected = slices.DeleteFunc(all, func(s server) bool { return s.Conn == nil }); len(connected) > 0 {
+		connected = slices.DeleteFunc(all, func(s server) bool { return s.Conn == nil })
+		if len(connected) > 0 {
 			return connected, failure
 		}
 		err = errors.Join(err, failure)
@@ -210,7 +229,7 @@ func connectAddress(ctx context.Context, conf *pgx.ConnConfig, address string) (
 	}
 	if err := s.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&s.standby); err != nil {
 		s.Close(ctx)
-		return server{}, s.describe(err)
+		return server{}, s.wrapError(err)
 	}
 	return s, nil
 }

@@ -46,7 +46,8 @@ type Provider interface {
 type Location interface {
 	// Address returns the servers and the database, virtual host or bucket. It is safe to show.
 	Address() string
-	// Values returns the template values for a node, by the last part of their names.
+	// Values returns the values with which a node's templates use the role. Each key is the last part of a
+	// value's name, such as "password".
 	Values(r Role) map[string]string
 
 	open(*egress.Sender) Provider
@@ -86,8 +87,12 @@ const (
 // poll calls done until it returns true or an error. After pollAttempts calls it returns timeout.
 func poll(ctx context.Context, timeout error, done func() (bool, error)) error {
 	for range pollAttempts {
-		if ok, err := done(); ok || err != nil {
+		ok, err := done()
+		if err != nil {
 			return err
+		}
+		if ok {
+			return nil
 		}
 		select {
 		case <-time.After(pollInterval):

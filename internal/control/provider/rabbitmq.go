@@ -21,7 +21,7 @@ import (
 
 // rabbitMQ creates users through the management HTTP API, as a user with the tag
 // administrator. RabbitMQ has no groups, so a role is an existing user whose permissions in
-// the virtual host are copied. Its tags are not, so no node can use the management API.
+// the virtual host are copied. That user's tags are not copied, so no node can use the management API.
 type rabbitMQ struct {
 	httpURL
 	amqp   *url.URL // where nodes connect
@@ -33,14 +33,19 @@ func parseRabbitMQ(text string) (Location, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Unless the parameter "nodes" says otherwise, nodes connect to the host of the management API.
+	errNodes := errors.New("must have the parameter nodes in the form amqp[s]://HOST[:PORT]")
 	scheme := strings.Replace(u.scheme, "http", "amqp", 1)
 	amqp := &url.URL{Scheme: scheme, Host: strings.TrimSuffix(net.JoinHostPort(u.hostname, ""), ":")}
 	if u.query.Has("nodes") {
-		amqp, err = url.Parse(u.query.Get("nodes"))
+		if amqp, err = url.Parse(u.query.Get("nodes")); err != nil {
+			return nil, errNodes
+		}
 	}
 	ports := map[string]string{"amqp": "5672", "amqps": "5671"}
-	if err != nil || ports[amqp.Scheme] == "" || amqp.Hostname() == "" || amqp.User != nil || amqp.Path != "" {
-		return nil, errors.New("must have the parameter nodes in the form amqp[s]://HOST[:PORT]")
+	hasOnlyHost := amqp.Hostname() != "" && amqp.User == nil && amqp.Path == ""
+	if ports[amqp.Scheme] == "" || !hasOnlyHost {
+		return nil, errNodes
 	}
 	host := net.JoinHostPort(amqp.Hostname(), cmp.Or(amqp.Port(), ports[amqp.Scheme]))
 	return rabbitMQ{httpURL: u, amqp: &url.URL{Scheme: amqp.Scheme, Host: host}}, nil
@@ -57,17 +62,24 @@ func (q rabbitMQ) Address() string { return q.host + "/" + url.PathEscape(q.vhos
 func (q rabbitMQ) Values(r Role) map[string]string {
 	u := *q.amqp
 	u.User = url.UserPassword(r.Name, r.Secret)
-	return map[string]string{"user": r.Name, "password": r.Secret, "host": u.Hostname(), "port": u.Port(), "vhost": q.vhost(),
-		"url": u.String() + "/" + url.PathEscape(q.vhost())}
+	return map[string]string{
+		"user":     r.Name,
+		"password": r.Secret,
+		"host":     u.Hostname(),
+		"port":     u.Port(),
+		"vhost":    q.vhost(),
+		"url":      u.String() + "/" + url.PathEscape(q.vhost()),
+	}
 }
 
 var errNoObject = errors.New("RabbitMQ has no such object")
 
-// call sends in, if any, to a path below /api and decodes the response into out, if any.
+// call makes a request to a path below /api of the management API. in is the JSON body, and the response is
+// decoded into out. Either may be nil.
 func (q rabbitMQ) call(ctx context.Context, method string, in, out any, path ...string) error {
 	var body []byte
 	if in != nil {
-		body, _ = json.Marshal(in) // strings and bytes only
+		body, _ = json.Marshal(in) // cannot fail, because in has only strings and bytes
 	}
 	target := q.origin() + "/api"
 	for _, segment := range path {
@@ -83,7 +95,8 @@ func (q rabbitMQ) call(ctx context.Context, method string, in, out any, path ...
 	switch {
 	case err != nil:
 		return err
-	case status == http.StatusNotFound && bytes.Contains(text, []byte("Object Not Found")): // not the 404 of a proxy
+	case status == http.StatusNotFound && bytes.Contains(text, []byte("Object Not Found")):
+		// The body is checked so that a 404 from a proxy is not taken as proof that a user is gone.
 		return errNoObject
 	case status == http.StatusUnauthorized:
 		return fmt.Errorf("%s refused the provider's credential: its password is wrong, or its user lacks the tag administrator", q.host)
@@ -142,17 +155,18 @@ type (
 	}
 )
 
+// permissionsOf returns the permissions of the user named role in the virtual host.
 func (q rabbitMQ) permissionsOf(ctx context.Context, role string) (p permission, topics []topicPermission, err error) {
-	if err = q.call(ctx, http.MethodGet, nil, &p, "permissions", q.vhost(), role); errors.Is(err, errNoObject) {
-		err = fmt.Errorf("role %q is not a user with permissions in virtual host %q; create it with rabbitmqctl add_user and set_permissions", role, q.vhost())
+	err = q.call(ctx, http.MethodGet, nil, &p, "permissions", q.vhost(), role)
+	if errors.Is(err, errNoObject) {
+		return p, nil, fmt.Errorf("role %q is not a user with permissions in virtual host %q; "+
+			"create it with rabbitmqctl add_user and set_permissions", role, q.vhost())
 	}
 	if err != nil {
 		return p, nil, err
 	}
-	if err = q.call(ctx, http.MethodGet, nil, &topics, "topic-permissions", q.vhost(), role); errors.Is(err, errNoObject) {
-		err = nil
-	}
-	return p, topics, err
+	err = q.call(ctx, http.MethodGet, nil, &topics, "topic-permissions", q.vhost(), role)
+	return p, topics, ignore(errNoObject, err)
 }
 
 // Create implements Provider. It sends only the password's salted hash.
@@ -168,7 +182,8 @@ func (q rabbitMQ) Create(ctx context.Context, r Role, stillWanted func(context.C
 	if err := q.call(ctx, http.MethodPut, user, nil, "users", r.Name); err != nil {
 		return "", err
 	}
-	for _, topic := range topics { // first, because a user without any may use every topic
+	// Set the topic permissions before giving access, because a user without any may use every topic.
+	for _, topic := range topics {
 		if err := q.call(ctx, http.MethodPut, topic, nil, "topic-permissions", q.vhost(), r.Name); err != nil {
 			return "", err
 		}
@@ -186,12 +201,15 @@ func (q rabbitMQ) Revoke(ctx context.Context, r Role) error {
 			return err
 		}
 	}
-	if exists, err := q.Exists(ctx, r.Name); err != nil {
+	exists, err := q.Exists(ctx, r.Name)
+	if err != nil {
 		return err
-	} else if exists {
+	}
+	if exists {
 		return fmt.Errorf("user %s still exists after its deletion", r.Name)
 	}
-	if err := poll(ctx, fmt.Errorf("user %s is deleted, but one of its connections is still open", r.Name), func() (bool, error) {
+	timeout := fmt.Errorf("user %s is deleted, but one of its connections is still open", r.Name)
+	if err := poll(ctx, timeout, func() (bool, error) {
 		n, err := q.countConnections(ctx, r.Name)
 		return n == 0, err
 	}); err != nil {
@@ -209,15 +227,16 @@ func (q rabbitMQ) countConnections(ctx context.Context, user string) (int, error
 	return len(all), err
 }
 
-// checkMembers returns an error if a member of the cluster is absent. It may only be cut off
-// from the others, and would then still have the user and its connections.
+// checkMembers returns an error if a member of the RabbitMQ cluster is absent. That member may merely
+// be cut off from the others, and would then still have a deleted user and its connections.
 func (q rabbitMQ) checkMembers(ctx context.Context) error {
 	var members []struct{ Running bool }
 	if err := q.call(ctx, http.MethodGet, nil, &members, "nodes"); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(members, func(m struct{ Running bool }) bool { return !m.Running }) {
-		return errors.New("the user is deleted, but a member of the RabbitMQ cluster is absent and may still accept it; start that member, or run rabbitmqctl forget_cluster_node")
+		return errors.New("the user is deleted, but a member of the RabbitMQ cluster is absent and may still accept it; " +
+			"start that member, or run rabbitmqctl forget_cluster_node")
 	}
 	return nil
 }

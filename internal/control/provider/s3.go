@@ -32,7 +32,8 @@ const defaultRegion = "us-east-1"
 
 var (
 	regionName = regexp.MustCompile(`^[\w-]{1,63}$`)
-	// keyText keeps a store from writing arbitrary lines into the files of nodes.
+	// keyText matches an acceptable access key or secret key. Keys end up in files on nodes, so a store must
+	// not be able to put arbitrary text, such as line breaks, into them.
 	keyText = regexp.MustCompile(`^[\w+/=.-]{1,256}$`)
 )
 
@@ -45,8 +46,12 @@ func parseS3(text string) (Location, error) {
 	if s3utils.CheckValidBucketName(u.path) != nil || !regionName.MatchString(s.region) {
 		return nil, errors.New("has an invalid name of a bucket or region")
 	}
-	if s.iam, err = egress.ParseURL(cmp.Or(u.query.Get("iam"), u.origin())); err != nil || s.iam.User != nil || strings.Trim(s.iam.Path, "/") != "" {
-		return nil, errors.New("must have the parameter iam in the form http[s]://HOST[:PORT]")
+	errIAM := errors.New("must have the parameter iam in the form http[s]://HOST[:PORT]")
+	if s.iam, err = egress.ParseURL(cmp.Or(u.query.Get("iam"), u.origin())); err != nil {
+		return nil, errIAM
+	}
+	if s.iam.User != nil || strings.Trim(s.iam.Path, "/") != "" {
+		return nil, errIAM
 	}
 	return s, nil
 }
@@ -62,7 +67,8 @@ func (s s3) Values(r Role) map[string]string {
 	return map[string]string{"access_key": id, "secret_key": secret, "endpoint": s.origin(), "region": s.region, "bucket": s.path}
 }
 
-// send signs and sends a request with Signature Version 4.
+// send signs a request with Signature Version 4 and sends it. id and secret are the access key and the secret
+// key. It returns the status and the body of the response.
 func (s s3) send(ctx context.Context, method, target, body, service, region, id, secret string) (int, []byte, error) {
 	req, err := http.NewRequestWithContext(ctx, method, target, strings.NewReader(body))
 	if err != nil {
@@ -76,7 +82,7 @@ func (s s3) send(ctx context.Context, method, target, body, service, region, id,
 	return s.sender.Do(signer.SignV4WithServiceType(*req, id, secret, "", region, service))
 }
 
-// An iamResponse has the fields of all responses that are used.
+// An iamResponse has the fields that muster reads from the responses to any IAM action.
 type iamResponse struct {
 	XMLName   xml.Name
 	Code      string   `xml:"Error>Code"`
@@ -104,7 +110,8 @@ var (
 		"SignatureDoesNotMatch": errors.New("the provider's secret key or region is wrong"),
 		"RequestTimeTooSkewed":  errors.New("the clocks of musterd and the store differ"),
 		"LimitExceeded":         errors.New("a quota of the store is exhausted"),
-		"AccessDenied":          errors.New("the provider's credential lacks this permission, or the store's IAM API is read-only (SeaweedFS needs -s3.iam.readOnly=false)"),
+		"AccessDenied": errors.New("the provider's credential lacks this permission, " +
+			"or the store's IAM API is read-only (SeaweedFS needs -s3.iam.readOnly=false)"),
 	}
 )
 
@@ -139,7 +146,7 @@ func (s s3) call(ctx context.Context, action, user string, parameters ...string)
 	return iamResponse{}, fmt.Errorf("iam:%s: %w", action, err)
 }
 
-// ignore returns err unless it is harmless.
+// ignore returns nil if err is or wraps harmless, and otherwise err.
 func ignore(harmless, err error) error {
 	if errors.Is(err, harmless) {
 		return nil
@@ -147,16 +154,28 @@ func ignore(harmless, err error) error {
 	return err
 }
 
-// Check implements Provider. It tries each action on a user that does not exist, and creates
-// that user only when it knows that it may delete it again.
+// Check implements Provider. It tries each IAM action on a user that does not exist, which shows
+// whether the action is permitted. It tries CreateUser last, once it knows that it can delete the user again.
 func (s s3) Check(ctx context.Context, roles []string) error {
 	probe := probeName()
-	if refused, err := s.refuses(ctx, probe+":"+probe); err != nil {
+	refused, err := s.refuses(ctx, probe+":"+probe)
+	if err != nil {
 		return err
-	} else if !refused {
-		return fmt.Errorf("%s does not answer an unknown access key with InvalidAccessKeyId, so no revocation could be confirmed; check the port, and enable authentication", s.host)
 	}
-	calls := [][]string{{"GetUser"}, {"ListAccessKeys"}, {"ListGroupsForUser"}, {"CreateAccessKey"}, {"DeleteAccessKey", "AccessKeyId", "AKIA0000000000000000"}, {"DeleteUser"}}
+	if !refused {
+		return fmt.Errorf("%s does not answer an unknown access key with InvalidAccessKeyId, "+
+			"so no revocation could be confirmed; check the port, and enable authentication", s.host)
+	}
+
+	// Each call is an action followed by its parameters.
+	calls := [][]string{
+		{"GetUser"},
+		{"ListAccessKeys"},
+		{"ListGroupsForUser"},
+		{"CreateAccessKey"},
+		{"DeleteAccessKey", "AccessKeyId", "AKIA0000000000000000"},
+		{"DeleteUser"},
+	}
 	for _, role := range roles {
 		calls = append(calls, []string{"AddUserToGroup", "GroupName", role}, []string{"RemoveUserFromGroup", "GroupName", role})
 	}
@@ -175,7 +194,7 @@ func (s s3) Check(ctx context.Context, roles []string) error {
 	if _, err := s.call(ctx, "CreateUser", probe); err != nil {
 		return err
 	}
-	_, err := s.call(ctx, "DeleteUser", probe)
+	_, err = s.call(ctx, "DeleteUser", probe)
 	return err
 }
 
@@ -195,7 +214,8 @@ func (s s3) Create(ctx context.Context, r Role, stillWanted func(context.Context
 	if err != nil {
 		return "", err
 	}
-	// This also shows that no later attempt had begun, so no node has one of the listed keys.
+	// If the grant is still pending with no later attempt, no node has received one of the keys that were
+	// just listed, so it is safe to delete them.
 	if err := stillWanted(ctx); err != nil {
 		return "", err
 	}
@@ -206,10 +226,13 @@ func (s s3) Create(ctx context.Context, r Role, stillWanted func(context.Context
 		return "", err
 	}
 	key, err := s.call(ctx, "CreateAccessKey", r.Name)
-	if err == nil && (!keyText.MatchString(key.KeyID) || !keyText.MatchString(key.SecretKey)) {
-		err = fmt.Errorf("iam:CreateAccessKey: %s returned no usable key", s.iam.Host)
+	if err != nil {
+		return "", err
 	}
-	return key.KeyID + ":" + key.SecretKey, err
+	if !keyText.MatchString(key.KeyID) || !keyText.MatchString(key.SecretKey) {
+		return "", fmt.Errorf("iam:CreateAccessKey: %s returned no usable key", s.iam.Host)
+	}
+	return key.KeyID + ":" + key.SecretKey, nil
 }
 
 func (s s3) deleteKeys(ctx context.Context, user string, ids []string) error {
@@ -221,54 +244,74 @@ func (s s3) deleteKeys(ctx context.Context, user string, ids []string) error {
 	return nil
 }
 
-// Revoke implements Provider. It deletes the user with all its keys, also those that the node
-// made for itself. Every request is authenticated, so that ends the use of open connections
+// Revoke implements Provider. It deletes the user with all its keys, including those that the node
+// created itself. The store authenticates every request, so this also ends the use of open connections
 // and presigned URLs. A request that the store has already accepted runs to its end.
 func (s s3) Revoke(ctx context.Context, r Role) error {
-	// Some stores delete a user's keys with it. They let a node create more than can be listed.
-	_, err := s.call(ctx, "DeleteUser", r.Name)
-	if ignore(errNoEntity, err) != nil {
-		if err = s.removeAccess(ctx, r.Name); err == nil {
-			_, err = s.call(ctx, "DeleteUser", r.Name)
-		}
-	}
-	if ignore(errNoEntity, err) != nil {
+	if err := s.deleteUser(ctx, r.Name); ignore(errNoEntity, err) != nil {
 		return err
 	}
-	return poll(ctx, fmt.Errorf("user %s is deleted, but %s still has the user or accepts its key", r.Name, s.host), func() (bool, error) {
-		if exists, err := s.Exists(ctx, r.Name); err != nil || exists || !strings.Contains(r.Secret, ":") {
-			return !exists, err
+	timeout := fmt.Errorf("user %s is deleted, but %s still has the user or accepts its key", r.Name, s.host)
+	return poll(ctx, timeout, func() (bool, error) {
+		exists, err := s.Exists(ctx, r.Name)
+		if err != nil {
+			return false, err
+		}
+		if exists {
+			return false, nil
+		}
+		if !strings.Contains(r.Secret, ":") {
+			return true, nil // muster does not have the node's key, and so cannot test it
 		}
 		return s.refuses(ctx, r.Secret)
 	})
 }
 
+// deleteUser deletes a user. Some stores delete a user's keys together with the user, and let a node create
+// more keys than can be listed. So the keys are deleted one by one only if deleting the user fails.
+func (s s3) deleteUser(ctx context.Context, user string) error {
+	if _, err := s.call(ctx, "DeleteUser", user); ignore(errNoEntity, err) == nil {
+		return nil
+	}
+	if err := s.removeAccess(ctx, user); err != nil {
+		return err
+	}
+	_, err := s.call(ctx, "DeleteUser", user)
+	return err
+}
+
 // removeAccess deletes a user's keys and removes it from its groups.
 func (s s3) removeAccess(ctx context.Context, user string) error {
 	list, err := s.call(ctx, "ListAccessKeys", user)
-	if err == nil {
-		err = s.deleteKeys(ctx, user, list.Keys)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		list, err = s.call(ctx, "ListGroupsForUser", user)
+	if err := s.deleteKeys(ctx, user, list.Keys); err != nil {
+		return err
+	}
+	if list, err = s.call(ctx, "ListGroupsForUser", user); err != nil {
+		return err
 	}
 	for _, group := range list.Groups {
 		if _, err := s.call(ctx, "RemoveUserFromGroup", user, "GroupName", group); ignore(errNoEntity, err) != nil {
 			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// refuses reports whether the endpoint that nodes use refuses ACCESS_KEY:SECRET_KEY as unknown.
-// It may learn of a deletion later than the IAM API. AccessDenied is no proof: a valid key gets
-// that too, if its policy does not allow listing.
+// refuses reports whether the S3 endpoint that nodes use refuses key, which is ACCESS_KEY:SECRET_KEY, as
+// unknown. That endpoint may learn of a deletion later than the IAM API. AccessDenied does not count as a
+// refusal, because a valid key gets that too if its policy does not allow listing the bucket.
 func (s s3) refuses(ctx context.Context, key string) (bool, error) {
 	id, secret, _ := strings.Cut(key, ":")
 	status, text, err := s.send(ctx, http.MethodGet, s.origin()+"/"+s.path+"?max-keys=1", "", "s3", s.region, id, secret)
-	if err == nil && status != http.StatusOK && status/100 != 4 {
-		err = unexpectedStatus(s.host, status)
+	if err != nil {
+		return false, err
+	}
+	if status != http.StatusOK && status/100 != 4 {
+		return false, unexpectedStatus(s.host, status)
 	}
 	var r iamResponse
-	return status == http.StatusForbidden && xml.Unmarshal(text, &r) == nil && iamErrors[r.S3Code] == errUnknownKey, err
+	return status == http.StatusForbidden && xml.Unmarshal(text, &r) == nil && iamErrors[r.S3Code] == errUnknownKey, nil
 }

@@ -18,14 +18,15 @@ import (
 var (
 	dueQuery        = db.Define("quorums/due", `SELECT name FROM quorums WHERE due ORDER BY name`)
 	unassignedQuery = db.Define("quorum-members/unassigned", selectQuorumNodes+`
- WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = '' AND report <> '') AND state <> 'decommissioned' AND policy <> 'expunged'`)
+ WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = '' AND report <> '')
+ AND state <> 'decommissioned' AND policy <> 'expunged'`)
 	assignNewQuery  = db.Define("quorum-members/assign-new", `UPDATE quorum_members SET quorum = $2 WHERE node_id = $1 AND quorum = ''`)
 	markDueQuery    = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
 	lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET id = id WHERE id = 1`)
 )
 
-// AdvanceEpochs reviews the quorums that may need a change. A settled quorum is not read, and one
-// that keeps waiting costs no transaction.
+// AdvanceEpochs reviews the quorums that are marked as due, and proposes, commits or aborts their epochs. It
+// starts a write transaction only for a quorum that has changed.
 func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	due, err := db.Load(ctx, s.Read, "finding quorums to review", func(r *db.ReadTx) ([]string, error) {
 		return db.Select[string](r, dueQuery)
@@ -36,38 +37,52 @@ func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	return err
 }
 
+// advance reviews one quorum. It does so in a snapshot first, and repeats the review in a write transaction
+// only if there is something to save.
 func (s *Service) advance(ctx context.Context, now time.Time, name string) error {
-	step := func(from db.Querier) (changed *edit, err error) {
+	// step returns nil if the quorum does not exist or needs no change.
+	step := func(from db.Querier) (*edit, error) {
 		e, err := s.beginEdit(from, now, name)
-		if e == nil || err != nil {
+		if err != nil {
 			return nil, err
 		}
-		if e.Step(); e.hasChanged() {
-			changed = e
+		if e == nil {
+			return nil, nil
 		}
-		return changed, nil
+		e.Step()
+		if !e.hasChanged() {
+			return nil, nil
+		}
+		return e, nil
 	}
 	var changed *edit
 	if err := s.Snapshot(ctx, "reviewing a quorum", func(r *db.ReadTx) (err error) {
 		changed, err = step(r)
 		return err
-	}); err != nil || changed == nil {
+	}); err != nil {
 		return err
+	}
+	if changed == nil {
+		return nil
 	}
 	return s.Write(ctx, "changing a quorum", now, api.SystemCaller, func(t *store.Tx) error {
 		e, err := step(t)
-		if e == nil {
+		if err != nil {
 			return err
+		}
+		if e == nil {
+			return nil
 		}
 		return e.save(t)
 	})
 }
 
-// A destination is the quorum of which a node has a certificate, or else the label value that selects one.
+// A destination says to which quorum a node is to be assigned. Only one field is set: claim names the quorum
+// whose certificate the node has presented, and labelValue selects a quorum for a node without a certificate.
 type destination struct{ claim, labelValue string }
 
-// AssignQuorums assigns the nodes that have announced a member key to quorums, and creates those
-// that are missing.
+// AssignQuorums assigns the nodes that have announced a member key to quorums, and creates the
+// quorums that do not exist yet.
 func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 	var order []destination
 	var nodes map[destination][]string
@@ -78,11 +93,14 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 			return err
 		}
 		all, err := findQuorumNodes(r, unassignedQuery)
+		if err != nil {
+			return err
+		}
 		for i := range all {
 			n := &all[i]
 			d := destination{claim: n.Report.Claim()}
 			if d.claim != "" && !n.Report.State.ProvesCommit(d.claim, s.verify) {
-				continue // newAssignment asks for the certificate
+				continue // the claim is unproven, so newAssignment asks the node for the certificate
 			}
 			if d.claim == "" && n.IsCovered(p) {
 				d.labelValue = membership.LabelValue(p, n.Labels)
@@ -90,14 +108,16 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 			if d == (destination{}) {
 				continue
 			}
-			if nodes[d] == nil && d.claim != "" { // first, so that a lost quorum is not created anew
+			if nodes[d] == nil && d.claim != "" {
+				// Claims come first. A quorum that the database lost is then recovered from its members, before
+				// another quorum could be created for the same label value.
 				order = slices.Insert(order, 0, d)
 			} else if nodes[d] == nil {
 				order = append(order, d)
 			}
 			nodes[d] = append(nodes[d], n.ID)
 		}
-		return err
+		return nil
 	})
 	for _, d := range order {
 		err = errors.Join(err, s.Write(ctx, "assigning nodes to a quorum", now, api.SystemCaller, func(t *store.Tx) error {
@@ -107,24 +127,31 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 	return err
 }
 
+// assign assigns nodes to the quorum of d, which it creates if necessary. Nodes without a certificate are
+// assigned only until the quorum is full.
 func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err error) {
 	name := d.claim
 	if name == "" {
-		name, err = s.findOrGenerateName(t, d.labelValue)
-	}
-	if err != nil {
-		return err
-	}
-	q, err := FindQuorum(t, name)
-	if err == nil && q == nil {
-		text, version := encode(&membership.Record{Group: quorum.Group{Quorum: name}})
-		if _, err = t.Exec(addQuorumQuery, name, cmp.Or(d.labelValue, membership.LabelValueOf(name)), text, version, d.claim != ""); err == nil {
-			q, err = FindQuorum(t, name)
+		if name, err = s.findOrGenerateName(t, d.labelValue); err != nil {
+			return err
 		}
 	}
+	q, err := FindQuorum(t, name)
 	if err != nil {
 		return err
 	}
+	if q == nil {
+		text, version := encode(&membership.Record{Group: quorum.Group{Quorum: name}})
+		labelValue := cmp.Or(d.labelValue, membership.LabelValueOf(name))
+		isRestored := d.claim != ""
+		if _, err := t.Exec(addQuorumQuery, name, labelValue, text, version, isRestored); err != nil {
+			return err
+		}
+		if q, err = FindQuorum(t, name); err != nil {
+			return err
+		}
+	}
+
 	added := false
 	for _, id := range nodeIDs {
 		if d.claim == "" && q.IsFull() {
@@ -133,12 +160,14 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 		if _, err := t.Exec(assignNewQuery, id, name); err != nil {
 			return err
 		}
-		q.Nodes, added = append(q.Nodes, membership.Node{}), true
+		q.Nodes = append(q.Nodes, membership.Node{}) // a placeholder, so that IsFull counts the node
+		added = true
 	}
 	if !added {
 		return nil
 	}
-	if d.claim != "" { // the entry wakes the polls, so that the members get the instruction
+	if d.claim != "" {
+		// The audit entry wakes the nodes' polls, so that they fetch their assignments.
 		if _, err := t.Audit(membership.ActionCatchUp, quorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
 			return err
 		}
@@ -146,7 +175,8 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 	return t.UpdateOne(markDueQuery, name, q.Rev)
 }
 
-// UnassignedConflicts describes the unproven claims of the nodes that have no quorum, by node ID.
+// UnassignedConflicts returns, by ID, for each node that has no quorum, a description of what the node has
+// reported about a quorum without proof. The description is empty if there is no such claim.
 func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, error) {
 	return db.Load(ctx, s.Read, "finding unproven quorum claims", func(r *db.ReadTx) (map[string]string, error) {
 		all, err := findQuorumNodes(r, unassignedQuery)
@@ -161,13 +191,17 @@ func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, e
 // findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
 func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
 	names, err := db.Select[string](t, byLabelQuery, labelValue)
-	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
-		if _, err = t.Exec(lockPolicyQuery); err == nil {
-			names, err = db.Select[string](t, byLabelQuery, labelValue)
-		}
-	}
 	if err != nil {
 		return "", err
+	}
+	if len(names) == 0 {
+		// Query again under a lock, so that two replicas do not each create a quorum.
+		if _, err := t.Exec(lockPolicyQuery); err != nil {
+			return "", err
+		}
+		if names, err = db.Select[string](t, byLabelQuery, labelValue); err != nil {
+			return "", err
+		}
 	}
 	if len(names) > 0 {
 		return names[0], nil
@@ -182,23 +216,34 @@ const assignInterval = 10 * time.Second
 // A quorumLoop remembers when a replica last reviewed the nodes without a quorum.
 type quorumLoop struct {
 	mu   sync.Mutex
-	head int64
+	head int64 // the position of the audit log at that review
 	at   time.Time
 }
 
 // AdvanceQuorums proposes, commits and aborts the epochs that are due, and assigns new nodes to
 // quorums. Every replica runs it.
 func (s *Service) AdvanceQuorums(ctx context.Context) error {
-	l := &s.loop
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	// The quorums come first, because a new policy may change which nodes they admit.
-	failed := s.AdvanceEpochs(ctx, s.Now())
+	s.loop.mu.Lock()
+	defer s.loop.mu.Unlock()
+	// Review the quorums before assigning nodes, because a new policy may change which nodes they admit.
+	advanceErr := s.AdvanceEpochs(ctx, s.Now())
+	return errors.Join(advanceErr, s.assignIfDue(ctx))
+}
+
+// assignIfDue calls AssignQuorums if the audit log has grown since the last call, or assignInterval has passed.
+// The caller holds s.loop.mu.
+func (s *Service) assignIfDue(ctx context.Context) error {
 	head, err := s.ChangeHead(ctx)
-	if now := s.Now(); err == nil && (head != l.head || now.Sub(l.at).Abs() >= assignInterval) {
-		if err = s.AssignQuorums(ctx, now); err == nil {
-			l.head, l.at = head, now
-		}
+	if err != nil {
+		return err
 	}
-	return errors.Join(failed, err)
+	now := s.Now()
+	if head == s.loop.head && now.Sub(s.loop.at).Abs() < assignInterval {
+		return nil
+	}
+	if err := s.AssignQuorums(ctx, now); err != nil {
+		return err
+	}
+	s.loop.head, s.loop.at = head, now
+	return nil
 }

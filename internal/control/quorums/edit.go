@@ -22,33 +22,43 @@ const (
 
 var (
 	addQuorumQuery = db.Define("quorums/add", `
-INSERT INTO quorums (name, label_value, record, version, closed, restored, due, rev) VALUES ($1, $2, $3, $4, FALSE, $5, TRUE, 1) ON CONFLICT (name) DO NOTHING`)
+INSERT INTO quorums (name, label_value, record, version, closed, restored, due, rev) VALUES ($1, $2, $3, $4, FALSE, $5, TRUE, 1)
+ON CONFLICT (name) DO NOTHING`)
 	setQuorumQuery = db.Define("quorums/set", `
-UPDATE quorums SET label_value = $3, record = $4, version = $5, closed = $6, restored = $7, due = $8, rev = rev + 1 WHERE name = $1 AND rev = $2`)
+UPDATE quorums SET label_value = $3, record = $4, version = $5, closed = $6, restored = $7, due = $8, rev = rev + 1
+WHERE name = $1 AND rev = $2`)
 	dropQuorumQuery = db.Define("quorums/drop", `DELETE FROM quorums WHERE name = $1 AND rev = $2`)
 	assignQuery     = db.Define("quorum-members/assign", `
-INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '') ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
+INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '')
+ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
 	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
-	// A quorum that exists only because a node has its certificate counts as restored, and comes last.
+	// byLabelQuery selects the open quorums for a label value. Restored quorums come last. They include those
+	// that are in the database only because a node has presented their certificate.
 	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
 	existsQuery  = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
 )
 
-// An edit is a quorum that is being changed.
+// An edit is a quorum that is being changed in memory, together with its state as it was read.
 type edit struct {
 	membership.Stepper
 	row       *Quorum
 	before    membership.Record
-	standings []membership.Standing // of the nodes, before
+	standings []membership.Standing // the standing of each of Nodes before the edit
 }
 
-// beginEdit returns nil if there is no such quorum.
+// beginEdit loads a quorum with all the facts that package membership needs to change it. It returns nil if
+// there is no such quorum.
 func (s *Service) beginEdit(from db.Querier, now time.Time, name string) (*edit, error) {
 	q, err := FindQuorum(from, name)
-	if q == nil {
+	if err != nil {
 		return nil, err
 	}
-	e := &edit{row: q, before: q.Record, Stepper: membership.Stepper{Quorum: &q.Quorum, Now: now,
+	if q == nil {
+		return nil, nil
+	}
+	e := &edit{row: q, before: q.Record, Stepper: membership.Stepper{
+		Quorum: &q.Quorum,
+		Now:    now,
 		Sign:   func(statement []byte) []byte { return ed25519.Sign(s.QuorumKey, statement) },
 		Verify: s.verify,
 	}}
@@ -71,16 +81,17 @@ func (s *Service) verify(statement, signature []byte) bool {
 	return ed25519.Verify(s.publicKey(), statement, signature)
 }
 
-// encode returns a record as JSON, and the version of its assignment.
+// encode returns a quorum's record as JSON, and the version of its assignment. The version is a hash of the
+// parts that are sent to the members.
 func encode(r *membership.Record) (text, version string) {
-	all, _ := json.Marshal(r) // it has no type that can fail
+	all, _ := json.Marshal(r) // a record has no type that can fail to encode
 	sent, _ := json.Marshal([]any{r.Group.Instruction(), r.Peers})
 	sum := sha256.Sum256(sent)
 	return string(all), hex.EncodeToString(sum[:12])
 }
 
-// isDue reports whether the quorum needs another review. It does after any event, because a
-// catch-up may change which nodes belong to it.
+// isDue reports whether the quorum needs another review. That is always so after an edit with events, because
+// adopting a newer epoch from a member's certificate may change which nodes belong to the quorum.
 func (e *edit) isDue() bool { return !e.IsSettled() || len(e.Events) > 0 }
 
 // hasChanged reports whether save would write anything new.
@@ -90,27 +101,36 @@ func (e *edit) hasChanged() bool {
 			return true
 		}
 	}
+	mustBeDeleted := len(e.Nodes) == 0 && e.Group.Committed == nil
+	if mustBeDeleted || len(e.Events) > 0 {
+		return true
+	}
 	text, _ := encode(&e.Record)
-	return text != e.row.Text || e.isDue() != e.row.Due || e.LabelValue != e.before.LabelValue || len(e.Events) > 0 || len(e.Nodes) == 0 && e.Group.Committed == nil
+	return text != e.row.Text || e.isDue() != e.row.Due || e.LabelValue != e.before.LabelValue
 }
 
-// save stores the edit. If the quorum or one of its nodes has changed since it was read, the
-// transaction starts over.
+// save stores the edit, or deletes the quorum if it never formed and has no nodes left. If the quorum or one of
+// its nodes has changed since it was read, the transaction starts over.
 func (e *edit) save(t *store.Tx) error {
 	name, assigned := e.Name(), 0
 	for i := range e.Nodes {
-		n, in := &e.Nodes[i], name
-		if e.Releases(e.Policy, n) {
-			in = ""
-		} else if assigned++; n.Standing == e.standings[i] {
-			continue
+		n := &e.Nodes[i]
+		assignedTo := "" // the node leaves the quorum
+		if !e.Releases(e.Policy, n) {
+			assignedTo = name
+			assigned++
+			if n.Standing == e.standings[i] {
+				continue
+			}
 		}
-		if _, err := t.Exec(assignQuery, n.ID, in, string(n.Standing)); err != nil {
+		if _, err := t.Exec(assignQuery, n.ID, assignedTo, string(n.Standing)); err != nil {
 			return err
 		}
 	}
+
 	text, version := encode(&e.Record)
-	if len(e.Events) == 0 && version != e.row.Version { // the entry wakes the members' polls
+	if len(e.Events) == 0 && version != e.row.Version {
+		// The members must fetch their new assignment, and only an audit entry wakes their polls.
 		e.Events = []membership.Event{{Action: actionUpdatePeers, Detail: db.Detail{"peers": len(e.Peers)}}}
 	}
 	for _, event := range e.Events {
@@ -126,8 +146,12 @@ func (e *edit) save(t *store.Tx) error {
 
 // resolve returns the name of the quorum that has ref as its name or its label value.
 func resolve(from db.Querier, ref string) (string, error) {
-	if found, err := from.Get(existsQuery, []any{ref}, new(int)); err != nil || found {
-		return ref, err
+	isName, err := from.Get(existsQuery, []any{ref}, new(int))
+	if err != nil {
+		return "", err
+	}
+	if isName {
+		return ref, nil
 	}
 	switch names, err := db.Select[string](from, byLabelQuery, ref); {
 	case err != nil:

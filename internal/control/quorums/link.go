@@ -23,10 +23,18 @@ INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, '', '
 	nodeIDsQuery = db.Define("quorum-members/ids", `SELECT node_id FROM quorum_members WHERE quorum = $1`)
 )
 
+// parseReport validates what a node reports about its member of a trust quorum.
 func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) {
-	r := membership.Report{Member: quorum.NewMemberID(nodeID, in.Key), Addresses: in.Addresses, Quorum: in.Quorum, Disks: in.Disks, Error: in.Error}
+	r := membership.Report{
+		Member:    quorum.NewMemberID(nodeID, in.Key),
+		Addresses: in.Addresses,
+		Quorum:    in.Quorum,
+		Disks:     in.Disks,
+		Error:     in.Error,
+	}
+	failedWithoutKey := len(in.Key) == 0 && in.Error != ""
 	switch {
-	case len(in.Key) != ed25519.PublicKeySize && (len(in.Key) > 0 || in.Error == ""):
+	case len(in.Key) != ed25519.PublicKeySize && !failedWithoutKey:
 		return r, api.Invalid("key", "must be an Ed25519 public key")
 	case len(in.Addresses) > api.MaxQuorumAddresses:
 		return r, api.Invalid("addresses", "a member may have at most %d", api.MaxQuorumAddresses)
@@ -36,55 +44,75 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 		return r, api.Invalid("state", "is not the report of a member")
 	}
 	for _, a := range in.Addresses {
-		if _, err := netip.ParseAddrPort(a); err != nil || len(a) > 80 || !api.Printable(a) {
+		if !isMemberAddress(a) {
 			return r, api.Invalid("addresses", "%.80q is not IP:PORT", a)
 		}
 	}
 	return r, nil
 }
 
-// LinkQuorum stores the report of the caller's member, and returns its assignment. A
-// repeated report causes no write.
-func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out api.QuorumAssignment, err error) {
+// isMemberAddress reports whether text is IP:PORT. An IPv6 zone could be any text, so that is limited too.
+func isMemberAddress(text string) bool {
+	_, err := netip.ParseAddrPort(text)
+	return err == nil && len(text) <= 80 && api.Printable(text)
+}
+
+// LinkQuorum stores what the calling node reports about its member of a trust quorum, and returns the node's
+// assignment. A repeated report causes no write.
+func (op Operations) LinkQuorum(ctx context.Context, in api.QuorumReport) (out api.QuorumAssignment, err error) {
 	now := op.Now()
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.QuorumAssignment{}, err
 	}
-	in := r
 	report, err := parseReport(op.by.NodeID, in)
 	if err != nil {
 		return out, err
 	}
+
 	var prev membership.Report
-	stored, ahead := "", false
+	var stored string // prev as JSON
+	var isAhead bool  // the member knows a newer epoch than the database
 	if err := op.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
 		n, name := membership.Node{Report: &report}, ""
 		if _, err := r.Get(getReportQuery, []any{op.by.NodeID}, &name, &n.Standing, &stored); err != nil {
 			return err
 		}
 		prev = membership.Report{}
-		json.Unmarshal([]byte(stored), &prev) // a first report has no JSON
-		if len(in.Key) == 0 {                 // it stays the same member, but its share does not count
+		json.Unmarshal([]byte(stored), &prev) // before the first report, stored is empty and prev stays zero
+		if len(in.Key) == 0 {
+			// The agent has failed and has no key. The node stays the same member, but its state is dropped, so
+			// that the quorum does not rely on its share of the secret.
 			report = membership.Report{Member: prev.Member, Addresses: prev.Addresses, Quorum: prev.Quorum, Error: report.Error}
 		}
 		q, err := findQuorumRecord(r, name)
 		if err != nil {
 			return err
 		}
-		ahead = q != nil && report.Quorum == name && report.State.LastEpoch > q.Group.LastEpoch
+		isAhead = q != nil && report.Quorum == name && report.State.LastEpoch > q.Group.LastEpoch
 		out, err = op.newAssignment(q, &n)
 		return err
-	}); err != nil || report.Member == "" {
+	}); err != nil {
 		return out, err
 	}
+	if report.Member == "" {
+		return out, nil // the node has never reported a key
+	}
+
 	text, err := json.Marshal(report)
-	if err != nil || stored == string(text) {
+	if err != nil {
 		return out, err
+	}
+	if stored == string(text) {
+		return out, nil
 	}
 	return out, op.Write(ctx, "saving a member's report", now, op.by, func(t *store.Tx) error {
-		// A report that makes the quorum change spends the node's audit budget, which limits a faulty one.
-		if ahead || prev.Member != report.Member || prev.Claim() != report.Claim() || !slices.Equal(prev.Addresses, report.Addresses) {
-			if _, err := t.Audit(actionAnnounce, store.NodeSubject(op.by.NodeID), db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}); err != nil {
+		// Audit each report that can change the quorum. The node's budget of audit entries then limits how often
+		// a faulty node can cause such changes.
+		memberChanged := prev.Member != report.Member || prev.Claim() != report.Claim() ||
+			!slices.Equal(prev.Addresses, report.Addresses)
+		if isAhead || memberChanged {
+			detail := db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}
+			if _, err := t.Audit(actionAnnounce, store.NodeSubject(op.by.NodeID), detail); err != nil {
 				return err
 			}
 		}
@@ -95,11 +123,13 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 	})
 }
 
-// newAssignment returns a node's assignment in q, which may be nil.
+// newAssignment returns the instruction and the peers to send to node n. q is the node's quorum, or nil.
 func (s *Service) newAssignment(q *Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
 	if q == nil {
 		a.Version = quorumVersionNone
-		if claim := n.Report.Claim(); claim != "" { // a member answers an instruction that lacks its epoch with the certificate
+		if claim := n.Report.Claim(); claim != "" {
+			// The node claims to be in a quorum. An instruction without an epoch makes it send the quorum's
+			// certificate, which proves the claim.
 			a.SigningKey = s.publicKey()
 			a.Instruction, err = json.Marshal(quorum.Instruction{Quorum: claim})
 		}
@@ -129,10 +159,10 @@ func (s *Service) quorumNodeIDs(ctx context.Context, name string) ([]string, err
 	})
 }
 
-// wakeMembers wakes the polls that audit entries about quorums concern.
+// wakeMembers wakes the polls of the nodes whose quorum, or whose quorum policy, the audit entries change.
 func (s *Service) wakeMembers(ctx context.Context, entries []api.AuditEntry) {
 	for _, e := range entries {
-		if e.Subject == quorumPolicySubject() { // it concerns every node
+		if e.Subject == quorumPolicySubject() { // the policy concerns every node
 			s.Watcher.WakeAll()
 		}
 		name, isQuorum := strings.CutPrefix(e.Subject, quorumSubject(""))

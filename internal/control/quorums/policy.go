@@ -21,12 +21,16 @@ var (
 	setPolicyQuery = db.Define("quorum-policy/set", `
 INSERT INTO quorum_policy (id, enabled, recovery_key, label, allow_standalone) VALUES (1, $1, $2, $3, $4)
 ON CONFLICT (id) DO UPDATE SET enabled = $1, recovery_key = $2, label = $3, allow_standalone = $4
-WHERE quorum_policy.enabled = $5 AND quorum_policy.recovery_key = $6 AND quorum_policy.label = $7 AND quorum_policy.allow_standalone = $8`)
+WHERE quorum_policy.enabled = $5 AND quorum_policy.recovery_key = $6
+ AND quorum_policy.label = $7 AND quorum_policy.allow_standalone = $8`)
 	nonMemberLabelsQuery = db.Define("quorum-policy/labels", `
-SELECT labels FROM nodes WHERE state <> 'decommissioned' AND policy NOT IN ('expunged', 'graceful_remove') AND NOT `+NeededByQuorumSQL("nodes.node_id")+` AND `+store.CanJoinQuorumSQL)
+SELECT labels FROM nodes WHERE state <> 'decommissioned' AND policy NOT IN ('expunged', 'graceful_remove')
+ AND NOT `+NeededByQuorumSQL("nodes.node_id")+`
+ AND `+store.CanJoinQuorumSQL)
 )
 
-// validatePolicy never quotes the key, which may be the private half by mistake.
+// validatePolicy checks the recovery key and the label. Its errors never quote the key, because an operator
+// may have given the private key by mistake.
 func validatePolicy(p api.QuorumPolicy) error {
 	const howTo = "create a key on an offline computer with age-keygen, and give its public key (age1...)"
 	switch _, err := age.ParseX25519Recipient(p.RecoveryKey); {
@@ -42,7 +46,8 @@ func validatePolicy(p api.QuorumPolicy) error {
 	return nil
 }
 
-// checkGroupSizes refuses a grouping in which muster would have to choose who is left out.
+// checkGroupSizes refuses a policy under which more nodes would join one quorum than a quorum can have,
+// because muster would then have to choose which nodes to leave out.
 func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
 	all, err := db.Select[string](from, nonMemberLabelsQuery)
 	if err != nil {
@@ -60,9 +65,11 @@ func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
 		switch n := sizes[value]; {
 		case value == "" || n <= quorum.MaxMembers:
 		case p.Label == "":
-			return api.Invalid("label", "is required, because the fleet has %d nodes and a quorum at most %d; use the label that groups nodes, such as rack", n, quorum.MaxMembers)
+			return api.Invalid("label", "is required, because the fleet has %d nodes and a quorum at most %d; "+
+				"use the label that groups nodes, such as rack", n, quorum.MaxMembers)
 		default:
-			return api.Invalid("label", "%d nodes have %s=%s, and a quorum has at most %d; use a label with smaller groups", n, p.Label, value, quorum.MaxMembers)
+			return api.Invalid("label", "%d nodes have %s=%s, and a quorum has at most %d; use a label with smaller groups",
+				n, p.Label, value, quorum.MaxMembers)
 		}
 	}
 	return nil
@@ -73,8 +80,12 @@ func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
 func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChange) (p api.QuorumPolicy, err error) {
 	err = op.Write(ctx, "setting the quorum policy", op.Now(), op.by, func(t *store.Tx) error {
 		prev, err := store.FindQuorumPolicy(t)
-		if p = c.Apply(prev); err != nil || p == prev {
+		if err != nil {
 			return err
+		}
+		p = c.Apply(prev)
+		if p == prev {
+			return nil
 		}
 		if err := validatePolicy(p); err != nil {
 			return err
@@ -84,25 +95,39 @@ func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChan
 				return err
 			}
 		}
-		if err := t.UpdateOne(setPolicyQuery, p.Enabled, p.RecoveryKey, p.Label, p.AllowStandalone, prev.Enabled, prev.RecoveryKey, prev.Label, prev.AllowStandalone); err != nil {
+
+		err = t.UpdateOne(setPolicyQuery,
+			p.Enabled, p.RecoveryKey, p.Label, p.AllowStandalone,
+			prev.Enabled, prev.RecoveryKey, prev.Label, prev.AllowStandalone)
+		if err != nil {
 			return err
 		}
 		if _, err := t.Audit(actionSetPolicy, quorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
 			return err
 		}
 		names, err := db.Select[string](t, openNamesQuery)
-		for i := 0; err == nil && i < len(names); i++ {
-			err = followPolicy(t, names[i], prev, p)
+		if err != nil {
+			return err
 		}
-		return err
+		for _, name := range names {
+			if err := followPolicy(t, name, prev, p); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	return p, err
 }
 
+// followPolicy marks a quorum as due after the policy has changed from prev to p. If the quorum's newest epoch
+// no longer has the right recovery key or threshold, it also requests a new epoch.
 func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
 	q, err := findQuorumRecord(t, name)
-	if q == nil {
+	if err != nil {
 		return err
+	}
+	if q == nil {
+		return nil
 	}
 	var newest *quorum.Proposal
 	if g := q.Group; g.Pending != nil {
@@ -110,12 +135,15 @@ func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
 	} else if g.Committed != nil {
 		newest = &g.Committed.Proposal
 	}
-	switch {
-	case newest == nil:
-	case p.RecoveryKey != prev.RecoveryKey && (newest.Recipient != p.RecoveryKey || q.Rotate != "" || q.Group.Pending != nil):
-		q.Rotate, q.RetryAt = p.RecoveryKey, time.Time{}
-	case q.Rotate == "" && newest.Threshold != quorum.Threshold(len(newest.Members), p.AllowStandalone):
-		q.Rotate = newest.Recipient
+	if newest != nil {
+		// A pending epoch may still be aborted, and a requested rotation may have another key.
+		keepsPolicyKey := newest.Recipient == p.RecoveryKey && q.Rotate == "" && q.Group.Pending == nil
+		switch {
+		case p.RecoveryKey != prev.RecoveryKey && !keepsPolicyKey:
+			q.Rotate, q.RetryAt = p.RecoveryKey, time.Time{}
+		case q.Rotate == "" && newest.Threshold != quorum.Threshold(len(newest.Members), p.AllowStandalone):
+			q.Rotate = newest.Recipient // a new epoch with the same key gets the right threshold
+		}
 	}
 	text, _ := encode(&q.Record)
 	return t.UpdateOne(setQuorumQuery, name, q.Rev, q.LabelValue, text, q.Version, q.Closed, q.Restored, true)

@@ -19,14 +19,15 @@ import (
 
 var (
 	waitingNodesQuery = db.Define("quorum-members/waiting", selectQuorumNodes+`
- WHERE state <> 'decommissioned' AND ($1 OR `+hasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
+ WHERE state <> 'decommissioned' AND ($1 OR `+hasEncryptedDisksSQL+`)
+ AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
  AND `+store.CanJoinQuorumSQL)
 	getQuorumQuery   = db.Define("quorums/get", `SELECT label_value, record, version, closed, restored, due, rev FROM quorums WHERE name = $1`)
 	quorumNodesQuery = db.Define("quorum-members/of", selectQuorumNodes+` WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = $1)`)
 	quorumNodeQuery  = db.Define("quorum-members/node", selectQuorumNodes+` WHERE node_id = $1`)
 )
 
-// QuorumStatus returns the policy, the quorums, and the nodes that wait for one.
+// QuorumStatus returns the policy, the quorums, and the nodes that wait to be assigned to a quorum.
 func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api.QuorumStatus, err error) {
 	err = s.Snapshot(ctx, "reading the quorums", func(r *db.ReadTx) (err error) {
 		out = api.QuorumStatus{Quorums: []api.Quorum{}}
@@ -42,7 +43,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 		if err != nil {
 			return err
 		}
-		full := map[string]bool{}
+		full := map[string]bool{} // by label value
 		for _, name := range names {
 			q, err := FindQuorum(r, name)
 			if err != nil {
@@ -55,7 +56,10 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 			if err != nil {
 				return err
 			}
-			out.Quorums, full[q.LabelValue] = append(out.Quorums, described), full[q.LabelValue] || q.IsFull()
+			out.Quorums = append(out.Quorums, described)
+			if q.IsFull() {
+				full[q.LabelValue] = true
+			}
 		}
 		if f.Name != "" || out.Policy == (api.QuorumPolicy{}) {
 			return nil
@@ -65,33 +69,47 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 	return out, err
 }
 
+// describe returns what the API shows of a quorum, including its members' disks.
 func describe(from db.Querier, p api.QuorumPolicy, q *membership.Quorum) (_ api.Quorum, err error) {
 	disks := map[string][]api.NodeDisk{}
-	for i := 0; err == nil && i < len(q.Nodes); i++ {
-		if n := &q.Nodes[i]; !n.IsGone() {
-			disks[n.ID], err = store.FindNodeDisks(from, n.ID)
+	for i := range q.Nodes {
+		n := &q.Nodes[i]
+		if n.IsGone() {
+			continue
+		}
+		if disks[n.ID], err = store.FindNodeDisks(from, n.ID); err != nil {
+			return api.Quorum{}, err
 		}
 	}
-	return q.Describe(p, disks), err
+	return q.Describe(p, disks), nil
 }
 
+// addWaiting adds to out the nodes that should be in a quorum, but are not assigned to one. full has the label
+// values whose quorum has no room.
 func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool) error {
 	all, err := findQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
 	if err != nil {
 		return err
 	}
 	all = slices.DeleteFunc(all, func(n membership.Node) bool { return !n.IsCovered(out.Policy) })
-	out.WaitingTotal, all = len(all), all[:min(len(all), api.MaxQuorumWaiting)]
-	err = LinkNodes(r, all, s.MarkConnected)
+	out.WaitingTotal = len(all)
+	all = all[:min(len(all), api.MaxQuorumWaiting)]
+	if err := LinkNodes(r, all, s.MarkConnected); err != nil {
+		return err
+	}
 	for _, n := range all {
 		reason := membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })
-		out.Waiting = append(out.Waiting, api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
-			Detail: cmp.Or(n.Conflict(quorum.Group{}), reason)})
+		out.Waiting = append(out.Waiting, waitingMember(&n.Node, cmp.Or(n.Conflict(quorum.Group{}), reason)))
 	}
-	return err
+	return nil
 }
 
-// change applies an operator's change to a quorum.
+// waitingMember describes a node that is not assigned to a quorum yet, for the given reason.
+func waitingMember(n *api.Node, reason string) api.QuorumMember {
+	return api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining, Detail: reason}
+}
+
+// change applies an operator's change to the quorum that has ref as its name or label value.
 func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref string, apply func(*edit) error) (out api.Quorum, err error) {
 	err = s.Write(ctx, "changing a quorum", now, by, func(t *store.Tx) error {
 		name, err := resolve(t, ref)
@@ -101,7 +119,8 @@ func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref 
 		e, err := s.beginEdit(t, t.Now, name)
 		if err != nil {
 			return err
-		} else if e == nil {
+		}
+		if e == nil {
 			return t.LostRace()
 		}
 		if err := apply(e); err != nil {
@@ -117,7 +136,8 @@ func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref 
 
 // RotateQuorum proposes an epoch with a new secret.
 func (op Operations) RotateQuorum(ctx context.Context, name string, r api.RotateQuorumRequest) (api.Quorum, error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the members may know of a newer epoch
+	// After a restore, the members may be in a newer epoch than the database knows.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.Quorum{}, err
 	}
 	return op.change(ctx, op.Now(), op.by, name, func(e *edit) error {
@@ -130,7 +150,8 @@ func (op Operations) RotateQuorum(ctx context.Context, name string, r api.Rotate
 
 // AbortQuorumEpoch gives up an unfinished epoch.
 func (op Operations) AbortQuorumEpoch(ctx context.Context, name string, r api.AbortEpochRequest) (api.Quorum, error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the epoch may have committed
+	// After a restore, an epoch that looks unfinished in the database may have been committed.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.Quorum{}, err
 	}
 	return op.change(ctx, op.Now(), op.by, name, func(e *edit) error {
@@ -162,18 +183,19 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 	return out, err
 }
 
-// AddQuorum adds a node's part in its quorum to d, whose other expunge steps must be set.
+// AddQuorum adds a node's membership in its quorum to d. For an expunged node, it also inserts the quorum's
+// step into d.ExpungeSteps, which must already have the other steps.
 func (s *Service) AddQuorum(ctx context.Context, d *api.NodeDetail) error {
 	member, step, err := s.nodeQuorum(ctx, &d.Node)
 	d.Quorum = member
 	if step != nil && len(d.ExpungeSteps) > 0 {
-		d.ExpungeSteps = slices.Insert(d.ExpungeSteps, 2, *step) // after the credential
+		d.ExpungeSteps = slices.Insert(d.ExpungeSteps, 2, *step) // after the step that revokes the node's credential
 	}
 	return err
 }
 
-// nodeQuorum returns a node's part in its quorum, and if the node is expunged, that step of the
-// expunge. Each is nil if it does not apply.
+// nodeQuorum returns a node's membership in its quorum. If the node is expunged, it also returns the step of
+// the expunge that removes it from the quorum. Each result is nil if it does not apply.
 func (s *Service) nodeQuorum(ctx context.Context, n *api.Node) (member *api.QuorumMember, step *api.ExpungeStep, err error) {
 	err = s.Snapshot(ctx, "reading a node's quorum", func(r *db.ReadTx) error {
 		member, step = nil, nil
@@ -192,42 +214,60 @@ func (s *Service) nodeQuorum(ctx context.Context, n *api.Node) (member *api.Quor
 			return err
 		}
 		q, err := FindQuorum(r, name)
-		if q == nil {
+		if err != nil {
 			return err
+		}
+		if q == nil {
+			return nil
 		}
 		if n.Policy == api.PolicyExpunged && standing != membership.Candidate {
 			step = new(q.ExpungeStep(n.ID))
 		}
-		err = LinkNodes(r, q.Nodes, s.MarkConnected)
+		if err := LinkNodes(r, q.Nodes, s.MarkConnected); err != nil {
+			return err
+		}
+		waitsToLeave := n.Policy == api.PolicyGracefulRemove && standing.BlocksRemoval() && q.Waiting != ""
 		for _, m := range q.Describe(p, nil).Members {
 			if m.NodeID != n.ID {
 				continue
 			}
 			member = &m
-			if m.State == api.MemberJoining || n.Policy == api.PolicyGracefulRemove && standing.BlocksRemoval() && q.Waiting != "" {
-				m.Detail = q.WaitReason(p, n.ID)
+			if m.State == api.MemberJoining || waitsToLeave {
+				member.Detail = q.WaitReason(p, n.ID)
 			}
 		}
-		return err
+		return nil
 	})
 	return member, step, err
 }
 
+// describeUnassigned explains why a node is not assigned to a quorum yet. It returns nil if the node need not
+// join one.
 func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.QuorumMember, error) {
-	if must, err := store.MustJoinQuorum(from, n.ID); err != nil || !must {
+	mustJoin, err := store.MustJoinQuorum(from, n.ID)
+	if err != nil {
 		return nil, err
 	}
+	if !mustJoin {
+		return nil, nil
+	}
 	names, err := db.Select[string](from, byLabelQuery, membership.LabelValue(p, n.Labels))
+	if err != nil {
+		return nil, err
+	}
 	var q *Quorum
 	if len(names) > 0 {
-		q, err = FindQuorum(from, names[0])
+		if q, err = FindQuorum(from, names[0]); err != nil {
+			return nil, err
+		}
 	}
-	return &api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
-		Detail: membership.UnassignedReason(p, n, func(string) bool { return q != nil && q.IsFull() })}, err
+	reason := membership.UnassignedReason(p, n, func(string) bool { return q != nil && q.IsFull() })
+	return new(waitingMember(n, reason)), nil
 }
 
-// Versions of an assignment without an instruction. No response has quorumVersionUnreported, so it
-// always makes the agent report.
+// The versions of the assignment of a node that has no quorum. An agent sends a report whenever its version
+// differs from the control plane's. No agent is ever given quorumVersionUnreported, so that value always
+// triggers a report.
 const (
 	quorumVersionUnreported = "unreported"
 	quorumVersionNone       = "none"
@@ -236,21 +276,25 @@ const (
 // QuorumVersionSQL is SQL for the version of the api.QuorumAssignment of node $1. It is empty if
 // the node needs no quorum and has never reported.
 const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + quorumVersionUnreported + `'
- ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + quorumVersionNone + `') END FROM quorum_members m WHERE m.node_id = $1),
+ ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + quorumVersionNone + `') END
+ FROM quorum_members m WHERE m.node_id = $1),
  (SELECT '` + quorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
  (SELECT '` + quorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
 
-// NeededByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
+// NeededByQuorumSQL returns the SQL condition that the node whose ID is in column cannot be removed until it has
+// left its quorum. It must agree with membership.Standing.BlocksRemoval.
 func NeededByQuorumSQL(column string) string {
 	return `EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = ` + column + ` AND m.standing IN ('proposed', 'member', 'leaving'))`
 }
 
 // selectQuorumNodes selects rows of nodes for findQuorumNodes.
 const selectQuorumNodes = `SELECT COALESCE((SELECT m.standing FROM quorum_members m WHERE m.node_id = nodes.node_id), ''),
- COALESCE((SELECT m.report FROM quorum_members m WHERE m.node_id = nodes.node_id), ''), ` + hasEncryptedDisksSQL + `, ` + store.NodeColumns + ` FROM nodes`
+ COALESCE((SELECT m.report FROM quorum_members m WHERE m.node_id = nodes.node_id), ''),
+ ` + hasEncryptedDisksSQL + `, ` + store.NodeColumns + ` FROM nodes`
 
 // hasEncryptedDisksSQL is the SQL condition that a row of nodes has an encrypted disk.
-const hasEncryptedDisksSQL = `EXISTS (SELECT 1 FROM disks d WHERE d.node_id = nodes.node_id AND d.encrypted AND NOT d.member AND d.state = 'in_service')`
+const hasEncryptedDisksSQL = `EXISTS (SELECT 1 FROM disks d
+ WHERE d.node_id = nodes.node_id AND d.encrypted AND NOT d.member AND d.state = 'in_service')`
 
 // quorumPolicySubject returns the audit subject of the policy.
 func quorumPolicySubject() string { return "quorum-policy/fleet" }
@@ -262,16 +306,21 @@ func quorumSubject(name string) string { return "quorum/" + name }
 type Quorum struct {
 	membership.Quorum
 	Text    string // the stored JSON of its Record
-	Version string
-	Due     bool
-	Rev     int64
+	Version string // the version of its members' assignment; see encode
+	Due     bool   // it needs a review by AdvanceEpochs
+	Rev     int64  // increased by every change, so that a concurrent update fails
 }
 
 // findQuorumRecord returns a quorum without its nodes, or nil.
 func findQuorumRecord(from db.Querier, name string) (*Quorum, error) {
 	q := new(Quorum)
-	if found, err := from.Get(getQuorumQuery, []any{name}, &q.LabelValue, &q.Text, &q.Version, &q.Closed, &q.Restored, &q.Due, &q.Rev); err != nil || !found {
+	found, err := from.Get(getQuorumQuery, []any{name},
+		&q.LabelValue, &q.Text, &q.Version, &q.Closed, &q.Restored, &q.Due, &q.Rev)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	if err := json.Unmarshal([]byte(q.Text), &q.Record); err != nil {
 		return nil, fmt.Errorf("quorum %s: %w", name, err)
@@ -282,13 +331,17 @@ func findQuorumRecord(from db.Querier, name string) (*Quorum, error) {
 // FindQuorum returns a quorum, or nil. Its nodes have no Link; see LinkNodes.
 func FindQuorum(from db.Querier, name string) (*Quorum, error) {
 	q, err := findQuorumRecord(from, name)
-	if q == nil {
+	if err != nil {
 		return nil, err
+	}
+	if q == nil {
+		return nil, nil
 	}
 	if q.Nodes, err = findQuorumNodes(from, quorumNodesQuery, name); err != nil {
 		return nil, err
 	}
-	for _, id := range q.Committed() { // after a restore, the certificate can list nodes that are not assigned
+	// After a restore, the committed epoch can have members whose nodes are not assigned to the quorum. Add them.
+	for _, id := range q.Committed() {
 		if q.Node(id.Node()) == nil {
 			found, err := findQuorumNodes(from, quorumNodeQuery, id.Node())
 			if err != nil {
@@ -313,11 +366,16 @@ func findQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membershi
 	err = from.Each(q, args, func(scan db.Scan) (err error) {
 		var n membership.Node
 		var report string
-		if n.Node, err = store.ScanNode(db.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err == nil && report != "" {
-			err = json.Unmarshal([]byte(report), &n.Report)
+		if n.Node, err = store.ScanNode(db.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err != nil {
+			return err
+		}
+		if report != "" {
+			if err := json.Unmarshal([]byte(report), &n.Report); err != nil {
+				return err
+			}
 		}
 		all = append(all, n)
-		return err
+		return nil
 	})
 	return sortQuorumNodes(all), err
 }
@@ -335,29 +393,38 @@ func LinkNodes(from db.Querier, all []membership.Node, fill store.LinkFiller) (e
 	return nil
 }
 
-// IsReadyToLeave reports whether only its quorum delays a node's graceful removal. Until then it
-// stays a member, so that it can still open its disks after a reboot.
+// IsReadyToLeave reports whether a node's graceful removal waits for nothing but leaving its quorum. Until then
+// the node stays a member, so that it can still unlock its disks after a reboot.
 func (s *Service) IsReadyToLeave(from db.Querier, n *api.Node) (bool, error) {
 	if n.Policy != api.PolicyGracefulRemove || n.State == api.NodeDecommissioned {
 		return false, nil
 	}
 	shareOf, err := s.TargetShares(from)
-	if err != nil || !shareOf(n.ID).AllowsTransition(*n, lifecycle.DecommissionNode) {
+	if err != nil {
 		return false, err
 	}
-	if waits, err := store.AwaitsErasures(from, n.ID); err != nil || waits {
+	if !shareOf(n.ID).AllowsTransition(*n, lifecycle.DecommissionNode) {
+		return false, nil // the target blueprint does not let the node go yet
+	}
+	awaitsErasures, err := store.AwaitsErasures(from, n.ID)
+	if err != nil {
 		return false, err
 	}
+	if awaitsErasures {
+		return false, nil
+	}
+
+	// Ask the lifecycle table whether the node could be decommissioned now.
 	m, err := store.FindMachine(from, n.ServerUUID)
 	if err != nil {
 		return false, err
 	}
-	h, err := store.FindRemovalBlockers(from, m)
+	blockers, err := store.FindRemovalBlockers(from, m)
 	if err != nil {
 		return false, err
 	}
-	f := lifecycle.Facts{KeepRecords: n.KeepBootRecords}
-	h.SetFacts(lifecycle.DecommissionNode, &f)
-	_, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f)
+	facts := lifecycle.Facts{KeepRecords: n.KeepBootRecords}
+	blockers.SetFacts(lifecycle.DecommissionNode, &facts)
+	_, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, facts)
 	return removable, nil
 }

@@ -1,5 +1,6 @@
 // Package quorums manages the trust quorums: their policy, their members' reports, and the changes
-// that package membership decides on. It never sees a secret or a share.
+// that package membership decides on. A trust quorum is a group of nodes that hold shares of the secret
+// from which their disk keys derive. This package never sees that secret or a share.
 package quorums
 
 import (
@@ -8,7 +9,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages the trust quorums from one replica of musterd. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 

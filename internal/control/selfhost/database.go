@@ -14,14 +14,15 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// mayBeDatabase reports whether m declares a database that this replica's connections can reach.
-// A UNIX socket has no port to compare.
+// mayBeDatabase reports whether m declares a database on the port to which this replica connects. If the
+// replica connects through a UNIX socket, any port matches.
 func (p *layout) mayBeDatabase(m *module.Module) bool {
 	return m.Database != nil && (!p.servers.Primary.IsValid() || int(p.servers.Primary.Port()) == m.Database.Port)
 }
 
 // findDatabaseModule returns the name of the module that declares a database and is placed on one
-// of the database's servers, or "". A declaration counts as soon as its rollout begins.
+// of the servers of musterd's database, or "". It is enough that one version of the module in the target
+// blueprint declares the database, so a module is protected as soon as the rollout of that version begins.
 func (p *layout) findDatabaseModule() (name string) {
 	declaring := map[string]bool{}
 	for i := range p.target.Modules {
@@ -52,43 +53,54 @@ func (p *layout) isPrimary(nodeID string, addresses ...string) bool {
 	return primary.IsGlobalUnicast() && slices.ContainsFunc(addresses, func(text string) bool { return parseAddress(text) == primary.Unmap() })
 }
 
-// databaseModules returns the newest placed version of the database's module, followed by those
-// of the replicated or pinned modules that any placed version needs.
+// databaseModules returns the module that runs the database, followed by the replicated or pinned modules on
+// which it depends, directly or not. Of each module it returns the newest version in the target blueprint, but
+// the dependencies of all its versions count.
 func (p *layout) databaseModules() (all []*module.Module) {
-	for names := []string{p.database}; len(names) > 0; names = names[1:] {
+	queue := []string{p.database}
+	for len(queue) > 0 {
+		name := queue[0]
+		queue = queue[1:]
 		var newest *module.Module
 		var needs []string
 		for i := range p.target.Modules {
-			if m := &p.target.Modules[i]; m.Name == names[0] {
+			if m := &p.target.Modules[i]; m.Name == name {
 				needs = append(needs, m.After...)
 				if newest == nil || m.Version > newest.Version {
 					newest = m
 				}
 			}
 		}
-		if newest != nil && !slices.Contains(all, newest) && (len(all) == 0 || newest.Place.Replicas+len(newest.Place.Pinned) > 0) {
-			all, names = append(all, newest), append(names, needs...)
+		if newest == nil || slices.Contains(all, newest) {
+			continue
+		}
+		isReplicatedOrPinned := newest.Place.Replicas+len(newest.Place.Pinned) > 0
+		if name == p.database || isReplicatedOrPinned {
+			all = append(all, newest)
+			queue = append(queue, needs...)
 		}
 	}
 	return all
 }
 
-// placementsNeeded returns how many placements of one of its modules the database cannot do without.
+// placementsNeeded returns how many placements of m must remain for the database to work. m is one of
+// databaseModules.
 func (p *layout) placementsNeeded(m *module.Module) int {
 	if m.Name == p.database {
 		return max(1, m.Minimum())
 	}
-	// It may elect the primary, as etcd does, and then needs a majority whatever its minimum says.
+	// A dependency may be what elects the database's primary, as etcd is. It then needs a majority of its
+	// placements, whatever its declared minimum.
 	return max(m.Minimum(), m.Copies()/2+1)
 }
 
 // A Protection says whether Guard recognizes the database's module.
 type Protection struct {
 	Module string // the protected module, or ""
-	// Node is set if Module is not, although a server of the database is a node that runs modules.
-	// It is that node's hostname or ID.
+	// Node is set if no module is protected, although the database runs on a node that has placements. It is
+	// that node's hostname or ID.
 	Node string
-	Port int // that the module must declare
+	Port int // the database port that a module must declare to be protected
 }
 
 // DatabaseProtection reports which module runs the database. The result is zero for SQLite.
@@ -114,82 +126,118 @@ func (p *layout) protection() Protection {
 }
 
 // databaseReason says why the database cannot do without m's node, or without one of its disks if
-// diskID is set. It returns "" if it can.
+// diskID is set. It returns "" if the database would survive. how says how the node or disk would leave.
 func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how departure) (string, error) {
 	modules := p.databaseModules()
 	if diskID == "" && (len(modules) == 0 || modules[0].Place.Replicas < 2) {
-		// A node must not escape being disabled by claiming the database's address.
+		// The database has no replicated module, so its primary cannot move. The address that the agent reports
+		// is ignored for disabling, so that a node cannot escape being disabled by claiming the primary's address.
 		addresses, err := nodeAddresses(t, m, how != isDisabled)
-		if err != nil || p.isPrimary(m.Node.ID, addresses...) {
-			return "it runs the control plane's database; move the database to another machine first", err
-		}
-	}
-	for _, needed := range modules {
-		var here bool
-		left := 0
-		var err error
-		p.eachPlacement(func(o *module.Module) bool { return o.Name == needed.Name }, func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
-			if n.ID == m.Node.ID {
-				here = here || (diskID == "" || pl.Disk == diskID) && (pl.State != api.PlacementReserved || p.isPrimary(n.ID, n.Address))
-			} else if pl.State != api.PlacementReserved && err == nil {
-				var serves bool
-				if serves, err = stillServes(t, n.ID, pl.Disk); serves {
-					left++
-				}
-			}
-		})
 		if err != nil {
 			return "", err
 		}
-		if !here || how == leavesGracefully && needed.Place.Replicas > 1 {
+		if p.isPrimary(m.Node.ID, addresses...) {
+			return "it runs the control plane's database; move the database to another machine first", nil
+		}
+	}
+	for _, needed := range modules {
+		left, err := p.countServingElsewhere(t, needed.Name, m.Node.ID)
+		if err != nil {
+			return "", err
+		}
+		movesFirst := how == leavesGracefully && needed.Place.Replicas > 1
+		if movesFirst || !p.runsOn(needed.Name, m.Node.ID, diskID) {
 			continue
 		}
 		if least := p.placementsNeeded(needed); left < least {
-			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; add a node, and wait until muster module placements --module %[2]s shows a replacement",
+			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; "+
+				"add a node, and wait until muster module placements --module %[2]s shows a replacement",
 				api.Count(least, "placement"), needed.Name, left), nil
 		}
 	}
 	return "", nil
 }
 
-// stillServes reports whether a placement on this node and disk can be counted on. The blueprint
-// does not say so, because it lags behind the removal just before this one.
+// runsOn reports whether the named module runs on a node, and on the given disk unless diskID is empty. A
+// placement that is only reserved counts if its node is the database's primary.
+func (p *layout) runsOn(moduleName, nodeID, diskID string) (runs bool) {
+	p.eachPlacement(moduleNamed(moduleName), func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
+		if n.ID != nodeID || diskID != "" && pl.Disk != diskID {
+			return
+		}
+		if pl.State != api.PlacementReserved || p.isPrimary(n.ID, n.Address) {
+			runs = true
+		}
+	})
+	return runs
+}
+
+// countServingElsewhere returns the number of working placements of the named module on other nodes than nodeID.
+func (p *layout) countServingElsewhere(t *store.Tx, moduleName, nodeID string) (count int, err error) {
+	p.eachPlacement(moduleNamed(moduleName), func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
+		if err != nil {
+			return // an earlier query has failed
+		}
+		if n.ID == nodeID || pl.State == api.PlacementReserved {
+			return
+		}
+		var serves bool
+		serves, err = stillServes(t, n.ID, pl.Disk)
+		if serves {
+			count++
+		}
+	})
+	return count, err
+}
+
+// stillServes reports whether a placement on this node and disk is working. It reads the current records,
+// because the blueprint may not reflect a node or disk that was removed a moment ago.
 func stillServes(t *store.Tx, nodeID, diskID string) (bool, error) {
 	n, err := store.FindNodeByID(t, nodeID)
-	if err != nil || n.Held != "" {
+	if err != nil {
 		return false, err
 	}
+	if n.Held != "" {
+		return false, nil // the node's registration is not approved
+	}
 	disks, err := store.FindDisks(t, nodeID, nil)
-	if err != nil || slices.ContainsFunc(disks, func(d *store.Disk) bool {
-		return d.ID == diskID && (d.Policy == api.DiskPolicyExpunged || d.MissingSince != nil)
-	}) {
+	if err != nil {
 		return false, err
+	}
+	diskIsGone := slices.ContainsFunc(disks, func(d *store.Disk) bool {
+		return d.ID == diskID && (d.Policy == api.DiskPolicyExpunged || d.MissingSince != nil)
+	})
+	if diskIsGone {
+		return false, nil
 	}
 	return isConnected(t, n)
 }
 
 func isConnected(t *store.Tx, n api.Node) (_ bool, err error) {
-	if n.Link, err = store.FindLink(t, n.ID); err == nil && t.Store.Self.FillLink != nil {
+	if n.Link, err = store.FindLink(t, n.ID); err != nil {
+		return false, err
+	}
+	if t.Store.Self.FillLink != nil {
 		t.Store.Self.FillLink(&n)
 	}
-	return n.Link != nil && n.Link.Linked, err
+	return n.Link != nil && n.Link.Linked, nil
 }
 
-// nodeAddresses returns the addresses at which m's node was seen, and with claimed, the one that its
-// agent reports.
-func nodeAddresses(t *store.Tx, m *store.Machine, claimed bool) ([]string, error) {
+// nodeAddresses returns the addresses at which muster has seen m's node. If includeReported is set, it adds
+// the address that the node's agent reports, which the node could have made up.
+func nodeAddresses(t *store.Tx, m *store.Machine, includeReported bool) ([]string, error) {
 	all := []string{m.Registration.SourceAddress}
 	for _, r := range m.BootRecords {
 		all = append(all, r.Address)
 	}
-	if !claimed {
+	if !includeReported {
 		return all, nil
 	}
 	var document string
 	var profile api.Profile
 	found, err := t.Get(store.MirrorQuery, []any{m.Node.ID, store.ProfileMirror}, new(int64), new([]byte), &document)
 	if found {
-		_ = json.Unmarshal([]byte(document), &profile) // it was stored as JSON
+		_ = json.Unmarshal([]byte(document), &profile) // cannot fail, because musterd encoded the document
 	}
 	return append(all, profile.Facts["address"]), err
 }

@@ -13,35 +13,43 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// If a replicated module runs the database, its servers move. Each replica follows them in the
-// blueprint, where a new one appears long before it can become the primary.
+// If a replicated module runs musterd's database, the planner moves the database's servers between nodes. Each
+// replica of musterd learns their addresses from the blueprint, in which a new server appears long before it
+// can become the primary.
 
-// hostsFile, in the state directory, keeps the servers across a restart.
+// hostsFile is the file in the state directory that keeps the addresses of those servers across a restart.
 const hostsFile = "database-hosts"
 
 type savedHosts struct {
-	Store string   `json:"store"` // the configured location; another one makes Hosts obsolete
+	Store string   `json:"store"` // the database's configured location; Hosts is ignored once that changes
 	Hosts []string `json:"hosts"`
 }
 
+// locationOf describes where the database at url is, without its password.
 func locationOf(url string) string {
-	at, _ := db.ParseLocation(url) // opening the database reports the error
+	at, _ := db.ParseLocation(url) // an invalid URL is reported when the database is opened
 	return at.String()
 }
 
-// FollowedURL returns the database's configured URL with the servers that FollowDatabase last saved
-// in dir.
+// FollowedURL returns the database's configured URL, with its hosts replaced by those that FollowDatabase last
+// saved in dir. It returns the URL unchanged if no usable hosts are saved for it.
 func FollowedURL(dir, configured string) string {
 	var saved savedHosts
 	text, err := os.ReadFile(filepath.Join(dir, hostsFile))
-	if err != nil || json.Unmarshal(text, &saved) != nil || saved.Store != locationOf(configured) || len(saved.Hosts) == 0 {
+	if err != nil {
+		return configured
+	}
+	if err := json.Unmarshal(text, &saved); err != nil {
+		return configured
+	}
+	if saved.Store != locationOf(configured) || len(saved.Hosts) == 0 {
 		return configured
 	}
 	return db.WithHosts(configured, saved.Hosts)
 }
 
-// FollowDatabase connects to the nodes on which the database's module is placed now, and saves
-// them in dir. It returns their addresses if they have changed.
+// FollowDatabase directs new database connections to the nodes on which the database's module is placed now,
+// and saves their addresses in dir. It returns the addresses if they have changed, and otherwise nil.
 func (s *Service) FollowDatabase(ctx context.Context, now time.Time, dir, configured string) ([]string, error) {
 	p, err := s.readLayout(ctx, now)
 	if err != nil {
@@ -54,7 +62,7 @@ func (s *Service) FollowDatabase(ctx context.Context, now time.Time, dir, config
 	if err := s.SetHosts(hosts); err != nil {
 		return nil, err
 	}
-	text, _ := json.Marshal(savedHosts{locationOf(configured), hosts}) // strings only
+	text, _ := json.Marshal(savedHosts{locationOf(configured), hosts}) // encoding strings cannot fail
 	return hosts, atomicfile.Replace(filepath.Join(dir, hostsFile), text, 0o600)
 }
 
@@ -62,22 +70,23 @@ func (s *Service) FollowDatabase(ctx context.Context, now time.Time, dir, config
 // does. A server that is leaving is listed until it has stopped and is not the primary.
 func (p *layout) databaseHosts() (hosts []string) {
 	// A node of another module could claim the database's address, and so be sent the replicas'
-	// logins. The server must therefore name the module, as Patroni does with its scope.
+	// logins. The primary's cluster_name must therefore be the module's name. Patroni sets it from its scope.
 	if p.database == "" || p.servers.Cluster != p.database || p.databaseModules()[0].Place.Replicas < 2 {
 		return nil
 	}
-	if p.servers.Primary.IsValid() && p.servers.Primary.Port() != db.DefaultPort { // see db.SetHosts
-		return nil
+	if p.servers.Primary.IsValid() && p.servers.Primary.Port() != db.DefaultPort {
+		return nil // SetHosts can connect only to the default port
 	}
 	// The primary comes first, because a client gives up at a stale standby that lacks its login.
 	if primary := p.servers.Primary.Addr(); primary.IsGlobalUnicast() {
 		hosts = append(hosts, primary.Unmap().String())
 	}
+	isServer := func(pl api.BlueprintPlacement) bool {
+		return pl.Module == p.database && pl.State != api.PlacementLost && !pl.Gone()
+	}
 	for i := range p.target.Nodes {
 		n := &p.target.Nodes[i]
-		if n.Address != "" && !slices.Contains(hosts, n.Address) && slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.Module == p.database && pl.State != api.PlacementLost && !pl.Gone()
-		}) {
+		if n.Address != "" && !slices.Contains(hosts, n.Address) && slices.ContainsFunc(n.Placements, isServer) {
 			hosts = append(hosts, n.Address)
 		}
 	}

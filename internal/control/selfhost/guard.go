@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Guard implements store.ControlPlaneGuard. Its checks rest on what runs now, so a dead node, which
-// runs nothing, can always be removed.
+// Guard implements store.ControlPlaneGuard. It refuses changes that would stop musterd or its
+// database. It considers only what is running now, so a dead node can always be removed.
 type Guard struct{}
 
 // A departure says how a node stops serving the fleet.
@@ -24,8 +24,9 @@ const (
 	isDrained                         // its modules move or stop, and everything else keeps running
 )
 
-// GuardMachine refuses a transition by which an operator or a key would take away the last
-// replica or the database, and ends the master key's use on a node that leaves.
+// GuardMachine refuses a transition of m by which an operator or an API key would stop the last replica of
+// musterd, or its database. If the node leaves the fleet at once or is disabled, GuardMachine also starts
+// revoking its permission to hold the master key.
 func (Guard) GuardMachine(t *store.Tx, m *store.Machine, next lifecycle.State) error {
 	old := m.State()
 	if !m.HasLiveNode() || old.NodePolicy == api.PolicyExpunged {
@@ -61,7 +62,8 @@ func endsNode(next lifecycle.State) bool {
 	return next.NodePolicy == api.PolicyExpunged || next.NodeState == api.NodeDecommissioned
 }
 
-// GuardTakeover refuses to give away the identity of a node that the control plane cannot do without.
+// GuardTakeover refuses to let another machine take over the node of old, if the control plane cannot do
+// without old.
 func (Guard) GuardTakeover(t *store.Tx, old *store.Machine) error {
 	return checkSurvives(t, old, leavesAtOnce)
 }
@@ -80,83 +82,113 @@ func checkSurvives(t *store.Tx, m *store.Machine, how departure) error {
 	if err != nil {
 		return err
 	}
-	// Only the boot ID proves that the machine runs. Other evidence may be stale or forged.
-	proven := p.certain && p.ownNode == m.Node.ID
-	if m.ConfirmedOff && !connected && !proven {
+	// An operator's confirmation that the machine is off is believed, unless its agent is connected or its boot
+	// ID shows that this very process runs on it. Other evidence that it runs may be stale or forged.
+	isThisMachine := p.certain && p.ownNode == m.Node.ID
+	mayBeDead := !connected && !isThisMachine
+	if m.ConfirmedOff && mayBeDead {
 		return nil
 	}
+
 	reason, err := lastReplicaReason(t, &p, m.Node.ID)
-	if err == nil && reason == "" {
-		reason, err = databaseReason(t, &p, m, "", how)
-	}
-	if err != nil || reason == "" {
+	if err != nil {
 		return err
 	}
-	if !connected && !proven {
+	if reason == "" {
+		if reason, err = databaseReason(t, &p, m, "", how); err != nil {
+			return err
+		}
+	}
+	if reason == "" {
+		return nil
+	}
+	if mayBeDead {
 		reason += "; if the node is dead, expunge it with --confirm-off"
 	}
 	return api.Problemf(api.CodeConflict, "cannot remove or disable node %s: %s", m.Node.Title(), reason)
 }
 
-// checkDatabaseSurvivesDrain refuses a drain that would stop the database, because nothing could
-// then resume the node. The planner protects replicated modules, including that of musterd.
+// checkDatabaseSurvivesDrain refuses a drain that would stop the database, because musterd could
+// then never end the drain. Replicated modules, including musterd's own, need no check here, because the
+// planner keeps them available during a drain.
 func checkDatabaseSurvivesDrain(t *store.Tx, p *layout, m *store.Machine) error {
 	if p.database == "" {
 		return nil
 	}
 	reason, err := databaseReason(t, p, m, "", leavesGracefully)
-	if err != nil || reason == "" {
+	if err != nil {
 		return err
+	}
+	if reason == "" {
+		return nil
 	}
 	return api.Problemf(api.CodeConflict, "cannot drain node %s: %s", m.Node.Title(), reason)
 }
 
 // GuardDisks refuses to take away a disk that the database cannot do without.
 func (Guard) GuardDisks(t *store.Tx, m *store.Machine, next lifecycle.State) error {
-	// The removal of a whole node is checked by GuardMachine, which knows whether it is off.
-	if !t.Store.Shared() || endsNode(next) || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
+	if !t.Store.Shared() || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
 		return nil
 	}
+	if endsNode(next) {
+		return nil // GuardMachine checks the removal of a whole node, and considers whether it is off
+	}
 	for i, d := range m.Disks {
-		if i >= len(next.Disks) || d.MissingSince != nil || next.Disks[i].Policy == d.Policy || next.Disks[i].Policy == api.DiskPolicyInService {
+		if i >= len(next.Disks) || d.MissingSince != nil {
 			continue
 		}
+		policy := next.Disks[i].Policy
+		if policy == d.Policy || policy == api.DiskPolicyInService {
+			continue // the transition does not remove this disk
+		}
 		how := leavesAtOnce
-		if next.Disks[i].Policy == api.DiskPolicyGracefulRemove {
+		if policy == api.DiskPolicyGracefulRemove {
 			how = leavesGracefully
 		}
 		p, err := findLayout(t.Store, t, t.Now)
 		if err != nil {
 			return err
 		}
-		if reason, err := databaseReason(t, &p, m, d.ID, how); err != nil {
+		reason, err := databaseReason(t, &p, m, d.ID, how)
+		if err != nil {
 			return err
-		} else if reason != "" {
+		}
+		if reason != "" {
 			return api.Problemf(api.CodeConflict, "cannot remove disk %s: %s", d.ID, reason)
 		}
 	}
 	return nil
 }
 
-// Obstacles returns the changes from before to after that would stop the last replica
-// or the database, or keep them from starting after a power failure.
+// Obstacles compares the modules in two inputs of the planner. It returns the changes that would stop the
+// last replica of musterd or its database, or keep them from starting after a power failure. impacts are the
+// effects that the change from before to after has on placements.
 func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.Impact) (all []planner.Obstacle, err error) {
 	p, err := findLayoutUnder(t.Store, t, t.Now, before.Parent)
 	if err != nil {
 		return nil, err
 	}
+
+	// A module may stop running musterd only if a replica runs elsewhere.
 	for i := range before.Modules {
 		old := &before.Modules[i]
-		if next := module.Find(after.Modules, old.Name); runsReplicas(old) && (next == nil || !runsReplicas(next)) {
-			placed := map[string]bool{}
-			p.eachPlacement(func(m *module.Module) bool { return m.Name == old.Name }, func(n *api.BlueprintNode, _ *api.BlueprintPlacement) { placed[n.ID] = true })
-			if survives, err := hasReplicaExcept(t, &p, func(id string) bool { return placed[id] }); err != nil {
-				return nil, err
-			} else if !survives && len(placed) > 0 {
-				all = append(all, obstacle(old, next, "it runs every replica of the control plane; start a musterd elsewhere first, and check muster admin replicas"))
-			}
+		next := module.Find(after.Modules, old.Name)
+		if !runsReplicas(old) || next != nil && runsReplicas(next) {
+			continue
+		}
+		placed := map[string]bool{}
+		p.eachPlacement(moduleNamed(old.Name), func(n *api.BlueprintNode, _ *api.BlueprintPlacement) { placed[n.ID] = true })
+		survives, err := hasReplicaExcept(t, &p, func(id string) bool { return placed[id] })
+		if err != nil {
+			return nil, err
+		}
+		if !survives && len(placed) > 0 {
+			all = append(all, obstacle(old, next, "it runs every replica of the control plane; "+
+				"start a musterd elsewhere first, and check muster admin replicas"))
 		}
 	}
+
+	// The database's module, and those on which it depends, must keep running.
 	for _, placed := range p.databaseModules() {
 		old, next := module.Find(before.Modules, placed.Name), module.Find(after.Modules, placed.Name)
 		const needs = "the control plane's database needs it"
@@ -176,11 +208,20 @@ func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.
 	return all, nil
 }
 
-// endsDatabase reports whether an impact ends all of a module's placements, or the primary.
+// endsDatabase reports whether impact x ends all placements of a module, or, if the module's new version next
+// is not replicated, the placement on the database's primary.
 func (p *layout) endsDatabase(x api.Impact, next *module.Module) bool {
-	return x.Ended > 0 && (x.Ended == x.Total || next.Place.Replicas == 0 && slices.ContainsFunc(p.target.Nodes, func(n api.BlueprintNode) bool {
+	switch {
+	case x.Ended == 0:
+		return false
+	case x.Ended == x.Total:
+		return true
+	case next.Place.Replicas != 0:
+		return false
+	}
+	return slices.ContainsFunc(p.target.Nodes, func(n api.BlueprintNode) bool {
 		return p.isPrimary(n.ID, n.Address) && (slices.Contains(x.Nodes, n.Hostname) || slices.Contains(x.Nodes, n.ID))
-	}))
+	})
 }
 
 func obstacle(old, next *module.Module, reason string) planner.Obstacle {
@@ -190,8 +231,8 @@ func obstacle(old, next *module.Module, reason string) planner.Obstacle {
 	return planner.Obstacle{Module: old.Name, Field: "place", Reason: reason}
 }
 
-// GuardTarget refuses an operator's blueprint that, unlike the planner's, could
-// stop every replica or a part of the database at once.
+// GuardTarget refuses to let an operator make b the target blueprint if that would stop every replica of
+// musterd, or placements that its database needs. The planner's own blueprints never do that.
 func (Guard) GuardTarget(t *store.Tx, b *api.Blueprint) error {
 	p, err := findLayout(t.Store, t, t.Now)
 	if err != nil {
@@ -200,25 +241,34 @@ func (Guard) GuardTarget(t *store.Tx, b *api.Blueprint) error {
 	kept := map[string]bool{}
 	next := layout{target: b}
 	next.eachPlacement(anyModule, func(_ *api.BlueprintNode, pl *api.BlueprintPlacement) { kept[pl.ID] = true })
+
 	for _, needed := range p.databaseModules() {
-		has, keeps := 0, 0
-		p.eachPlacement(func(m *module.Module) bool { return m.Name == needed.Name }, func(_ *api.BlueprintNode, pl *api.BlueprintPlacement) {
-			if has++; kept[pl.ID] {
-				keeps++
+		placed, remaining := 0, 0
+		p.eachPlacement(moduleNamed(needed.Name), func(_ *api.BlueprintNode, pl *api.BlueprintPlacement) {
+			placed++
+			if kept[pl.ID] {
+				remaining++
 			}
 		})
-		if keeps < min(has, p.placementsNeeded(needed)) {
-			return api.Problemf(api.CodeConflict, "cannot set the target: it would stop placements of module %s that the control plane's database needs; choose a newer blueprint", needed.Name)
+		if remaining < min(placed, p.placementsNeeded(needed)) {
+			return api.Problemf(api.CodeConflict, "cannot set the target: "+
+				"it would stop placements of module %s that the control plane's database needs; "+
+				"choose a newer blueprint", needed.Name)
 		}
 	}
+
 	stopped := map[string]bool{}
 	p.eachPlacement(runsReplicas, func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
 		if !kept[pl.ID] {
 			stopped[n.ID] = true
 		}
 	})
-	if survives, err := hasReplicaExcept(t, &p, func(id string) bool { return stopped[id] }); err != nil || survives || len(stopped) == 0 {
+	survives, err := hasReplicaExcept(t, &p, func(id string) bool { return stopped[id] })
+	if err != nil {
 		return err
+	}
+	if survives || len(stopped) == 0 {
+		return nil
 	}
 	return api.Problemf(api.CodeConflict, "cannot set the target: it would stop every replica of the control plane; choose a newer blueprint")
 }

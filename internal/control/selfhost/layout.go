@@ -14,11 +14,15 @@ import (
 )
 
 var nodesByBootQuery = db.Define("links/by-boot", `
-SELECT l.node_id, r.source FROM node_links l JOIN nodes n ON n.node_id = l.node_id JOIN registrations r ON r.server_uuid = n.server_uuid
+SELECT l.node_id, r.source
+FROM node_links l
+JOIN nodes n ON n.node_id = l.node_id
+JOIN registrations r ON r.server_uuid = n.server_uuid
 WHERE l.boot_id = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`)
 
-// findOwnNode returns the ID of the node on which this process runs, or "". It is certain if that
-// node's agent reports this kernel's boot ID. Otherwise the agent did so before the last boot.
+// findOwnNode returns the ID of the node on which this process runs, or "". certain is true if that
+// node's agent reports this kernel's boot ID. Otherwise id is the node that was recorded for this replica
+// before the machine last booted.
 func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err error) {
 	if self.BootID == "" {
 		return "", false, nil
@@ -29,8 +33,9 @@ func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err
 		return "", false, err
 	}
 	if len(matches) > 1 {
-		// Any node can claim a boot ID, but not the address from which it enrolled. If that does not
-		// decide, the agents share a kernel, and are not machines of their own.
+		// Any node can claim a boot ID, but not the address from which it enrolled, so keep the nodes that
+		// enrolled from this machine. If that does not leave exactly one, the agents share a kernel, as
+		// containers do, and none of them is this machine.
 		matches = slices.DeleteFunc(matches, func(m match) bool { return !db.IsOwnAddress(parseAddress(m.Source)) })
 		if len(matches) != 1 {
 			return "", false, nil
@@ -46,11 +51,11 @@ func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err
 	return id, false, err
 }
 
-// A layout says where the replicas and their database run.
+// A layout says where the replicas of musterd and their database run.
 type layout struct {
-	ownNode  string
+	ownNode  string   // the node on which this replica runs, or ""
 	certain  bool     // see findOwnNode
-	replicas []string // the node of each running replica, or "" if it is on none
+	replicas []string // the node of each running replica; "" for a replica outside the fleet
 	servers  db.Servers
 	target   *api.Blueprint // never nil
 	database string         // the module that runs the database, or ""
@@ -73,9 +78,11 @@ func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api
 	if target == nil {
 		target = new(api.Blueprint)
 	}
-	p.replicas, p.servers, p.target = []string{p.ownNode}, s.Servers(), target
+	p.target = target
+	p.servers = s.Servers()
+	p.replicas = []string{p.ownNode}
 	if !s.Shared() {
-		return p, nil
+		return p, nil // with SQLite there is one replica, and no module runs the database
 	}
 	all, err := replicas.FindReplicas(from, now)
 	for _, r := range all {
@@ -87,7 +94,7 @@ func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api
 	return p, err
 }
 
-// readLayout returns the current layout, outside any write.
+// readLayout returns the current layout, for a caller that has no transaction.
 func (s *Service) readLayout(ctx context.Context, now time.Time) (layout, error) {
 	return db.Load(ctx, s.Read, "finding the control plane's nodes", func(r *db.ReadTx) (layout, error) {
 		return findLayout(s.Store, r, now)
@@ -114,7 +121,13 @@ func (p *layout) eachPlacement(match func(*module.Module) bool, visit func(*api.
 
 func anyModule(*module.Module) bool { return true }
 
-// parseAddress returns the IP address in text, which may have a port. It is invalid if there is none.
+// moduleNamed returns a filter for eachPlacement that matches every version of one module.
+func moduleNamed(name string) func(*module.Module) bool {
+	return func(m *module.Module) bool { return m.Name == name }
+}
+
+// parseAddress returns the IP address in text, which may have a port. The result is invalid if text is not
+// an address.
 func parseAddress(text string) netip.Addr {
 	a, err := netip.ParseAddr(text)
 	if err != nil {

@@ -8,10 +8,12 @@ import (
 	"muster.internal/internal/control/store"
 )
 
+// runsReplicas reports whether m's placements are replicas of musterd.
 func runsReplicas(m *module.Module) bool { return m.Place.ControlPlane }
 
 func (p *layout) runsReplica(nodeID string) bool { return slices.Contains(p.replicas, nodeID) }
 
+// hasPlacedReplica reports whether the target blueprint places a replica of musterd on the node.
 func (p *layout) hasPlacedReplica(nodeID string) (has bool) {
 	p.eachPlacement(runsReplicas, func(n *api.BlueprintNode, _ *api.BlueprintPlacement) { has = has || n.ID == nodeID })
 	return has
@@ -19,53 +21,71 @@ func (p *layout) hasPlacedReplica(nodeID string) (has bool) {
 
 const handOverAdvice = `start another replica first, as in the guide "Run muster on the fleet", and check muster admin replicas`
 
+// lastReplicaReason returns the reason for refusing to remove a node if it runs the last replica of musterd,
+// and otherwise "".
 func lastReplicaReason(t *store.Tx, p *layout, nodeID string) (string, error) {
 	if !p.runsReplica(nodeID) {
 		return "", nil
 	}
-	if survives, err := hasReplicaExcept(t, p, func(id string) bool { return id == nodeID }); err != nil || survives {
+	survives, err := hasReplicaExcept(t, p, func(id string) bool { return id == nodeID })
+	if err != nil {
 		return "", err
+	}
+	if survives {
+		return "", nil
 	}
 	return "it runs the last replica of the control plane; " + handOverAdvice, nil
 }
 
-// hasReplicaExcept reports whether a replica runs on a machine that stays, other than the nodes
-// that lost selects.
+// hasReplicaExcept reports whether a replica of musterd would keep running without the nodes for which lost
+// returns true.
 func hasReplicaExcept(t *store.Tx, p *layout, lost func(nodeID string) bool) (bool, error) {
 	for _, id := range p.replicas {
 		if id == "" {
-			return true, nil
+			return true, nil // this replica runs outside the fleet
 		}
 		if lost(id) {
 			continue
 		}
-		if stays, err := replicaStays(t, p, id); err != nil || stays {
-			return stays, err
+		stays, err := replicaStays(t, p, id)
+		if err != nil {
+			return false, err
+		}
+		if stays {
+			return true, nil
 		}
 	}
 	return false, nil
 }
 
-// replicaStays reports whether the replica that runs on a node will keep running. A module's replica
-// still reports for a while after its module or its placement was removed.
+// replicaStays reports whether the replica that runs on a node will keep running. It is not enough
+// that the replica runs now: one that a module started runs on for a while after the module or its placement
+// was removed.
 func replicaStays(t *store.Tx, p *layout, nodeID string) (stays bool, err error) {
 	n, err := store.FindNodeByID(t, nodeID)
-	if err != nil || !staysInFleet(n) {
+	if err != nil {
 		return false, err
+	}
+	if !staysInFleet(n) {
+		return false, nil
 	}
 	h, err := FindKeyHolder(t, nodeID)
 	if err != nil {
 		return false, err
 	}
-	if fetchedLogin := h.State == api.HolderAllowed && h.Login != ""; !fetchedLogin && !p.hasPlacedReplica(nodeID) {
-		return true, nil // it was installed by hand
+	fetchedLogin := h.State == api.HolderAllowed && h.Login != ""
+	if !fetchedLogin && !p.hasPlacedReplica(nodeID) {
+		return true, nil // the replica was installed manually, so it depends on no module
 	}
+
+	// The replica stays if it is still placed on the node, by a module that is still desired and runs musterd.
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {
 		return false, err
 	}
 	for _, d := range desired {
-		p.eachPlacement(func(m *module.Module) bool { return m.Name == d.Name && runsReplicas(d.Document) }, func(n *api.BlueprintNode, _ *api.BlueprintPlacement) {
+		match := func(m *module.Module) bool { return m.Name == d.Name && runsReplicas(d.Document) }
+		p.eachPlacement(match, func(n *api.BlueprintNode, _ *api.BlueprintPlacement) {
 			stays = stays || n.ID == nodeID
 		})
 	}
@@ -74,5 +94,6 @@ func replicaStays(t *store.Tx, p *layout, nodeID string) (stays bool, err error)
 
 // staysInFleet reports whether a node is approved and is not leaving.
 func staysInFleet(n api.Node) bool {
-	return n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged && n.Policy != api.PolicyGracefulRemove && n.Held == ""
+	isLeaving := n.Policy == api.PolicyExpunged || n.Policy == api.PolicyGracefulRemove
+	return !isLeaving && n.State != api.NodeDecommissioned && n.Held == ""
 }

@@ -18,7 +18,7 @@ type Config struct {
 	Store string // the configured location of the database
 }
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages the nodes that run musterd, from one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg      Config

@@ -59,7 +59,7 @@ func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Cal
 }
 
 // PrepareDatabase sets up a PostgreSQL database in which each replica has its own login, and returns
-// the URL of this machine's, with a new password. server is the connection string of an administrator.
+// the URL with this machine's login and a new password. server is the connection string of an administrator.
 func PrepareDatabase(ctx context.Context, server, database string) (string, error) {
 	password := rand.Text()
 	verifier, err := provider.PostgreSQLVerifier(password)
@@ -70,7 +70,7 @@ func PrepareDatabase(ctx context.Context, server, database string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	machineID, _ := os.ReadFile("/etc/machine-id") // where it exists, it distinguishes equal host names
+	machineID, _ := os.ReadFile("/etc/machine-id") // if present, it tells machines with one host name apart
 	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
 }
 
@@ -82,10 +82,13 @@ func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (non
 	if !replicaPassword.MatchString(r.Password) {
 		return none, api.Invalid("password", "must have 26 to 128 letters and digits")
 	}
-	if has, err := op.HasLogins(ctx); err != nil {
+	hasLogins, err := op.HasLogins(ctx)
+	if err != nil {
 		return none, err
-	} else if !has {
-		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; it must be on PostgreSQL, and set up by musterd prepare-database")
+	}
+	if !hasLogins {
+		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; "+
+			"it must be on PostgreSQL, and set up by musterd prepare-database")
 	}
 	verifier, err := provider.PostgreSQLVerifier(r.Password)
 	if err != nil {
@@ -95,8 +98,9 @@ func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (non
 	if setup.Program, err = describeOwnProgram(); err != nil {
 		return none, err
 	}
-	// Read before the permission is checked again, so that a node that is expunged meanwhile
-	// cannot get the key of the rotation that follows.
+
+	// Read the keys before setReplicaLogin checks the node's permission again. In the other order, a node that
+	// is expunged in between could receive the new key of the rotation that follows its expunge.
 	needed, err := op.keys.NeededMasterKeys(ctx)
 	if err != nil {
 		return none, err
@@ -125,7 +129,8 @@ func (op Operations) admitReplicaRequest(ctx context.Context) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
 	}
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost an expunge
+	// A restored database may have lost the expunge of the calling node.
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return err
 	}
 	return op.Read(ctx, "reading a node's permission for the master key", func(r *db.ReadTx) error {
