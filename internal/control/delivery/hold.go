@@ -133,8 +133,8 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p
 			needsWrite = same && mayRelease
 			return err
 		}
-		isUnsuspicious := h.isIdle() && reported <= h.issued
-		needsWrite = peersChecked && !isUnsuspicious
+		agreesWithDatabase := h.isIdle() && reported <= h.issued
+		needsWrite = peersChecked && !agreesWithDatabase
 		return nil
 	}); err != nil {
 		return Hold{}, err
