@@ -154,6 +154,7 @@ func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int
 		})
 		if failure != nil {
 			err = failure
+			continue
 		}
 		total += deleted
 	}

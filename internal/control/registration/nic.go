@@ -183,7 +183,8 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 		if !c.Changed {
 			continue
 		}
-		c.Record.AssignedImage, c.Record.Note = image, ""
+		c.Record.AssignedImage = image
+		c.Record.ClearNote()
 		detail := db.Detail{"state": c.Record.State, "address": c.Record.Address, "server_uuid": uuid, "assigned_pi": image}
 		if err := c.Save(lifecycle.JoinNIC, detail); err != nil {
 			return err

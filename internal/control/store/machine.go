@@ -140,11 +140,11 @@ func (m *Machine) State() lifecycle.State {
 // Transition returns the lifecycle state that results from an event, without saving it.
 // changed is false if the event has no effect.
 func (m *Machine) Transition(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
-	return m.transition(e, f, "machine "+m.UUID)
+	return m.transitionWithTitle(e, f, "machine "+m.UUID)
 }
 
-// transition implements Transition. title names the machine in the error if the event is refused.
-func (m *Machine) transition(e api.Event, f lifecycle.Facts, title string) (next lifecycle.State, changed bool, err error) {
+// transitionWithTitle implements Transition. title names the machine in the error if the event is refused.
+func (m *Machine) transitionWithTitle(e api.Event, f lifecycle.Facts, title string) (next lifecycle.State, changed bool, err error) {
 	old := m.State()
 	next, err = lifecycle.Apply(old, e, -1, f)
 	if err != nil {

@@ -200,7 +200,7 @@ func NodeTitle(from db.Querier, nodeID string) string {
 // TransitionNode returns the lifecycle state that results from an event. Its errors name the
 // node rather than the machine.
 func (m *Machine) TransitionNode(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
-	return m.transition(e, f, "node "+m.Node.Title())
+	return m.transitionWithTitle(e, f, "node "+m.Node.Title())
 }
 
 // ApplyNodeEvent applies, audits and saves an event that changes a node's policy or state.

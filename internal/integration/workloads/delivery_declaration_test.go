@@ -318,7 +318,7 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 			Must[int](t)(s.Delivery.EmitOutages(ctx, StartTime.Add(after), 5*time.Minute))
 			events = append(events, strings.Join(NodeAuditActions(t, s, node, head), "+"))
 		}
-		if got := strings.Join(events, " "); got != " disconnected     " {
+		if got := strings.Join(events, " "); got != " outage_began     " {
 			t.Errorf("events %q", got)
 		}
 		seen(StartTime.Add(71 * 24 * time.Hour))
@@ -327,7 +327,7 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		if n := Must[int](t)(s.Delivery.EmitOutages(ctx, StartTime.Add(73*24*time.Hour), 5*time.Minute)); n != 1 {
 			t.Errorf("%d events, want 1", n)
 		}
-		if got := strings.Join(NodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
+		if got := strings.Join(NodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "outage_began outage_ended outage_began") {
 			t.Errorf("audit actions: %s", got)
 		}
 		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, node, api.ExpungeRequest{Confirm: MachineNo(1).UUID, Reason: "gone"}))
