@@ -23,7 +23,11 @@ func bootPolicyPage(r *request) (*page, error) {
 		return p, err
 	}
 	if policy.EnrollmentImage == nil {
-		p.add(notice{Tone: display.Warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
+		p.add(notice{
+			Tone:    display.Warning,
+			Text:    "No enrollment image is set, so new machines cannot boot.",
+			Buttons: []button{linkButton("Go to images", "/images")},
+		})
 	}
 	usage, err := r.api.BootUsage(r.ctx)
 	if err != nil {
@@ -52,7 +56,11 @@ func bootPolicyPage(r *request) (*page, error) {
 	return p.add(
 		newCard("Settings", settings).withButtons(r.button("policy-set")),
 		newCard("Networks", networks).withButtons(r.button("policy-network")),
-		card{Title: "SSH keys", Note: "root access to nodes that run a muster image, and in rescue mode", Body: []component{sshKeyTable(r, policy.SSHKeys)}}.withButtons(r.button("policy-ssh-key")),
+		card{
+			Title: "SSH keys",
+			Note:  "root access to nodes that run a muster image, and in rescue mode",
+			Body:  []component{sshKeyTable(r, policy.SSHKeys)},
+		}.withButtons(r.button("policy-ssh-key")),
 		card{Title: "Discovery quotas", Note: "limits on what unapproved machines can create", Body: []component{quotas}},
 	), nil
 }
@@ -83,23 +91,42 @@ func networkTable(r *request, networks []api.AdminNetwork, usage []api.NetworkUs
 	for _, u := range usage {
 		byName[u.Name] = u
 	}
-	t := newTable(empty{Title: "No networks", Text: "Booters cannot assign addresses until you add the network that your machines boot on."},
-		"Network", "Range", "Addresses used", "Gateway", "Requests arrive by")
+	t := newTable(
+		empty{
+			Title: "No networks",
+			Text:  "Booters cannot assign addresses until you add the network that your machines boot on.",
+		},
+		"Network", "Range", "Addresses used", "Gateway", "Requests arrive by",
+	)
 	for _, n := range networks {
 		u := byName[n.Name]
 		used := usageBar(int64(u.Used), int64(u.Total), fmt.Sprintf("%d of %d", u.Used, u.Total))
-		if used.Warning = sentenceCase(u.Note); u.Unannounced > 0 {
+		used.Warning = sentenceCase(u.Note)
+		if u.Unannounced > 0 {
 			used.Detail = fmt.Sprintf("%d unannounced, of at most %d", u.Unannounced, u.UnannouncedCap)
 		}
-		via := joinNonEmpty(prefixed("interface ", n.Interface), prefixed("relay ", strings.Join(n.Giaddrs, " ")), prefixed("circuit ", n.CircuitID))
-		t.add(n.Name, text(n.Name).withDetail(n.Prefix), mono(n.Start+" – "+n.End), used, mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))), text(via)).
-			withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
+		via := joinNonEmpty(
+			prefixed("interface ", n.Interface),
+			prefixed("relay ", strings.Join(n.Giaddrs, " ")),
+			prefixed("circuit ", n.CircuitID),
+		)
+		t.add(
+			n.Name,
+			text(n.Name).withDetail(n.Prefix),
+			mono(n.Start+" – "+n.End),
+			used,
+			mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))),
+			text(via),
+		).withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
 	}
 	return t
 }
 
 func sshKeyTable(r *request, keys []string) *table {
-	t := newTable(empty{Title: "No SSH keys", Text: "Add a public key to log in to nodes and to machines in rescue mode."}, "Fingerprint", "Comment")
+	t := newTable(empty{
+		Title: "No SSH keys",
+		Text:  "Add a public key to log in to nodes and to machines in rescue mode.",
+	}, "Fingerprint", "Comment")
 	for _, key := range keys {
 		fingerprint, comment := api.DescribeSSHKey(key)
 		t.add("", mono(fingerprint), text(comment)).withMenu(r.button("policy-ssh-key-rm", "fingerprint", fingerprint))
@@ -112,14 +139,20 @@ func quotaTable(quotas []api.DiscoveryQuota) *table {
 	for _, q := range quotas {
 		used := usageBar(int64(q.Used), int64(q.Cap), fmt.Sprintf("%d of %d", q.Used, q.Cap))
 		used.Warning = sentenceCase(q.Note)
-		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(display.Duration(time.Duration(q.Expires)*time.Second)))
+		t.add(
+			"",
+			text(stateLabel(q.Name)),
+			link(q.Booter, "/boot/booters"),
+			used,
+			text(display.Duration(time.Duration(q.Expires)*time.Second)),
+		)
 	}
 	return t
 }
 
-// policyAction returns an action that edits the boot policy and shows the difference. edit
-// must replace the policy's slices and maps instead of changing them. It returns the flags
-// of "muster boot policy set".
+// policyAction returns an action that edits the boot policy and shows the difference. edit changes p,
+// and returns the equivalent flags of "muster boot policy set". Because p is a shallow copy of the
+// current policy, edit must replace its slices and maps instead of modifying them.
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
 	a.Operation = api.OpSetBootPolicy
 	a.Build = func(r *request, d *dialog) error {
@@ -127,12 +160,15 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 		if err != nil {
 			return err
 		}
-		// The API replaces the whole policy, which must not undo a change made meanwhile.
-		d.Revision, d.Done = strconv.FormatInt(was.Seq, 10), "Changed the boot policy"
+		// The API replaces the whole policy. The revision and the expected sequence number keep the
+		// request from undoing a change that someone else made in the meantime.
+		d.Revision = strconv.FormatInt(was.Seq, 10)
+		d.Done = "Changed the boot policy"
 		p := was
 		p.Seq = api.ExpectSeq(was.Seq)
 		d.Command = command("boot", "policy", "set", "FLAGS")
-		if flags := edit(r, d, &p); strings.Join(flags, "") != "" {
+		flags := edit(r, d, &p)
+		if strings.Join(flags, "") != "" {
 			d.Command = command(append([]string{"boot", "policy", "set"}, flags...)...)
 		}
 		changes := policyDiff(was, p)
@@ -151,16 +187,21 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 	return &a
 }
 
-// policyDiff lists the settings that differ. It compares networks by name and the allowlist
-// as a set, so that removing an entry does not appear to change those after it.
-func policyDiff(was, is api.BootPolicy) (lines diff) {
+// policyDiff lists the settings that differ. It does not compare lists by position, so that removing
+// a network, a key or an allowlist entry does not appear to change the entries after it.
+func policyDiff(before, after api.BootPolicy) (lines diff) {
 	describe := func(p api.BootPolicy) map[string]any {
 		tags, prefixes := splitAllowlist(p.Allow)
 		m := map[string]any{
-			"auto_enroll": strconv.FormatBool(p.AutoEnroll), "answer_only_pxe": strconv.FormatBool(p.AnswerOnlyPXE), "adopt_disks": cmp.Or(p.AdoptDisks, api.AdoptExplicit),
-			"enrollment_image": describeImageRef(p.EnrollmentImage), "rescue_image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
+			"auto_enroll":            strconv.FormatBool(p.AutoEnroll),
+			"answer_only_pxe":        strconv.FormatBool(p.AnswerOnlyPXE),
+			"adopt_disks":            cmp.Or(p.AdoptDisks, api.AdoptExplicit),
+			"enrollment_image":       describeImageRef(p.EnrollmentImage),
+			"rescue_image":           describeImageRef(p.RescueImage),
+			"node_config":            p.NodeConfig,
 			"burn_in":                formatSeconds(p.BurnInSeconds),
-			"allowed_serial_numbers": strings.Join(tags, ", "), "allowed_mac_prefixes": strings.Join(prefixes, ", "),
+			"allowed_serial_numbers": strings.Join(tags, ", "),
+			"allowed_mac_prefixes":   strings.Join(prefixes, ", "),
 		}
 		maps.DeleteFunc(m, func(_ string, v any) bool { return v == "" })
 		for _, n := range p.Networks {
@@ -172,7 +213,7 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 		}
 		return m
 	}
-	for _, c := range fielddiff.Compare(describe(was), describe(is)) {
+	for _, c := range fielddiff.Compare(describe(before), describe(after)) {
 		switch {
 		case c.From == "":
 			lines = append(lines, "+ "+c.Field+": "+c.To)
@@ -185,10 +226,10 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 	return lines
 }
 
-// trimFieldPaths renames the invalid fields of a policy to those of its dialogs, as in
-// "prefix" for "networks[2].prefix".
+// trimFieldPaths shortens the field paths in the API's error about a boot policy to the names of the
+// dialogs' fields. For example, "networks[2].prefix" becomes "prefix". It changes err and returns it.
 func trimFieldPaths(err error) error {
-	if p := new(api.Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		for i, e := range p.Errors {
 			if strings.HasPrefix(e.Field, "node_config.") {
 				p.Errors[i].Field = "node_config"
@@ -205,91 +246,161 @@ func trimFieldPaths(err error) error {
 var bootPolicyActions = []*action{
 	policyAction(action{ID: "policy-set", Label: "Edit settings"}, editPolicySettings),
 	policyAction(action{ID: "policy-network", Label: "Add network"}, editNetwork),
-	policyAction(action{ID: "policy-network-rm", Label: "Remove network", Destructive: true}, func(r *request, d *dialog, p *api.BootPolicy) []string {
-		d.Subject, d.Text = r.query("name"), "Machines on this network can no longer boot from it. Their boot records are kept."
+	policyAction(action{
+		ID:          "policy-network-rm",
+		Label:       "Remove network",
+		Destructive: true,
+	}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Subject = r.query("name")
+		d.Text = "Machines on this network can no longer boot from it. Their boot records are kept."
 		if !removeNetwork(p, d.Subject) {
 			d.Blocked = "The policy has no such network."
 		}
 		return []string{option("rm-network", d.Subject)}
 	}),
 	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", AlsoNeeds: api.ActRootPassword}, addSSHKeys),
-	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", AlsoNeeds: api.ActRootPassword, Destructive: true}, removeSSHKey),
-	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),
-	policyImageAction("rescue", "Machines in rescue mode boot this image.", func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage }),
+	policyAction(action{
+		ID:          "policy-ssh-key-rm",
+		Label:       "Remove SSH key",
+		AlsoNeeds:   api.ActRootPassword,
+		Destructive: true,
+	}, removeSSHKey),
+	policyImageAction(
+		"enrollment",
+		"New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.",
+		func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage },
+	),
+	policyImageAction(
+		"rescue",
+		"Machines in rescue mode boot this image.",
+		func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage },
+	),
 }
 
+// policyImageAction returns an action that makes an image the policy's enrollment or rescue image.
+// setting returns the address of the policy's field for that purpose.
 func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **api.ImageRef) *action {
-	return policyAction(action{ID: "policy-" + purpose + "-image", Label: "Use for " + purpose}, func(r *request, d *dialog, p *api.BootPolicy) []string {
-		d.Title, d.Subject, d.Text = "Set the "+purpose+" image to", r.query("name"), effect
+	return policyAction(action{
+		ID:    "policy-" + purpose + "-image",
+		Label: "Use for " + purpose,
+	}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Title = "Set the " + purpose + " image to"
+		d.Subject = r.query("name")
+		d.Text = effect
 		*setting(p) = &api.ImageRef{Name: d.Subject, Digest: r.query("digest")}
 		if newest, _ := r.api.Image(r.ctx, d.Subject); newest.Digest != r.query("digest") {
-			return nil // the command takes only a name, which selects the newest image
+			// The command takes only a name, which selects the newest image. So an older image has no
+			// equivalent command.
+			return nil
 		}
 		return []string{option(purpose+"-image", d.Subject)}
 	})
 }
 
 func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []string) {
-	d.Title, d.Submit = "Edit the boot policy", "Save"
-	setBool := func(flag string, to *bool, f field) {
-		if on := d.checkbox(f, *to); on != *to {
-			*to, flags = on, append(flags, option(flag, strconv.FormatBool(on)))
+	d.Title = "Edit the boot policy"
+	d.Submit = "Save"
+	// Each of these two functions adds a field. If the operator has changed the field, the function
+	// updates the setting and adds the command's flag for it.
+	setBool := func(flag string, setting *bool, f field) {
+		if on := d.checkbox(f, *setting); on != *setting {
+			*setting = on
+			flags = append(flags, option(flag, strconv.FormatBool(on)))
 		}
 	}
-	setImage := func(flag string, to **api.ImageRef, f field) {
-		name := d.chooseImage(f, *to)
-		if name == orZero(*to).Name {
+	setImage := func(flag string, setting **api.ImageRef, f field) {
+		name := d.chooseImage(f, *setting)
+		if name == orZero(*setting).Name {
 			return
 		}
-		if *to, flags = nil, append(flags, "--"+flag+"="+name); name != "" {
-			*to = &api.ImageRef{Name: name}
+		flags = append(flags, "--"+flag+"="+name)
+		*setting = nil
+		if name != "" {
+			*setting = &api.ImageRef{Name: name}
 		}
 	}
-	setBool("auto-enroll", &p.AutoEnroll, field{Name: "auto_enroll", Label: "Enroll unknown machines automatically", Help: "They boot the enrollment image. Their disks are not changed until you approve their setup."})
+
+	setBool("auto-enroll", &p.AutoEnroll, field{
+		Name:  "auto_enroll",
+		Label: "Enroll unknown machines automatically",
+		Help:  "They boot the enrollment image. Their disks are not changed until you approve their setup.",
+	})
 	flags = append(flags, editAllowlist(d, p)...)
 	setImage("enrollment-image", &p.EnrollmentImage, field{Name: "enrollment_pi", Label: "Enrollment image"})
 	setImage("rescue-image", &p.RescueImage, field{Name: "rescue_pi", Label: "Rescue image"})
-	setBool("answer-only-pxe", &p.AnswerOnlyPXE, field{Name: "answer_only_pxe", Label: "Ignore DHCP clients that are not booting from the network"})
+	setBool("answer-only-pxe", &p.AnswerOnlyPXE, field{
+		Name:  "answer_only_pxe",
+		Label: "Ignore DHCP clients that are not booting from the network",
+	})
 	wasAuto := p.AdoptDisks == api.AdoptAuto
-	if auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto); auto != wasAuto {
-		if p.AdoptDisks = api.AdoptExplicit; auto {
+	auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto)
+	if auto != wasAuto {
+		p.AdoptDisks = api.AdoptExplicit
+		if auto {
 			p.AdoptDisks = api.AdoptAuto
 		}
 		flags = append(flags, option("adopt-disks", p.AdoptDisks))
 	}
-	burnIn := d.duration(field{Name: "burn_in_seconds", Label: "Burn-in of new machines", Value: formatSeconds(p.BurnInSeconds),
-		Help: "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test."})
+	burnIn := d.duration(field{
+		Name:  "burn_in_seconds",
+		Label: "Burn-in of new machines",
+		Value: formatSeconds(p.BurnInSeconds),
+		Help:  "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test.",
+	})
 	if burnIn != p.BurnInSeconds {
-		p.BurnInSeconds, flags = burnIn, append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
+		p.BurnInSeconds = burnIn
+		flags = append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
 	}
 	return append(flags, editNodeConfig(d, p)...)
 }
 
 func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 	wasTags, wasPrefixes := splitAllowlist(p.Allow)
-	var tags []string // they may contain spaces
-	for tag := range strings.SplitSeq(d.text(field{Name: "service_tag", Label: "Allowed serial numbers", Value: strings.Join(wasTags, ", "), Help: "Separate them with commas."}), ",") {
-		if tag = strings.TrimSpace(tag); tag != "" {
+	typedTags := d.text(field{
+		Name:  "service_tag",
+		Label: "Allowed serial numbers",
+		Value: strings.Join(wasTags, ", "),
+		Help:  "Separate them with commas.",
+	})
+	// Serial numbers may contain spaces, so only commas separate them.
+	var tags []string
+	for tag := range strings.SplitSeq(typedTags, ",") {
+		tag = strings.TrimSpace(tag)
+		if tag != "" {
 			tags = append(tags, tag)
 		}
 	}
-	prefixes := d.words(field{Name: "mac_prefix", Label: "Allowed MAC address prefixes", Value: strings.Join(wasPrefixes, ", "), Help: "Such as 52:54:00. If both lists are empty, every machine is allowed."})
+	prefixes := d.words(field{
+		Name:  "mac_prefix",
+		Label: "Allowed MAC address prefixes",
+		Value: strings.Join(wasPrefixes, ", "),
+		Help:  "Such as 52:54:00. If both lists are empty, every machine is allowed.",
+	})
 	if strings.Join(tags, ", ") == strings.Join(wasTags, ", ") && slices.Equal(prefixes, wasPrefixes) {
 		return nil
 	}
 	p.Allow = []api.AllowEntry{}
 	for _, tag := range tags {
-		p.Allow, flags = append(p.Allow, api.AllowEntry{ServiceTag: tag}), append(flags, option("allow", "tag:"+tag))
+		p.Allow = append(p.Allow, api.AllowEntry{ServiceTag: tag})
+		flags = append(flags, option("allow", "tag:"+tag))
 	}
 	for _, prefix := range prefixes {
-		p.Allow, flags = append(p.Allow, api.AllowEntry{MACPrefix: prefix}), append(flags, option("allow", "mac:"+prefix))
+		p.Allow = append(p.Allow, api.AllowEntry{MACPrefix: prefix})
+		flags = append(flags, option("allow", "mac:"+prefix))
 	}
 	return append(flags, toggle("allow-all", len(p.Allow) == 0))
 }
 
 func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 	config := map[string]string{}
-	f := field{Name: "node_config", Label: "SmartOS node.config", Value: strings.Join(display.LabelPairs(p.NodeConfig), "\n"), Placeholder: "datacenter_name=east-1", Help: "One KEY=VALUE per line.", Advanced: true}
+	f := field{
+		Name:        "node_config",
+		Label:       "SmartOS node.config",
+		Value:       strings.Join(display.LabelPairs(p.NodeConfig), "\n"),
+		Placeholder: "datacenter_name=east-1",
+		Help:        "One KEY=VALUE per line.",
+		Advanced:    true,
+	}
 	for line := range strings.Lines(d.textarea(f)) {
 		if key, v, ok := strings.Cut(strings.TrimSpace(line), "="); !ok && key != "" {
 			d.reject("write each line as KEY=VALUE")
@@ -306,7 +417,13 @@ func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 
 func addSSHKeys(_ *request, d *dialog, p *api.BootPolicy) []string {
 	d.Text = "The key's holder can log in as root on every node that runs a muster image, and on machines in rescue mode."
-	file := d.textarea(field{Name: "ssh_keys", Label: "Public keys", Placeholder: "ssh-ed25519 AAAA… ada@laptop", Help: "One per line, as in a .pub file.", Required: true})
+	file := d.textarea(field{
+		Name:        "ssh_keys",
+		Label:       "Public keys",
+		Placeholder: "ssh-ed25519 AAAA… ada@laptop",
+		Help:        "One per line, as in a .pub file.",
+		Required:    true,
+	})
 	p.SSHKeys = slices.Concat(p.SSHKeys, api.ParseAuthorizedKeys(file))
 	return []string{option("ssh-key", "FILE")}
 }
@@ -331,7 +448,8 @@ func removeNetwork(p *api.BootPolicy, name string) (found bool) {
 	return len(p.Networks) < count
 }
 
-// editNetwork changes the network that the parameter "name" names, or else adds one.
+// editNetwork edits the network in the URL parameter "name". If the policy has no such network, it
+// adds a new one. It returns the equivalent flags of "muster boot policy set".
 func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 	indexOf := func(name string) int {
 		return slices.IndexFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Name == name })
@@ -340,20 +458,60 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 	i := indexOf(r.query("name"))
 	if i >= 0 {
 		n = p.Networks[i]
-		d.Title, d.Subject, d.Submit = "Edit network", n.Name, "Save"
-	} else if n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true}); indexOf(n.Name) >= 0 {
-		d.reject("the policy already has a network with this name")
+		d.Title = "Edit network"
+		d.Subject = n.Name
+		d.Submit = "Save"
+	} else {
+		n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true})
+		if indexOf(n.Name) >= 0 {
+			d.reject("the policy already has a network with this name")
+		}
 	}
-	n.Prefix = d.text(field{Name: "prefix", Label: "Prefix", Value: n.Prefix, Placeholder: "10.77.0.0/24", Required: true})
-	n.Start = d.text(field{Name: "start", Label: "First address to assign", Value: n.Start, Placeholder: "10.77.0.100", Required: true})
-	n.End = d.text(field{Name: "end", Label: "Last address to assign", Value: n.End, Placeholder: "10.77.0.199", Required: true})
+	n.Prefix = d.text(field{
+		Name:        "prefix",
+		Label:       "Prefix",
+		Value:       n.Prefix,
+		Placeholder: "10.77.0.0/24",
+		Required:    true,
+	})
+	n.Start = d.text(field{
+		Name:        "start",
+		Label:       "First address to assign",
+		Value:       n.Start,
+		Placeholder: "10.77.0.100",
+		Required:    true,
+	})
+	n.End = d.text(field{
+		Name:        "end",
+		Label:       "Last address to assign",
+		Value:       n.End,
+		Placeholder: "10.77.0.199",
+		Required:    true,
+	})
 	n.Gateway = d.text(field{Name: "gateway", Label: "Gateway", Value: n.Gateway})
 	n.Resolvers = d.words(field{Name: "resolvers", Label: "DNS servers", Value: strings.Join(n.Resolvers, " ")})
-	n.Interface = d.text(field{Name: "interface", Label: "Booter's interface", Value: n.Interface, Help: "Where this network's requests arrive, unless they come through a DHCP relay."})
-	n.Giaddrs = d.words(field{Name: "giaddrs", Label: "DHCP relays outside the prefix", Value: strings.Join(n.Giaddrs, " "), Advanced: true})
+	n.Interface = d.text(field{
+		Name:  "interface",
+		Label: "Booter's interface",
+		Value: n.Interface,
+		Help:  "Where this network's requests arrive, unless they come through a DHCP relay.",
+	})
+	n.Giaddrs = d.words(field{
+		Name:     "giaddrs",
+		Label:    "DHCP relays outside the prefix",
+		Value:    strings.Join(n.Giaddrs, " "),
+		Advanced: true,
+	})
 	n.CircuitID = d.text(field{Name: "circuit_id", Label: "Circuit ID", Value: n.CircuitID, Advanced: true})
-	n.Lease = d.duration(field{Name: "lease_seconds", Label: "Lease time", Value: formatSeconds(n.Lease), Placeholder: "1h", Advanced: true})
-	if p.Networks = slices.Clone(p.Networks); i >= 0 {
+	n.Lease = d.duration(field{
+		Name:        "lease_seconds",
+		Label:       "Lease time",
+		Value:       formatSeconds(n.Lease),
+		Placeholder: "1h",
+		Advanced:    true,
+	})
+	p.Networks = slices.Clone(p.Networks)
+	if i >= 0 {
 		p.Networks[i] = n
 	} else if n.Name != "" {
 		p.Networks = append(p.Networks, n)
@@ -363,9 +521,14 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 
 // formatNetworkFlag returns n as the value of the flag --network.
 func formatNetworkFlag(n api.AdminNetwork) string {
-	s := "name=" + orPlaceholder(n.Name, "NAME") + ",prefix=" + orPlaceholder(n.Prefix, "CIDR") + ",range=" + orPlaceholder(n.Start, "FIRST") + "-" + orPlaceholder(n.End, "LAST") +
-		prefixed(",gateway=", n.Gateway) + prefixed(",resolver=", strings.Join(n.Resolvers, ",resolver=")) + prefixed(",interface=", n.Interface) +
-		prefixed(",giaddr=", strings.Join(n.Giaddrs, ",giaddr=")) + prefixed(",circuit=", n.CircuitID)
+	s := "name=" + orPlaceholder(n.Name, "NAME") +
+		",prefix=" + orPlaceholder(n.Prefix, "CIDR") +
+		",range=" + orPlaceholder(n.Start, "FIRST") + "-" + orPlaceholder(n.End, "LAST") +
+		prefixed(",gateway=", n.Gateway) +
+		prefixed(",resolver=", strings.Join(n.Resolvers, ",resolver=")) +
+		prefixed(",interface=", n.Interface) +
+		prefixed(",giaddr=", strings.Join(n.Giaddrs, ",giaddr=")) +
+		prefixed(",circuit=", n.CircuitID)
 	if n.Lease > 0 {
 		s += ",lease=" + strconv.Itoa(n.Lease)
 	}

@@ -11,11 +11,23 @@ import (
 
 func conditionsPage(r *request) (*page, error) {
 	p := r.sectionPage().add(r.filters(
-		field{Name: "source", Label: "Source", Placeholder: "Any source", Options: literalChoices(api.ConditionSources...)},
-		field{Name: "severity", Label: "Severity", Placeholder: "Any severity",
-			Options: choicesOf(api.ConditionSeverities...)}))
+		field{
+			Name:        "source",
+			Label:       "Source",
+			Placeholder: "Any source",
+			Options:     literalChoices(api.ConditionSources...),
+		},
+		field{
+			Name:        "severity",
+			Label:       "Severity",
+			Placeholder: "Any severity",
+			Options:     choicesOf(api.ConditionSeverities...),
+		},
+	))
 	found, err := r.api.Conditions(r.ctx, api.ConditionFilter{
-		Paging: r.paging(), Source: api.ConditionSource(r.query("source")), Severity: api.Severity(r.query("severity")),
+		Paging:   r.paging(),
+		Source:   api.ConditionSource(r.query("source")),
+		Severity: api.Severity(r.query("severity")),
 	})
 	if err != nil {
 		return p, err
@@ -37,7 +49,13 @@ func conditionCells(c api.Condition) []value {
 	if k := c.Acknowledged; k != nil {
 		severity.Detail = joinNonEmpty("by "+actorName(k.By), k.Reason)
 	}
-	return []value{text(c.Message).withDetail(sentence(c.Remedy)), severity, text(c.Source), at(c.Since), at(c.ObservedAt)}
+	return []value{
+		text(c.Message).withDetail(sentence(c.Remedy)),
+		severity,
+		text(c.Source),
+		at(c.Since),
+		at(c.ObservedAt),
+	}
 }
 
 func acknowledgeButton(r *request, machine string, c api.Condition) button {
@@ -45,6 +63,8 @@ func acknowledgeButton(r *request, machine string, c api.Condition) button {
 		disabledIf(c.Acknowledged != nil, "It is already acknowledged.")
 }
 
+// requireRegistration returns why an action is blocked if the machine has not registered, and
+// otherwise "".
 func requireRegistration(m api.MachineView) string {
 	if m.ServerUUID == "" {
 		return "The machine has not registered."
@@ -80,10 +100,15 @@ func machineHealthTab(r *request, p *page, m api.MachineDetail) error {
 	return addBurnInCards(r, p, m)
 }
 
-// acknowledgeAction is for the condition that the parameter "condition" names, or else for all.
+// acknowledgeAction acknowledges the condition in the URL parameter "condition". Without that
+// parameter, it acknowledges all of the machine's conditions.
 var acknowledgeAction = machineAction{
 	action: action{
-		ID: "machine-acknowledge", Label: "Acknowledge", Operation: api.OpAcknowledgeConditions, DryRun: true, Reason: true,
+		ID:        "machine-acknowledge",
+		Label:     "Acknowledge",
+		Operation: api.OpAcknowledgeConditions,
+		DryRun:    true,
+		Reason:    true,
 	},
 	Blocker: requireRegistration,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
@@ -93,7 +118,8 @@ var acknowledgeAction = machineAction{
 		}
 		only := r.query("condition")
 		open := slices.DeleteFunc(found.Conditions, func(c api.Condition) bool {
-			return c.Acknowledged != nil || only != "" && c.Name() != only
+			isOther := only != "" && c.Name() != only
+			return c.Acknowledged != nil || isOther
 		})
 		if len(open) == 0 {
 			d.Blocked = "There is nothing to acknowledge."
@@ -104,9 +130,12 @@ var acknowledgeAction = machineAction{
 		for _, c := range open {
 			request.Conditions = append(request.Conditions, c.Name())
 			t.add(c.Name(), conditionCells(c)[:2]...)
-			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity) // what is accepted must be what was shown
+			// The submission is refused if a condition has appeared or changed its severity since the
+			// operator saw this list.
+			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity)
 		}
-		d.Title, d.Details = "Acknowledge conditions of", append(d.Details, t)
+		d.Title = "Acknowledge conditions of"
+		d.Details = append(d.Details, t)
 		d.Text = "An acknowledged condition no longer keeps new placements away. " +
 			"It is raised again if it gets worse, or happens again."
 		d.Command = command("machine", "acknowledge", m.ServerUUID, option("condition", only))
@@ -120,8 +149,10 @@ var acknowledgeAction = machineAction{
 
 // faultyNodesCard lists the nodes that count against the budget's limit for critical conditions.
 func faultyNodesCard(b api.BudgetStatus) card {
-	t := newTable(empty{Title: "No node in service has an unacknowledged critical condition"}, "Node", "Since",
-		"New placements")
+	t := newTable(
+		empty{Title: "No node in service has an unacknowledged critical condition"},
+		"Node", "Since", "New placements",
+	)
 	for _, n := range b.Faulty[:min(len(b.Faulty), api.DefaultPageSize)] {
 		placements := value{Text: "Allowed: beyond the limit", Badge: display.Danger}
 		if n.Avoided {

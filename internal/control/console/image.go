@@ -24,15 +24,30 @@ func imagesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No images yet", Text: "An image is the operating system that machines boot from the network. Build one from the command line, or upload a cloud image.", Command: imageUploadCommand}, "search"),
-		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No images yet",
+			Text: "An image is the operating system that machines boot from the network. " +
+				"Build one from the command line, or upload a cloud image.",
+			Command: imageUploadCommand,
+		}, "search"),
+		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added",
+	)
 	for _, i := range images.Items {
 		var architectures []string
 		for _, v := range i.Variants {
 			architectures = append(architectures, v.Arch)
 		}
-		t.add(i.Digest, link(display.ImageName(i), href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
-			text(display.Size(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+		t.add(
+			i.Digest,
+			link(display.ImageName(i), href("/images", i.Digest)).withDetail(i.Comment),
+			chips(imagePurposes(i, policy)...),
+			text(i.Kind),
+			text(strings.Join(architectures, ", ")),
+			text(display.Size(display.ImageSize(i))),
+			mono(display.ShortDigest(i.Digest)),
+			at(orZero(i.AddedAt)),
+		).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
 }
@@ -46,7 +61,8 @@ func imageLink(ref *api.ImageRef) value {
 
 func imageNameLink(name string) value { return link(name, href("/images", name)) }
 
-// describeImageRef includes the digest, because a name can move to a newer image.
+// describeImageRef returns NAME@DIGEST, or "" if ref is nil. The digest is included because a name
+// can move to a newer image.
 func describeImageRef(ref *api.ImageRef) string {
 	return orZero(ref).Name + prefixed("@", display.ShortDigest(orZero(ref).Digest))
 }
@@ -61,13 +77,19 @@ func imagePurposes(i api.Image, p api.BootPolicy) (purposes []string) {
 	return purposes
 }
 
+// imageButtons returns the actions on an image: using it for enrollment, using it for rescue, and
+// removing it.
 func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) {
 	purposes := imagePurposes(i, p)
 	for _, purpose := range []string{"enrollment", "rescue"} {
-		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
-			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network."))
+		use := r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).
+			disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
+			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network.")
+		buttons = append(buttons, use)
 	}
-	return append(buttons, r.button("image-rm", "name", display.ImageArgument(i)).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
+	remove := r.button("image-rm", "name", display.ImageArgument(i)).
+		disabledIf(len(purposes) > 0, "The boot policy uses this image.")
+	return append(buttons, remove)
 }
 
 func imagePage(r *request) (*page, error) {
@@ -83,23 +105,49 @@ func imagePage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{ImageDigest: i.Digest, After: r.query(cursorParam), Limit: pageSize})
+	nodes, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{
+		ImageDigest: i.Digest,
+		After:       r.query(cursorParam),
+		Limit:       pageSize,
+	})
 	if err != nil {
 		return nil, err
 	}
-	users := card{Title: "Nodes", Note: "they run this image, or boot it next",
-		Body: []component{machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})}}
+
+	nodeTable := machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})
+	users := card{
+		Title: "Nodes",
+		Note:  "they run this image, or boot it next",
+		Body:  []component{nodeTable},
+	}
 	buttons := imageButtons(r, i, policy)
-	p := &page{Parent: link("Images", "/images"), Title: display.ImageName(i), Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
+	p := &page{
+		Parent:   link("Images", "/images"),
+		Title:    display.ImageName(i),
+		Subtitle: i.Comment,
+		Buttons:  buttons[:2],
+		Menu:     buttons[2:],
+	}
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
-	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.Size(display.ImageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	about := properties{
+		{"Kind", text(i.Kind)},
+		{"Size", text(display.Size(display.ImageSize(i)))},
+		{"Added", at(orZero(i.AddedAt))},
+		{"Digest", mono(i.Digest)},
+	}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
-		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
+		about = append(about,
+			property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))},
+			property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())},
+		)
 		if d := v.Disk; d != nil {
-			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
+			about = append(about,
+				property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))},
+				property{"Disk size, " + v.Arch, text(display.Size(d.Size))},
+			)
 			for _, fact := range explain.ImageFacts(v) {
 				about = append(about, property{sentenceCase(fact.Name) + ", " + v.Arch, text(fact.Value)})
 			}
@@ -115,36 +163,57 @@ func imagePage(r *request) (*page, error) {
 		}
 		p.add(outdatedImageCard(i, outdated))
 	}
-	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, users, newCard("Files", files)), nil
+	return p.add(columns{
+		newCard("Details", about.withoutEmpty()),
+		card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}},
+	}, users, newCard("Files", files)), nil
 }
 
 // chooseImage adds a drop-down list of the images, and returns a name or "" for none.
 func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
-	f.Value, f.Options = orZero(current).Name, append([]choice{{"", "None"}}, d.imageChoices(false)...)
+	f.Value = orZero(current).Name
+	f.Options = append([]choice{{"", "None"}}, d.imageChoices(false)...)
 	if c := (choice{f.Value, f.Value}); f.Value != "" && !slices.Contains(f.Options, c) {
-		f.Options = append(f.Options, c) // an installed cloud image
+		// The current image must stay selectable even if the list lacks it, as it does for a cloud
+		// image that was installed on the machine.
+		f.Options = append(f.Options, c)
 	}
 	return d.choose(f)
 }
 
-// imageChoices returns either the cloud images, or those that boot from the network.
+// imageChoices returns the cloud images if cloud is true, and otherwise the images that boot from the
+// network. If the images cannot be read, it blocks the dialog.
 func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
 		if err != nil {
 			d.Blocked = sentence(d.request.console.toProblem(err).Error())
-		} else if (i.Kind == api.CloudImage) == cloud && !i.Replaced {
+			continue
+		}
+		isCloud := i.Kind == api.CloudImage
+		if isCloud == cloud && !i.Replaced {
 			choices = append(choices, choice{i.Name, i.Name})
 		}
 	}
 	return choices
 }
 
-var imageActions = []*action{imageImportAction, {
-	ID: "image-rm", Label: "Remove image", Operation: api.OpRemoveImage, Destructive: true, DryRun: true,
-	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("name"), "The image is deleted, with the files that no other image uses. A name also stands for the images that it replaced."
-		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"
-		d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
-		return nil
+var imageActions = []*action{
+	imageImportAction,
+	{
+		ID:          "image-rm",
+		Label:       "Remove image",
+		Operation:   api.OpRemoveImage,
+		Destructive: true,
+		DryRun:      true,
+		Build: func(r *request, d *dialog) error {
+			d.Subject = r.query("name")
+			d.Text = "The image is deleted, with the files that no other image uses. " +
+				"A name also stands for the images that it replaced."
+			d.Command = command("image", "rm", orPlaceholder(d.Subject, "IMAGE"))
+			d.Done = "Removed image " + d.Subject
+			d.Location = "/images"
+			d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
+			return nil
+		},
 	},
-}}
+}

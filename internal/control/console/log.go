@@ -11,17 +11,26 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A logView is filled by the console's script, from the event stream at Stream.
+// A logView is a box that the browser's script fills with log lines. Stream is the URL of the
+// server-sent events that carry them.
 type logView struct{ Stream string }
 
 func (logView) template() string { return "log" }
 
-// logCard follows a log. params select it; see serveLogStream.
+// logCard returns a card that follows a log. params are the names and values of the URL parameters
+// with which serveLogStream selects the log.
 func logCard(r *request, title string, params ...string) card {
 	if !r.may(api.ActLogRead) {
-		return newCard(title, empty{Title: "Your role cannot read logs", Text: "Logs may contain secrets, so they require the admin role."})
+		return newCard(title, empty{
+			Title: "Your role cannot read logs",
+			Text:  "Logs may contain secrets, so they require the admin role.",
+		})
 	}
-	return card{Title: title, Note: "times are UTC; reading is recorded in the audit log", Body: []component{logView{withQuery("/logs/stream", params...)}}}
+	return card{
+		Title: title,
+		Note:  "times are UTC; reading is recorded in the audit log",
+		Body:  []component{logView{withQuery("/logs/stream", params...)}},
+	}
 }
 
 func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
@@ -32,8 +41,16 @@ func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(r.filters(
 		field{Name: "unit", Label: "Unit", Placeholder: "Unit, such as ssh.service"},
 		field{Name: "container", Label: "Container", Placeholder: "Container"},
-		field{Name: "tail", Label: "Past lines", Placeholder: "Last 100 lines", Options: []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}}},
-	), logCard(r, cmp.Or(r.query("unit"), r.query("container"), "Journal"), "node", m.NodeID, "unit", r.query("unit"), "container", r.query("container"), "tail", r.query("tail")))
+		field{
+			Name:        "tail",
+			Label:       "Past lines",
+			Placeholder: "Last 100 lines",
+			Options:     []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}},
+		},
+	))
+	unit, container := r.query("unit"), r.query("container")
+	title := cmp.Or(unit, container, "Journal")
+	p.add(logCard(r, title, "node", m.NodeID, "unit", unit, "container", container, "tail", r.query("tail")))
 	return nil
 }
 
@@ -42,7 +59,7 @@ func placementLogsTab(r *request, p *page, d api.PlacementDetail) error {
 	return nil
 }
 
-// A logEvent is one line of a logView. The last one has End set.
+// A logEvent is one line of a logView. The last event of a stream has End set.
 type logEvent struct {
 	Text string           `json:"text"`
 	Tone display.Severity `json:"tone"`
@@ -56,9 +73,9 @@ func serveLogStream(r *request) {
 	ctl := http.NewResponseController(r.w)
 	send := func(events ...logEvent) error {
 		limitWrite(r.w)
-		fmt.Fprint(r.w, ":\n\n") // keeps an idle connection open
+		fmt.Fprint(r.w, ":\n\n") // an empty comment, which keeps an idle connection open
 		for _, e := range events {
-			data, _ := json.Marshal(e) // plain data
+			data, _ := json.Marshal(e) // cannot fail: e is plain data
 			fmt.Fprintf(r.w, "data: %s\n\n", data)
 		}
 		return ctl.Flush()
@@ -87,7 +104,10 @@ func logEvents(b api.LogBatch) (events []logEvent) {
 		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: display.Warning})
 	}
 	for _, l := range b.Lines {
-		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message), Tone: display.LogPriority(l.Priority)}
+		e := logEvent{
+			Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message),
+			Tone: display.LogPriority(l.Priority),
+		}
 		if l.Truncated {
 			e.Text += " [truncated]"
 		}

@@ -11,19 +11,25 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// machineTab returns the function for one tab of a machine's page.
+// machineTab returns the page function for one tab of a machine's page. That function loads the
+// machine and adds what all tabs share, and then calls build for the tab's own content.
 func machineTab(build func(r *request, p *page, m api.MachineDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
 		m, err := r.api.MachineView(r.ctx, r.PathValue("ref"))
 		if err != nil {
 			return nil, err
 		}
-		p := &page{Parent: link("Machines", "/machines"), Title: m.Name, Status: []value{machineStatus(m.MachineView)},
-			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
+		p := &page{
+			Parent:   link("Machines", "/machines"),
+			Title:    m.Name,
+			Status:   []value{machineStatus(m.MachineView)},
+			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack)),
+		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
 		p.Stale = m.Status == api.StatusDisconnected
-		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref")) // it has a fuller notice
+		// The summary tab has its own, more detailed notice about a disconnected machine.
+		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref"))
 		if p.Stale && !isSummary {
 			p.add(staleNotice)
 		}
@@ -56,7 +62,11 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	p.add(handOverNotices(node.HandOvers...)...)
 	p.add(leftBehindNotices(r, node.LeftBehind)...)
-	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
+	identity := card{
+		Title:   "Identity",
+		Body:    []component{identityProperties(m)},
+		Buttons: []button{machineButton(r, "machine-note", m.MachineView)},
+	}
 	if !isLiveNode(m.MachineView) {
 		p.add(columns{identity, newCard("States", stateProperties(m))})
 		return nil
@@ -67,7 +77,9 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	var current stack
-	if m.Status != api.StatusDisconnected { // its last load would look like that of a running machine
+	// A disconnected machine's last reported load is left out, because it would suggest that the
+	// machine is still running.
+	if m.Status != api.StatusDisconnected {
 		current = append(current, loadCard(r, node))
 	}
 	current = append(current, newCard("Agent", agentProperties(m, node)), newCard("States", stateProperties(m)))
@@ -77,10 +89,16 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		for _, c := range node.Claims {
 			t.add(c.ID, text(c.Holder), text(c.Reason))
 		}
-		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)), Body: []component{t}})
+		p.add(card{
+			Title: "Workload claims",
+			Note:  "other schedulers' work, which a drain waits for",
+			More:  link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)),
+			Body:  []component{t},
+		})
 	}
 	if len(node.Foreign) > 0 {
-		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
+		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).
+			disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
 		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(acknowledge))
 	}
 	return nil
@@ -94,26 +112,38 @@ func foreignTable(node api.NodeDetail) *table {
 	return t
 }
 
-// machineNotices returns what an operator should read first.
+// machineNotices returns the warnings and work in progress that go at the top of a machine's page.
+// node is the zero value if the machine has no node.
 func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
 	for _, a := range m.AttentionItems {
 		i := attentionItem(r, a)
 		n := notice{Tone: i.Tone, Title: i.Title.Text, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
 		if a.Kind == api.AttentionAwaitingApproval {
-			n.Buttons = nil // the page's main button
+			n.Buttons = nil // the page's heading already has the button that approves
 		}
 		notices = append(notices, n)
 	}
 	if m.Registration == api.SettingUp {
-		notices = append(notices, notice{Tone: display.Busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
+		notices = append(notices, notice{
+			Tone:    display.Busy,
+			Text:    "Setup is running.",
+			Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))},
+		})
 	}
 	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
-		notices = append(notices, notice{Tone: display.Danger, Title: sentenceCase(explain.Tombstone(*x, r.relativeTime)),
-			Text: sentence(explain.BooterConfirmations(x.Booters, r.relativeTime))})
+		notices = append(notices, notice{
+			Tone:  display.Danger,
+			Title: sentenceCase(explain.Tombstone(*x, r.relativeTime)),
+			Text:  sentence(explain.BooterConfirmations(x.Booters, r.relativeTime)),
+		})
 	}
 	if q := node.Quorum; q != nil && q.Detail != "" {
-		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail),
-			Command: command("disk", "encryption", "status")})
+		notices = append(notices, notice{
+			Tone:    display.Warning,
+			Title:   "Trust quorum: " + string(q.State),
+			Text:    sentence(q.Detail),
+			Command: command("disk", "encryption", "status"),
+		})
 	}
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
@@ -134,7 +164,8 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	for _, c := range node.Commands {
 		n := notice{Tone: display.Busy, Text: sentence(explain.PendingCommand(c, r.relativeTime))}
 		if c.Turn != nil {
-			n.Tone, n.Buttons = display.Neutral, []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}
+			n.Tone = display.Neutral
+			n.Buttons = []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}
 		}
 		notices = append(notices, n)
 	}
@@ -171,10 +202,14 @@ func identityProperties(m api.MachineDetail) properties {
 	}.withoutEmpty()
 }
 
-// stateProperties lists the states from which a machine's status is computed, by their names in the API.
+// stateProperties lists the states from which a machine's status is computed, spelled as in the API.
 func stateProperties(m api.MachineDetail) properties {
-	states := properties{{"Power", badge(m.Power)}, {"Registration", mono(m.Registration)},
-		{"Node policy", mono(m.NodePolicy)}, {"Node state", mono(m.NodeState)}}
+	states := properties{
+		{"Power", badge(m.Power)},
+		{"Registration", mono(m.Registration)},
+		{"Node policy", mono(m.NodePolicy)},
+		{"Node state", mono(m.NodeState)},
+	}
 	for _, b := range m.Boots {
 		states = append(states, property{"Boot record", mono(b.State).withDetail(b.MAC)})
 	}
@@ -210,15 +245,20 @@ func loadCard(r *request, node api.NodeDetail) card {
 	usage := func(u api.Usage) value {
 		return usageBar(u.UsedBytes, u.TotalBytes, display.BinarySize(u.UsedBytes)+" of "+display.BinarySize(u.TotalBytes))
 	}
+	cpuLabel := fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU"))
 	bars := meters{
-		{text("CPU"), usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")))},
+		{text("CPU"), usageBar(int64(l.CPUPercent), 100, cpuLabel)},
 		{text("Memory"), usage(l.Memory)},
 	}
 	for _, f := range l.Filesystems {
 		bars = append(bars, meter{mono(f.Mount), usage(f.Usage)})
 	}
-	return card{Title: "Load", Body: []component{bars}, Note: joinNonEmpty(
-		fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
-		"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
-		"reported "+relativeTime(l.ObservedAt, r.now))}
+	return card{
+		Title: "Load",
+		Body:  []component{bars},
+		Note: joinNonEmpty(
+			fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
+			"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
+			"reported "+relativeTime(l.ObservedAt, r.now)),
+	}
 }

@@ -22,18 +22,24 @@ func bindAddModule(a *API, o *api.Operation) {
 	})
 }
 
-// patchModuleSchema lets each value of a module's needs be a scalar or a list, its
-// rollout.batch a number, and use-domains a boolean, as the JSON decoder does. The schema is used for both
-// documentation and validation.
+// patchModuleSchema adds to a module's schema the alternative forms that its JSON decoder accepts. Each
+// value of needs may be a scalar or a list, rollout.batch may be a number, and use-domains may be a
+// boolean. Without this, huma would reject those forms, because it validates requests against the schema.
 func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{
-		{Type: huma.TypeString}, {Type: huma.TypeBoolean}, {Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}}}}
+		{Type: huma.TypeString},
+		{Type: huma.TypeBoolean},
+		{Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}},
+	}}
 	s.PrecomputeMessages()
 	rollout := all.SchemaFromRef(s.Properties["rollout"].Ref)
 	rollout.Properties["batch"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeInteger}}}
 	rollout.PrecomputeMessages()
 	dhcp := all.SchemaFromRef(all.Schema(reflect.TypeFor[resource.DHCPOverrides](), true, "").Ref)
-	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeBoolean}}}
+	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{
+		{Type: huma.TypeString},
+		{Type: huma.TypeBoolean},
+	}}
 	dhcp.PrecomputeMessages()
 }

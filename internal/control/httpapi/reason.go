@@ -13,13 +13,15 @@ const reasonParam = "reason"
 
 func documentReason(h *huma.Operation) {
 	h.Parameters = append(h.Parameters, &huma.Param{
-		Name: reasonParam, In: "query", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: new(api.MaxReasonBytes)},
+		Name:        reasonParam,
+		In:          "query",
+		Schema:      &huma.Schema{Type: huma.TypeString, MaxLength: new(api.MaxReasonBytes)},
 		Description: "One line for the audit log. A reason in the body takes precedence.",
 	})
 }
 
-// extractParam removes a parameter that the operations' input types do not declare from r, whose URL
-// it replaces.
+// extractParam removes a query parameter from r, and returns its value. It is for the parameters that the
+// operations' input types do not declare, which huma would reject. r gets a modified copy of its URL.
 func extractParam(r *http.Request, name string) (value string, found bool) {
 	if r.URL.RawQuery == "" {
 		return "", false
