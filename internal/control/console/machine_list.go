@@ -9,13 +9,16 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// rackPageSize keeps the rack view below 100 kB.
+// rackPageSize is the number of machines on a page of the rack view. It keeps the page below 100 kB.
 const rackPageSize = 480
 
 // machineViewFilter returns the filter in the URL of the machine list.
 func machineViewFilter(r *request) api.MachineViewFilter {
 	return api.MachineViewFilter{
-		Search: r.query("search"), Status: api.MachineStatus(r.query("status")), Selector: r.query("selector"), NeedsAttention: r.query("attention") != "",
+		Search:         r.query("search"),
+		Status:         api.MachineStatus(r.query("status")),
+		Selector:       r.query("selector"),
+		NeedsAttention: r.query("attention") != "",
 	}
 }
 
@@ -23,21 +26,31 @@ func machinesPage(r *request) (*page, error) {
 	racks := r.query("view") == "racks"
 	sort := cmp.Or(r.query("sort"), string(api.SortByName))
 	f := machineViewFilter(r)
-	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
-	f.After, f.Limit = r.query(cursorParam), r.pageLimit()
+	f.Sort = api.MachineSort(strings.TrimPrefix(sort, "-"))
+	f.Descending = strings.HasPrefix(sort, "-")
+	f.After = r.query(cursorParam)
+	f.Limit = r.pageLimit()
 	if racks {
-		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
+		f.Sort = api.SortByRack
+		f.Descending = false
+		f.Limit = rackPageSize
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
-	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
+
+	// The heading and the filters are shown even after an error, so that the operator can correct a filter.
+	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).
+		disabledIf(found.Total == 0, "The list is empty.")
 	p := r.sectionPage(export, linkButton("Add machines", "/enrollment"))
-	columns, form := selectColumns(r.query(columnsParam)), machineFilters(r, found.Counts, racks)
+	columns := selectColumns(r.query(columnsParam))
+	form := machineFilters(r, found.Counts, racks)
 	if !racks {
 		form.Columns = columnPicker(columns)
 	}
-	if p.add(form); err != nil {
+	p.add(form)
+	if err != nil {
 		return p, err
 	}
+
 	p.add(reinstallHint(f.Search)...)
 	t := machineTable(r, found, columns, r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"))
 	if racks && len(found.Items) > 0 {
@@ -50,13 +63,26 @@ func machinesPage(r *request) (*page, error) {
 		}
 	}
 	t.sortable(r, sort, sortKeys)
-	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"),
-		r.button("node-reboot"), r.button("node-patch"), r.button("burn-in-start"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
+	t.Bulk = []button{
+		r.button("approve-setup"),
+		r.button("node-drain"),
+		r.button("node-cordon"),
+		r.button("node-resume"),
+		r.button("node-reboot"),
+		r.button("node-patch"),
+		r.button("burn-in-start"),
+		r.button("node-label"),
+		r.button("machine-removal").labeled("Remove"),
+	}
 	return p.add(newCard("", t)), nil
 }
 
 func noMachines() empty {
-	return empty{Title: "No machines yet", Text: "A machine appears here when it boots from the network or its agent enrolls.", Buttons: []button{linkButton("Add machines", "/enrollment").primary()}}
+	return empty{
+		Title:   "No machines yet",
+		Text:    "A machine appears here when it boots from the network or its agent enrolls.",
+		Buttons: []button{linkButton("Add machines", "/enrollment").primary()},
+	}
 }
 
 // machineFilter is the field with which other lists select one machine.
@@ -73,7 +99,12 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 		field{Name: "search", Label: "Search", Placeholder: "Name, serial, address, note"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as rack=r1"},
 		field{Name: "status", Label: "Status", Placeholder: "Any status", Options: statuses, Kind: "select"},
-		field{Name: "attention", Label: "Attention", Placeholder: "All machines", Options: []choice{{"true", "Needs attention"}}},
+		field{
+			Name:        "attention",
+			Label:       "Attention",
+			Placeholder: "All machines",
+			Options:     []choice{{"true", "Needs attention"}},
+		},
 	)
 	f.Views = []tab{{"List", r.changeQuery("view", ""), !racks}, {"Racks", r.changeQuery("view", "racks"), racks}}
 	return f

@@ -3,7 +3,6 @@ package console
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,7 +18,13 @@ import (
 func rolloutTable(rollouts []api.Rollout, ifEmpty empty) *table {
 	t := newTable(ifEmpty, "Rollout", "State", "Progress", "Started")
 	for _, o := range rollouts {
-		t.add(o.ID, rolloutLink(o), labelBadge(display.Rollout(o)).withDetail(withoutShortIDs(o.Reason)), rolloutProgress(o), at(o.StartedAt))
+		t.add(
+			o.ID,
+			rolloutLink(o),
+			labelBadge(display.Rollout(o)).withDetail(withoutShortIDs(o.Reason)),
+			rolloutProgress(o),
+			at(o.StartedAt),
+		)
 	}
 	return t
 }
@@ -49,31 +54,46 @@ func rolloutProgress(o api.Rollout) value {
 	return v
 }
 
-// addRolloutMenus adds the actions to the table that rolloutTable returned for rollouts.
+// addRolloutMenus adds a menu of actions to each unfinished rollout in t. t must be the table that
+// rolloutTable returned for the same rollouts.
 func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
 	for i, o := range rollouts {
 		if !o.State.Ended() {
-			t.Rows[i].withMenu(rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout), rolloutButton(r, o, lifecycle.UndoRollout))
+			t.Rows[i].withMenu(
+				rolloutButton(r, o, lifecycle.PauseRollout),
+				rolloutButton(r, o, lifecycle.ResumeRollout),
+				rolloutButton(r, o, lifecycle.UndoRollout),
+			)
 		}
 	}
 	return t
 }
 
+// rolloutButton returns the button that pauses, resumes or undoes a rollout, depending on e.
 func rolloutButton(r *request, o api.Rollout, e api.Event) button {
-	id := map[api.Event]string{lifecycle.PauseRollout: "rollout-pause", lifecycle.ResumeRollout: "rollout-resume", lifecycle.UndoRollout: "rollout-undo"}[e]
-	onlyReboots := o.Kind == api.RolloutReboot && o.Image.Name == "" && o.RollbackOf == "" && !o.Forced
-	return r.button(id, "id", o.ID).disabledFor(rolloutBlocker(o, e)).hiddenIf(!onlyReboots && !r.may(api.ActPlanChange))
+	id := map[api.Event]string{
+		lifecycle.PauseRollout:  "rollout-pause",
+		lifecycle.ResumeRollout: "rollout-resume",
+		lifecycle.UndoRollout:   "rollout-undo",
+	}[e]
+	// An operator who may not change plans can still control a plain reboot.
+	keepsImage := o.Image.Name == "" && o.RollbackOf == ""
+	isPlainReboot := o.Kind == api.RolloutReboot && keepsImage && !o.Forced
+	return r.button(id, "id", o.ID).
+		disabledFor(rolloutBlocker(o, e)).
+		hiddenIf(!isPlainReboot && !r.may(api.ActPlanChange))
 }
 
-// rolloutBlocker returns why e cannot change o, or "" if it may.
+// rolloutBlocker returns why event e cannot change the rollout, or "" if it can.
 func rolloutBlocker(o api.Rollout, e api.Event) string {
 	next, allowed := lifecycle.ApplyRollout(o.State, e)
+	hasEarlierVersion := o.From.Version != 0 && o.From.Version != o.To.Version
 	switch {
 	case o.ID == "":
 		return "The rollout has not started."
 	case !allowed || next == o.State:
 		return sentence("the rollout is " + strings.ReplaceAll(string(o.State), "_", " "))
-	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && (o.From.Version == 0 || o.From.Version == o.To.Version):
+	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && !hasEarlierVersion:
 		return "There is no earlier version to return to."
 	}
 	return ""
@@ -84,13 +104,22 @@ func rolloutsPage(r *request) (*page, error) {
 	if err := addPlanningNotice(r, p); err != nil {
 		return p, err
 	}
-	p.add(r.filters(field{Name: "active", Label: "State", Placeholder: "Active and recent", Options: []choice{{"true", "Active only"}}}))
+	p.add(r.filters(field{
+		Name:        "active",
+		Label:       "State",
+		Placeholder: "Active and recent",
+		Options:     []choice{{"true", "Active only"}},
+	}))
 	rollouts, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Paging: r.paging(), Active: r.query("active") != ""})
 	if err != nil {
 		return p, err
 	}
-	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{linkButton("Go to modules", "/modules")},
-		Text: "A new module version, a changed secret, a reboot or a patch starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
+	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{
+		Title:   "No rollouts yet",
+		Buttons: []button{linkButton("Go to modules", "/modules")},
+		Text: "A new module version, a changed secret, a reboot or a patch starts a rollout. " +
+			"It changes a canary first, and then one batch at a time.",
+	}, "active"))
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
 }
 
@@ -109,8 +138,13 @@ func rolloutPage(r *request) (*page, error) {
 		return nil, err
 	}
 	o := d.Rollout
-	p := &page{Parent: link("Rollouts", "/rollouts"), Title: rolloutName(o), Status: []value{labelBadge(display.Rollout(o))},
-		Static: o.State == api.RolloutCompleted || fleet.Nodes["connected"]+fleet.Nodes["disconnected"] > maxLiveRolloutNodes}
+	nodes := fleet.Nodes["connected"] + fleet.Nodes["disconnected"]
+	p := &page{
+		Parent: link("Rollouts", "/rollouts"),
+		Title:  rolloutName(o),
+		Status: []value{labelBadge(display.Rollout(o))},
+		Static: o.State == api.RolloutCompleted || nodes > maxLiveRolloutNodes,
+	}
 	if !o.State.Ended() {
 		p.Buttons = []button{rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout)}
 		if !o.State.Running() {
@@ -129,11 +163,16 @@ func rolloutPage(r *request) (*page, error) {
 		return p, err
 	}
 	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
-	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout).disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone."))
+	undo := rolloutButton(r, o, lifecycle.UndoRollout).
+		disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone.")
+	p.Buttons = append(p.Buttons, undo)
+
 	p.add(rolloutNotices(o)...)
-	if p.add(rolloutSummary(d, recent.Items)); o.Patch != nil {
+	p.add(rolloutSummary(d, recent.Items))
+	if o.Patch != nil {
 		return p.add(newCard("Nodes", patchTable(r, o.Nodes)), newCard("Versions", versionTable(d.Versions))), nil
-	} else if o.Kind == api.RolloutReboot {
+	}
+	if o.Kind == api.RolloutReboot {
 		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
 	}
 	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
@@ -142,10 +181,22 @@ func rolloutPage(r *request) (*page, error) {
 // rolloutSummary shows a rollout's properties next to the planner's next steps.
 func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	o := d.Rollout
-	deferred := text(display.RolloutDeferred(o))
-	summary := columns{newCard("Summary", slices.Concat(
-		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", imageNameLink(o.Image.Name)}}, relatedRollouts(o, recent),
-		properties{{"Started", at(o.StartedAt).withDetail(strings.TrimLeft(audit.Attribute("", d.StartedBy), ": "))}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
+	startedBy := strings.TrimLeft(audit.Attribute("", d.StartedBy), ": ")
+	about := slices.Concat(
+		properties{
+			{"Progress", rolloutProgress(o)},
+			{"Deferred", text(display.RolloutDeferred(o))},
+			{"Module", moduleLink(o.Module)},
+			{"Image", imageNameLink(o.Image.Name)},
+		},
+		relatedRollouts(o, recent),
+		properties{
+			{"Started", at(o.StartedAt).withDetail(startedBy)},
+			{"Last change", at(o.ProgressAt)},
+			{"ID", mono(o.ID)},
+		},
+	)
+	summary := columns{newCard("Summary", about.withoutEmpty())}
 	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
 		summary = append(summary, newCard("What happens next", items))
 	}
@@ -172,18 +223,32 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
 	}[o.State]
 	if o.Reason != "" {
-		notices = append(notices, notice{Tone: display.SeverityOf(o.State), Title: stateLabel(o.State), Text: advice, Items: []string{withoutShortIDs(o.Reason)}})
+		notices = append(notices, notice{
+			Tone:  display.SeverityOf(o.State),
+			Title: stateLabel(o.State),
+			Text:  advice,
+			Items: []string{withoutShortIDs(o.Reason)},
+		})
 	}
 	if o.Forced && !o.State.Ended() {
-		notices = append(notices, notice{Tone: display.Danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
+		notices = append(notices, notice{
+			Tone:  display.Danger,
+			Title: "This rollout is forced",
+			Text:  "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it.",
+		})
 	}
 	if o.IgnoresWindows && !o.State.Ended() {
-		notices = append(notices, notice{Tone: display.Warning, Title: "This rollout ignores the maintenance windows", Text: "To end that, pause and resume it."})
+		notices = append(notices, notice{
+			Tone:  display.Warning,
+			Title: "This rollout ignores the maintenance windows",
+			Text:  "To end that, pause and resume it.",
+		})
 	}
 	return notices
 }
 
-// stageBadge shows the stage of a placement or node. Being pending needs no attention here.
+// stageBadge shows how far a placement or node has come in a rollout. The stage "pending" is neutral,
+// because waiting for one's turn needs no attention.
 func stageBadge[S ~string](stage S, reason string) value {
 	v := badge(stage).withDetail(reason)
 	if stage == "pending" {
@@ -193,12 +258,21 @@ func stageBadge[S ~string](stage S, reason string) value {
 }
 
 func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
-	t := newTable(empty{Title: "No placements", Text: "Only a module's latest rollout lists its placements."}, "Placement", "Progress", "Version", "Node")
+	t := newTable(empty{
+		Title: "No placements",
+		Text:  "Only a module's latest rollout lists its placements.",
+	}, "Placement", "Progress", "Version", "Node")
 	if !d.State.Ended() {
 		t.Empty.Text = "The planner has not created any yet."
 	}
 	for _, p := range pageOf(r, t, display.RolloutPlacements(d.Placements)) {
-		t.add(p.ID, placementLink(p.ID, p.Name), stageBadge(p.Progress, p.Reason), versionLink(d.Module, p.Version), nodeLink(p.NodeID, p.Node))
+		t.add(
+			p.ID,
+			placementLink(p.ID, p.Name),
+			stageBadge(p.Progress, p.Reason),
+			versionLink(d.Module, p.Version),
+			nodeLink(p.NodeID, p.Node),
+		)
 	}
 	return t
 }
@@ -206,8 +280,14 @@ func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
 func rebootTable(r *request, nodes []api.RolloutNode) *table {
 	t := newTable(empty{Title: "No nodes"}, "Node", "Step", "Since", "Image", "Previous image")
 	for _, n := range pageOf(r, t, display.RebootNodes(nodes)) {
-		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt),
-			imageNameLink(n.Image.Name), imageNameLink(n.Previous.Name))
+		t.add(
+			n.ID,
+			nodeLink(n.ID, n.Title),
+			stageBadge(n.Step, n.Reason),
+			at(n.StepAt),
+			imageNameLink(n.Image.Name),
+			imageNameLink(n.Previous.Name),
+		)
 	}
 	if !slices.ContainsFunc(nodes, func(n api.RolloutNode) bool { return n.Image.Name != "" }) {
 		t.removeColumn("Image")
@@ -224,24 +304,30 @@ func patchTable(r *request, nodes []api.RolloutNode) *table {
 	return t
 }
 
-// versionTable lists the versions that a patch rollout has fixed.
+// versionTable lists the package versions that a patch rollout has pinned for all of its nodes.
+// versions is indexed by the package sources, and then by the package's name.
 func versionTable(versions map[string]map[string]string) *table {
-	t := newTable(empty{Title: "No updates", Text: "No node has reported an update that this rollout selects."}, "Package", "Version", "Sources")
-	for _, sources := range slices.Sorted(maps.Keys(versions)) {
-		for _, name := range slices.Sorted(maps.Keys(versions[sources])) {
+	t := newTable(empty{
+		Title: "No updates",
+		Text:  "No node has reported an update that this rollout selects.",
+	}, "Package", "Version", "Sources")
+	for _, sources := range sortedKeys(versions) {
+		for _, name := range sortedKeys(versions[sources]) {
 			t.add(strconv.Itoa(len(t.Rows)), text(name), mono(versions[sources][name]), text(sources))
 		}
 	}
 	return t
 }
 
-// rolloutSubject loads the rollout of a dialog, and blocks the dialog unless e can change it.
+// rolloutSubject loads the rollout of a dialog, and blocks the dialog if event e cannot change the rollout.
 func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
-	if err == nil {
-		d.Subject, d.Blocked = rolloutName(o.Rollout), rolloutBlocker(o.Rollout, e)
+	if err != nil {
+		return o.Rollout, err
 	}
-	return o.Rollout, err
+	d.Subject = rolloutName(o.Rollout)
+	d.Blocked = rolloutBlocker(o.Rollout, e)
+	return o.Rollout, nil
 }
 
 // buildRolloutResume builds the dialog that resumes a rollout, optionally with an override.
@@ -250,33 +336,44 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 	if err != nil {
 		return err
 	}
-	d.Text, d.Done = "The rollout continues, and its deadlines restart. It halts again if a failure persists.", "Resumed the "+o.Title()
+	d.Text = "The rollout continues, and its deadlines restart. It halts again if a failure persists."
+	d.Done = "Resumed the " + o.Title()
+	// A progressing rollout cannot be resumed, so the dialog is blocked. Such a rollout can still get an
+	// override that it does not have yet, and the next two cases unblock the dialog for that.
 	if req.IgnoreWindows {
-		d.Text, d.Done = "The rollout continues outside the maintenance windows, within the rest of the disruption budget.", "The "+o.Title()+" ignores the maintenance windows"
+		d.Text = "The rollout continues outside the maintenance windows, within the rest of the disruption budget."
+		d.Done = "The " + o.Title() + " ignores the maintenance windows"
 		if o.State == api.RolloutProgressing && o.FollowsWindows() {
 			d.Blocked = ""
 		}
 	}
 	if req.Force {
-		d.Text, d.Done = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can cause an outage.", "Forced the "+o.Title()
+		d.Text = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can cause an outage."
+		d.Done = "Forced the " + o.Title()
 		if o.State == api.RolloutProgressing && !o.Forced {
 			d.Blocked = ""
 		}
 	}
 	if differences := differenceChoices(o); len(differences) > 0 {
-		req.AcceptDifferences = d.checkboxes(field{Name: "accept_differences", Label: "Go on without", Options: differences})
+		req.AcceptDifferences = d.checkboxes(field{
+			Name:    "accept_differences",
+			Label:   "Go on without",
+			Options: differences,
+		})
 	}
 	reason := d.auditReason(req.Force || req.IgnoreWindows)
 	d.Command = command("rollout", "resume", o.ID, option("confirm", strings.Join(req.AcceptDifferences, ",")),
 		toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
 	d.Run = func(ctx context.Context) error {
-		req.Reason, req.Confirm = reason.value(ctx), d.confirmedModules(ctx)
+		req.Reason = reason.value(ctx)
+		req.Confirm = d.confirmedModules(ctx)
 		return errorOf(r.api.ResumeRollout(ctx, o.ID, req))
 	}
 	return nil
 }
 
-// differenceChoices returns the differences that a person can accept to let a rollout go on.
+// differenceChoices returns a choice for each node whose turn is held up by units that did not come
+// back after its reboot, or would not. The operator can give those units up to let the rollout continue.
 func differenceChoices(o api.Rollout) (all []choice) {
 	for _, n := range o.Nodes {
 		if len(n.Difference) > 0 && !n.Step.Finished() {
@@ -287,7 +384,9 @@ func differenceChoices(o api.Rollout) (all []choice) {
 }
 
 var rolloutActions = []*action{{
-	ID: "rollout-pause", Label: "Pause", Operation: api.OpPauseRollout,
+	ID:        "rollout-pause",
+	Label:     "Pause",
+	Operation: api.OpPauseRollout,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.PauseRollout)
 		if err != nil {
@@ -295,44 +394,69 @@ var rolloutActions = []*action{{
 		}
 		d.Text = "No further changes start. Those that have started continue, and are still verified."
 		reason := d.auditReason(false)
-		d.Command, d.Done = command("rollout", "pause", o.ID, reason.option()), "Paused the "+o.Title()
+		d.Command = command("rollout", "pause", o.ID, reason.option())
+		d.Done = "Paused the " + o.Title()
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.PauseRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx)}))
 		}
 		return nil
 	},
 }, {
-	ID: "rollout-resume", Label: "Resume", Operation: api.OpResumeRollout, DryRun: true,
-	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, api.ResumeRolloutRequest{}) },
+	ID:        "rollout-resume",
+	Label:     "Resume",
+	Operation: api.OpResumeRollout,
+	DryRun:    true,
+	Build:     func(r *request, d *dialog) error { return buildRolloutResume(r, d, api.ResumeRolloutRequest{}) },
 }, {
-	ID: "rollout-force", Label: "Force", Operation: api.OpResumeRollout, AlsoNeeds: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID:          "rollout-force",
+	Label:       "Force",
+	Operation:   api.OpResumeRollout,
+	AlsoNeeds:   api.ActPlanChange,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		return buildRolloutResume(r, d, api.ResumeRolloutRequest{Force: true})
 	},
 }, {
-	ID: "rollout-ignore-windows", Label: "Ignore maintenance windows", Operation: api.OpResumeRollout, AlsoNeeds: api.ActPlanChange, DryRun: true,
+	ID:        "rollout-ignore-windows",
+	Label:     "Ignore maintenance windows",
+	Operation: api.OpResumeRollout,
+	AlsoNeeds: api.ActPlanChange,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
 		return buildRolloutResume(r, d, api.ResumeRolloutRequest{IgnoreWindows: true})
 	},
 }, {
-	ID: "rollout-undo", Label: "Undo", Operation: api.OpUndoRollout, Destructive: true, DryRun: true,
+	ID:          "rollout-undo",
+	Label:       "Undo",
+	Operation:   api.OpUndoRollout,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.UndoRollout)
 		if err != nil {
 			return err
 		}
-		switch d.Text = "Reboots that have not begun are canceled."; {
+		d.Text = "Reboots that have not begun are canceled."
+		switch {
 		case o.Kind == api.RolloutModule:
-			d.Text = fmt.Sprintf("Version %d becomes the desired one, and another rollout restores it within the disruption budget. Data is not restored, so check that it can read what version %d wrote.", o.From.Version, o.To.Version)
+			d.Text = fmt.Sprintf("Version %d becomes the desired one, "+
+				"and another rollout restores it within the disruption budget. "+
+				"Data is not restored, so check that it can read what version %d wrote.",
+				o.From.Version, o.To.Version)
 		case o.Patch != nil && o.Image.Name == "":
 			d.Text = "Turns that have not begun are canceled. Updates stay installed."
 		case o.Image.Name != "":
 			d.Text += " Nodes that were upgraded reboot into their previous images."
 		}
 		reason := d.auditReason(false)
-		d.Command, d.Done = command("rollout", "undo", o.ID, reason.option()), "Started to undo the "+o.Title()
+		d.Command = command("rollout", "undo", o.ID, reason.option())
+		d.Done = "Started to undo the " + o.Title()
 		d.Run = func(ctx context.Context) error {
-			return errorOf(r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
+			return errorOf(r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{
+				Reason:  reason.value(ctx),
+				Confirm: d.confirmedModules(ctx),
+			}))
 		}
 		return nil
 	},

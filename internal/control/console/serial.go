@@ -8,15 +8,19 @@ import (
 	"muster.internal/api"
 )
 
-// A terminalView is filled by terminal.js. Only its buttons open a session, so loading the
-// page changes nothing.
+// A terminalView is the box in which terminal.js shows a serial console, either of a machine or of a
+// placement's guest. A session opens only when the operator clicks a button, so merely loading the page
+// changes nothing.
 type terminalView struct{ Machine, Placement, CSRF string }
 
 func (terminalView) template() string { return "terminal" }
 
 func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 	if !r.may(api.ActSerialConsole) {
-		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the firmware and the boot loader, so it requires the admin role."}))
+		p.add(newCard("", empty{
+			Title: "Your role cannot use the serial console",
+			Text:  "It controls the firmware and the boot loader, so it requires the admin role.",
+		}))
 		return nil
 	}
 	var power api.MachinePower
@@ -27,7 +31,10 @@ func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 		}
 	}
 	if power.BMC == nil {
-		p.add(newCard("", empty{Title: "No serial console", Text: "It comes from the machine's BMC. Confirm a BMC first."}))
+		p.add(newCard("", empty{
+			Title: "No serial console",
+			Text:  "It comes from the machine's BMC. Confirm a BMC first.",
+		}))
 		return nil
 	}
 	p.addTerminal(terminalView{Machine: power.ID, CSRF: r.csrf})
@@ -39,7 +46,10 @@ func guestConsoleTab(r *request, p *page, d api.PlacementDetail) error {
 	case d.Guest == nil:
 		p.add(newCard("", empty{Title: "No serial console", Text: "Only a virtual machine has one."}))
 	case !r.may(api.ActSerialConsole):
-		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the guest's boot loader, so it requires the admin role."}))
+		p.add(newCard("", empty{
+			Title: "Your role cannot use the serial console",
+			Text:  "It controls the guest's boot loader, so it requires the admin role.",
+		}))
 	default:
 		p.addTerminal(terminalView{Placement: d.ID, CSRF: r.csrf})
 	}
@@ -48,10 +58,15 @@ func guestConsoleTab(r *request, p *page, d api.PlacementDetail) error {
 
 func (p *page) addTerminal(v terminalView) {
 	p.InlineStyles = true
-	p.add(card{Title: "Serial console", Note: "connecting is recorded in the audit log; Ctrl-] disconnects", Body: []component{v}})
+	p.add(card{
+		Title: "Serial console",
+		Note:  "connecting is recorded in the audit log; Ctrl-] disconnects",
+		Body:  []component{v},
+	})
 }
 
-// A terminalEvent is one line of the response of serveSerialStream. The last one has End set.
+// A terminalEvent is one line of the response of serveSerialStream. If the session fails, the last
+// line has the error message in End.
 type terminalEvent struct {
 	api.SerialOutput
 	End string `json:"end,omitempty"`
@@ -64,7 +79,7 @@ func serveSerialStream(r *request) {
 	ctl := http.NewResponseController(r.w)
 	send := func(e terminalEvent) error {
 		limitWrite(r.w)
-		json.NewEncoder(r.w).Encode(e) // Flush reports a failure
+		json.NewEncoder(r.w).Encode(e) // if the write fails, Flush returns the error
 		return ctl.Flush()
 	}
 	request := api.SerialConsoleRequest{TakeOver: r.PostForm.Get("take_over") == "true"}
@@ -80,11 +95,11 @@ func serveSerialStream(r *request) {
 	}
 }
 
-// serveSerialInput types the form's data into a session.
+// serveSerialInput sends what the operator has typed to an open serial console session.
 func serveSerialInput(r *request) {
 	offset, _ := strconv.ParseInt(r.PostForm.Get("offset"), 10, 64)
-	err := r.api.SendSerialInput(r.ctx, r.PostForm.Get("session"), api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))})
-	if err != nil {
+	input := api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))}
+	if err := r.api.SendSerialInput(r.ctx, r.PostForm.Get("session"), input); err != nil {
 		problem := r.console.toProblem(err)
 		http.Error(r.w, clean(sentence(problem.Error())), problem.Status)
 		return

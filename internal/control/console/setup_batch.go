@@ -11,10 +11,16 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// buildBatchApproval shows one review for several machines.
+// buildBatchApproval builds the dialog that approves the setup of several machines after one review.
 func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
-	d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
-	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
+	d.Title = "Approve the setup of"
+	d.Wide = true
+	d.Submit = "Erase disks and install"
+	// The review lists the machines, so the list of names that loadSelection has added is removed.
+	d.Details = slices.DeleteFunc(d.Details, func(c component) bool {
+		_, isNames := c.(value)
+		return isNames
+	})
 	approval.Sort(s.items)
 	request, options := batchSetupFields(d, s.items)
 	args := []string{"machine", "approve"}
@@ -22,18 +28,22 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 		args = append(args, m.ServerUUID)
 	}
 	d.Command = command(append(args, options...)...)
+
 	review, err := approval.Plan(s.items, request, r.setupPlanner())
 	if err != nil {
 		return err
 	}
-	d.Revision, d.Details = review.Digest, append(d.Details, reviewNotices(review)...)
-	for i, g := range review.Groups { // below the fields, which a rack would push out of view
+	d.Revision = review.Digest
+	d.Details = append(d.Details, reviewNotices(review)...)
+	// The groups go below the fields, because a whole rack of machines would push the fields out of view.
+	for i, g := range review.Groups {
 		d.Consequences = append(d.Consequences, reviewCard(review.Title(i), g))
 	}
 	if len(review.Groups) == 0 {
 		d.Blocked = "None of the selected machines can be approved with these choices."
 		return nil
 	}
+
 	approvals, leftOut := confirmReview(d, review)
 	if machines, disks := countConfirmed(review, approvals); machines > 0 {
 		d.Submit = "Erase " + api.Count(disks, "disk") + " and install " + api.Count(machines, "machine")
@@ -44,7 +54,11 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	})
 	d.Done = "Approved the setup of " + api.Count(len(s.items), "machine")
 	if len(leftOut) > 0 {
-		d.Result = []component{notice{Tone: display.Warning, Title: "These machines were left out, and still await setup:", Items: leftOut}}
+		d.Result = []component{notice{
+			Tone:  display.Warning,
+			Title: "These machines were left out, and still await setup:",
+			Items: leftOut,
+		}}
 	}
 	return nil
 }
@@ -54,7 +68,10 @@ func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest
 	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
 	args = append(args, dropFields(d, &s, machines...)...)
 	if slices.ContainsFunc(machines, hasOwnPool) {
-		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace the machines' existing pools, and lose their data"}, false)
+		s.Rebuild = d.checkbox(field{
+			Name:  "rebuild",
+			Label: "Replace the machines' existing pools, and lose their data",
+		}, false)
 	}
 	if s.Image != "" {
 		args = append(args, cloudInitFields(d, &s)...)
@@ -64,15 +81,20 @@ func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest
 	return s, append(args, toggle("rebuild", s.Rebuild))
 }
 
-// confirmReview adds the confirmations. It returns the approvals of the confirmed machines by
-// UUID, and describes the other machines.
+// confirmReview adds the confirmation fields: one for the serial number of each machine that has data,
+// and one for the number of machines with empty disks. It returns the approvals by machine UUID, and a
+// line with the reason for each machine that is left out.
 func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.SetupApproval, leftOut []string) {
 	approvals = map[string]api.SetupApproval{}
 	for _, e := range review.Entries() {
 		var serial string
 		if e.NeedsSerial() {
-			serial = d.optionalConfirmation(field{Name: "confirm-" + e.Plan.ServerUUID, Placeholder: e.Serial(),
-				Label: e.Plan.Hostname + " has data. To approve it too, type its serial number", Help: strings.Join(e.Data, "; ")})
+			serial = d.optionalConfirmation(field{
+				Name:        "confirm-" + e.Plan.ServerUUID,
+				Placeholder: e.Serial(),
+				Label:       e.Plan.Hostname + " has data. To approve it too, type its serial number",
+				Help:        strings.Join(e.Data, "; "),
+			})
 			if serial == "" {
 				leftOut = append(leftOut, e.Serial()+": its serial number was not typed")
 				continue
@@ -83,6 +105,7 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	if machines, _ := review.Empty(); machines > 0 {
 		d.confirmation("number of machines with empty disks", strconv.Itoa(machines))
 	} else if len(approvals) == 0 {
+		// The error appears at the last field for a serial number.
 		d.reject("type the serial number of at least one machine")
 	}
 	for _, r := range review.Refused {
@@ -91,11 +114,13 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	return approvals, leftOut
 }
 
-// countConfirmed counts the empty machines and those whose serial number was typed, and their planned disks.
+// countConfirmed counts the machines that would be set up, and the disks that their plans use. A machine
+// counts if its disks are empty, or if the operator has typed its serial number correctly.
 func countConfirmed(review approval.Review, approvals map[string]api.SetupApproval) (machines, disks int) {
 	for _, e := range review.Entries() {
 		if !e.NeedsSerial() || approvals[e.Plan.ServerUUID].Confirm == e.Serial() {
-			machines, disks = machines+1, disks+len(e.Plan.Members())
+			machines++
+			disks += len(e.Plan.Members())
 		}
 	}
 	return machines, disks
@@ -115,16 +140,27 @@ func reviewNotices(review approval.Review) (all []component) {
 		all = append(all, notice{Tone: display.Warning, Title: warning})
 	}
 	if len(data) > 0 {
-		all = append(all, notice{Tone: display.Danger, Title: api.Count(len(data), "machine has", "machines have") + " data",
-			Text: "A machine with data is left out, unless you type its serial number below.", Items: data})
+		all = append(all, notice{
+			Tone:  display.Danger,
+			Title: api.Count(len(data), "machine has", "machines have") + " data",
+			Text:  "A machine with data is left out, unless you type its serial number below.",
+			Items: data,
+		})
 	}
 	if len(review.Groups) > 1 {
 		others := len(review.Entries()) - len(review.Groups[0].Machines)
-		all = append(all, notice{Tone: display.Warning,
-			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. The groups below show how."})
+		all = append(all, notice{
+			Tone: display.Warning,
+			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. " +
+				"The groups below show how.",
+		})
 	}
 	if len(refused) > 0 {
-		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})
+		all = append(all, notice{
+			Tone:  display.Warning,
+			Title: api.Count(len(refused), "machine") + " cannot be approved",
+			Items: refused,
+		})
 	}
 	return all
 }
