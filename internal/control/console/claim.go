@@ -8,18 +8,34 @@ import (
 )
 
 func claimsPage(r *request) (*page, error) {
-	p := r.sectionPage().add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"}, machineFilter,
-		field{Name: "ended", Label: "State", Placeholder: "Not ended", Options: []choice{{"true", "Include ended claims"}}}))
+	p := r.sectionPage().add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"},
+		machineFilter,
+		field{
+			Name:        "ended",
+			Label:       "State",
+			Placeholder: "Not ended",
+			Options:     []choice{{"true", "Include ended claims"}},
+		},
+	))
 	node, err := findNodeID(r, r.query("machine"))
 	if err != nil {
 		return p, err
 	}
-	claims, err := r.api.Claims(r.ctx, api.ClaimFilter{Paging: r.paging(), NodeID: node, Search: r.query("search"), Ended: r.query("ended") != ""})
+	claims, err := r.api.Claims(r.ctx, api.ClaimFilter{
+		Paging: r.paging(),
+		NodeID: node,
+		Search: r.query("search"),
+		Ended:  r.query("ended") != "",
+	})
 	if err != nil {
 		return p, err
 	}
-	t := claimTable(r, claims.Items, r.emptyUnlessFiltered(empty{Title: "No workload claims",
-		Text: "Another scheduler, such as Kubernetes, claims the nodes and disks that it needs. A drain or removal then waits until it releases them."}, "search", "machine"))
+	t := claimTable(r, claims.Items, r.emptyUnlessFiltered(empty{
+		Title: "No workload claims",
+		Text: "Another scheduler, such as Kubernetes, claims the nodes and disks that it needs. " +
+			"A drain or removal then waits until it releases them.",
+	}, "search", "machine"))
 	return p.add(newCard("", t.paginate(r, claims.Next))), nil
 }
 
@@ -30,19 +46,27 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 		if !c.Live() {
 			state, expires = value{Text: stateLabel(c.Ended), Badge: display.Neutral}, value{}
 		}
-		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(r, c), at(c.Since), expires).
-			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
+		t.add(
+			c.ID,
+			text(c.Holder).withDetail(c.Reason),
+			state.withDetail(c.StateReason),
+			claimedObject(r, c),
+			at(c.Since),
+			expires,
+		).withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
 	}
 	return t
 }
 
+// claimedObject links to the node of a workload claim, and names the disk if only a disk is claimed.
 func claimedObject(r *request, c api.Claim) value {
 	v := nodeLink(c.NodeID, c.NodeName)
 	if c.DiskID == "" {
 		return v
 	}
-	v.Href, v.Detail = v.Href+"/disks", "Only disk "+c.DiskID
-	found, _ := r.api.Disks(r.ctx, api.DiskFilter{Search: c.DiskID}) // without a name, the ID will do
+	v.Href += "/disks"
+	v.Detail = "Only disk " + c.DiskID
+	found, _ := r.api.Disks(r.ctx, api.DiskFilter{Search: c.DiskID}) // if this fails, the ID stays in place of the name
 	if len(found.Items) == 1 {
 		v.Detail = "Only disk " + found.Items[0].Disk.Name()
 	}
@@ -50,22 +74,34 @@ func claimedObject(r *request, c api.Claim) value {
 }
 
 var claimActions = []*action{{
-	ID: "claim-break", Label: "Break claim", Operation: api.OpBreakClaim, Destructive: true, DryRun: true,
+	ID:          "claim-break",
+	Label:       "Break claim",
+	Operation:   api.OpBreakClaim,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		c, err := r.api.Claim(r.ctx, r.query("id"), api.ClaimWait{})
 		if err != nil {
 			return err
 		}
-		if m, err := r.api.MachineView(r.ctx, c.NodeID); err == nil { // the machine may have been deleted
+		// The error is ignored, because the claim's machine may have been deleted.
+		if m, err := r.api.MachineView(r.ctx, c.NodeID); err == nil {
 			c.NodeName = m.Name
 		}
 		if !c.Live() {
 			d.Blocked = "The claim has ended."
 		}
-		d.Subject, d.Text = c.Holder, "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
-		d.Details = []component{properties{{"Node", claimedObject(r, c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
+		d.Subject = c.Holder
+		d.Text = "Drains and removals stop waiting for this claim, so its holder may lose these workloads. " +
+			"The holder can see your reason."
+		d.Details = []component{properties{
+			{"Node", claimedObject(r, c)},
+			{"Workloads", text(c.Reason)},
+			{"State", badge(c.State)},
+		}}
 		reason := d.auditReason(true)
-		d.Command, d.Done = command("module", "claim", "release", c.ID, "--force", reason.option()), "Broke the claim of "+c.Holder
+		d.Command = command("module", "claim", "release", c.ID, "--force", reason.option())
+		d.Done = "Broke the claim of " + c.Holder
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: reason.value(ctx)}))
 		}

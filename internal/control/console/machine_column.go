@@ -14,14 +14,14 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A machineColumn is a column of the machine list, and one or more of its export.
+// A machineColumn is a column of the machine list. In the CSV export it becomes one or more columns.
 type machineColumn struct {
 	key, title string
-	sort       api.MachineSort // empty if the list cannot be sorted by it
-	secondary  bool            // a narrow screen omits it from the default columns
+	sort       api.MachineSort // empty if the list cannot be sorted by this column
+	secondary  bool            // omitted on a narrow screen, unless the operator chose the columns
 	cell       func(m *api.MachineView) value
-	// headers and fields are for the export, which has plain numbers and exact times. By default,
-	// they are the key and the cell's text.
+	// headers and fields give the column names and the values for the CSV export, which has plain
+	// numbers and exact times. If they are nil, the export uses key and the cell's text.
 	headers []string
 	fields  func(m *api.MachineView) []string
 }
@@ -33,55 +33,108 @@ const (
 
 // machineColumns lists every column. The first is always shown.
 var machineColumns = []machineColumn{
-	{key: "name", title: "Machine", sort: api.SortByName, cell: machineNameCell, headers: []string{"name", "serial"},
-		fields: func(m *api.MachineView) []string { return []string{m.Name, m.Serial} }},
-	{key: "status", title: "Status", sort: api.SortByStatus, cell: machineStatusCell,
-		fields: func(m *api.MachineView) []string { return []string{string(m.Status)} }},
+	{
+		key:     "name",
+		title:   "Machine",
+		sort:    api.SortByName,
+		cell:    machineNameCell,
+		headers: []string{"name", "serial"},
+		fields:  func(m *api.MachineView) []string { return []string{m.Name, m.Serial} },
+	},
+	{
+		key:    "status",
+		title:  "Status",
+		sort:   api.SortByStatus,
+		cell:   machineStatusCell,
+		fields: func(m *api.MachineView) []string { return []string{string(m.Status)} },
+	},
 	{key: "rack", title: "Rack", sort: api.SortByRack, cell: func(m *api.MachineView) value { return text(m.Rack) }},
-	{key: "labels", title: "Labels", cell: func(m *api.MachineView) value { return labelChips(m.Labels) },
-		fields: func(m *api.MachineView) []string { return []string{strings.Join(display.LabelPairs(m.Labels), " ")} }},
+	{
+		key:    "labels",
+		title:  "Labels",
+		cell:   func(m *api.MachineView) value { return labelChips(m.Labels) },
+		fields: func(m *api.MachineView) []string { return []string{strings.Join(display.LabelPairs(m.Labels), " ")} },
+	},
 	{key: "address", title: "Address", secondary: true, cell: func(m *api.MachineView) value { return mono(m.Address) }},
 	{key: "mac", title: "MAC address", cell: func(m *api.MachineView) value { return mono(m.MAC) }},
 	{key: "bmc", title: "BMC", cell: func(m *api.MachineView) value { return mono(m.BMC) }},
-	{key: "power", title: "Power", cell: func(m *api.MachineView) value { return badge(m.Power) },
-		fields: func(m *api.MachineView) []string { return []string{string(m.Power)} }},
+	{
+		key:    "power",
+		title:  "Power",
+		cell:   func(m *api.MachineView) value { return badge(m.Power) },
+		fields: func(m *api.MachineView) []string { return []string{string(m.Power)} },
+	},
 	{key: "model", title: "Model", cell: func(m *api.MachineView) value { return text(machineModel(*m)) }},
-	{key: "image", title: "Image", cell: machineImageCell, headers: []string{"running_image", "assigned_image"},
-		fields: func(m *api.MachineView) []string { return []string{m.RunningImage, m.Image} }},
+	{
+		key:     "image",
+		title:   "Image",
+		cell:    machineImageCell,
+		headers: []string{"running_image", "assigned_image"},
+		fields:  func(m *api.MachineView) []string { return []string{m.RunningImage, m.Image} },
+	},
 	{key: "os", title: "OS", cell: func(m *api.MachineView) value { return text(m.OS) }},
 	{key: "kernel", title: "Kernel", cell: func(m *api.MachineView) value { return text(m.Kernel) }},
-	{key: "security_updates", title: "Security updates", cell: func(m *api.MachineView) value {
-		if m.SecurityUpdates == nil {
-			return value{}
-		}
-		return number(*m.SecurityUpdates)
-	}},
+	{
+		key:   "security_updates",
+		title: "Security updates",
+		cell: func(m *api.MachineView) value {
+			if m.SecurityUpdates == nil {
+				return value{}
+			}
+			return number(*m.SecurityUpdates)
+		},
+	},
 	{key: "reboot_needed", title: "Reboot", cell: func(m *api.MachineView) value { return rebootBadge(m.NeedsReboot) }},
-	{key: "load", title: "Load", cell: machineLoadCell, headers: []string{"cpu_percent", "memory_percent", "load1"},
+	{
+		key:     "load",
+		title:   "Load",
+		cell:    machineLoadCell,
+		headers: []string{"cpu_percent", "memory_percent", "load1"},
 		fields: func(m *api.MachineView) []string {
 			if l := m.Load; l != nil {
 				return []string{strconv.Itoa(l.CPUPercent), strconv.Itoa(l.Memory.Percent()), fmt.Sprintf("%.2f", l.Load1)}
 			}
 			return make([]string, 3)
-		}},
-	{key: "cpus", title: "CPUs", sort: api.SortByCPUs, secondary: true, cell: func(m *api.MachineView) value { return text(unlessZero(m.CPUs)) }},
-	{key: "memory", title: "Memory", sort: api.SortByMemory, secondary: true, headers: []string{"memory_mib"},
+		},
+	},
+	{
+		key:       "cpus",
+		title:     "CPUs",
+		sort:      api.SortByCPUs,
+		secondary: true,
+		cell:      func(m *api.MachineView) value { return text(unlessZero(m.CPUs)) },
+	},
+	{
+		key:       "memory",
+		title:     "Memory",
+		sort:      api.SortByMemory,
+		secondary: true,
+		headers:   []string{"memory_mib"},
 		cell: func(m *api.MachineView) value {
 			if m.MemoryMiB == 0 {
 				return value{}
 			}
 			return text(formatMebibytes(m.MemoryMiB))
 		},
-		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.MemoryMiB)} }},
-	{key: "disks", title: "Disks", secondary: true, headers: []string{"disks", "disk_bytes"},
+		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.MemoryMiB)} },
+	},
+	{
+		key:       "disks",
+		title:     "Disks",
+		secondary: true,
+		headers:   []string{"disks", "disk_bytes"},
 		cell: func(m *api.MachineView) value {
 			if m.DiskCount == 0 {
 				return value{}
 			}
 			return text(display.Size(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
 		},
-		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.DiskCount), unlessZero(m.DiskBytes)} }},
-	{key: "placements", title: "Placements", headers: []string{"placements", "healthy_placements"},
+		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.DiskCount), unlessZero(m.DiskBytes)} },
+	},
+	{
+		key:     "placements",
+		title:   "Placements",
+		headers: []string{"placements", "healthy_placements"},
 		cell: func(m *api.MachineView) value {
 			if m.Placements == 0 {
 				return value{}
@@ -90,16 +143,27 @@ var machineColumns = []machineColumn{
 		},
 		fields: func(m *api.MachineView) []string {
 			return []string{strconv.Itoa(m.Placements), strconv.Itoa(m.HealthyPlacements)}
-		}},
-	{key: "note", title: "Note", cell: func(m *api.MachineView) value { return textf("%.200s", m.Note) },
-		fields: func(m *api.MachineView) []string { return []string{m.Note} }},
-	{key: "last_seen", title: "Last seen", sort: api.SortByLastSeen, secondary: true, cell: func(m *api.MachineView) value { return at(m.LastSeen) },
+		},
+	},
+	{
+		key:    "note",
+		title:  "Note",
+		cell:   func(m *api.MachineView) value { return textf("%.200s", m.Note) },
+		fields: func(m *api.MachineView) []string { return []string{m.Note} },
+	},
+	{
+		key:       "last_seen",
+		title:     "Last seen",
+		sort:      api.SortByLastSeen,
+		secondary: true,
+		cell:      func(m *api.MachineView) value { return at(m.LastSeen) },
 		fields: func(m *api.MachineView) []string {
 			if m.LastSeen.IsZero() {
 				return []string{""}
 			}
 			return []string{m.LastSeen.UTC().Format(time.RFC3339)}
-		}},
+		},
+	},
 }
 
 func machineNameCell(m *api.MachineView) value {
@@ -133,7 +197,7 @@ func machineLoadCell(m *api.MachineView) value {
 	return textf("%d%% CPU", m.Load.CPUPercent).withDetail(fmt.Sprintf("%d%% memory", m.Load.Memory.Percent()))
 }
 
-// unlessZero formats a number of which zero means that it is unknown.
+// unlessZero formats n, or returns "" for zero, which stands for an unknown value.
 func unlessZero[N ~int | ~int64](n N) string {
 	if n == 0 {
 		return ""
@@ -141,7 +205,8 @@ func unlessZero[N ~int | ~int64](n N) string {
 	return number(n).Text
 }
 
-// selectColumns returns the columns that a list of keys names, and ignores other keys.
+// selectColumns returns the columns in a comma-separated list of keys, or the default columns if the
+// list is empty. It always includes the machine's name, and ignores unknown keys.
 func selectColumns(keys string) (selected []machineColumn) {
 	named := strings.Split(cmp.Or(keys, defaultColumns), ",")
 	for i, c := range machineColumns {
@@ -172,7 +237,8 @@ func machineTable(r *request, found api.MachineViewPage, columns []machineColumn
 		t.Columns = append(t.Columns, column{Title: c.title, Secondary: c.secondary})
 	}
 	if found.Total > 0 {
-		t.Summary = joinNonEmpty(fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine")), r.stalenessNote(found.AsOf))
+		count := fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine"))
+		t.Summary = joinNonEmpty(count, r.stalenessNote(found.AsOf))
 	}
 	for _, m := range found.Items {
 		var cells []value
@@ -186,14 +252,18 @@ func machineTable(r *request, found api.MachineViewPage, columns []machineColumn
 
 const machineExportPath = "/machines.csv"
 
-// serveMachineExport sends every machine that the list's filter selects.
+// serveMachineExport sends a CSV file of every machine that the list's filter selects.
 func serveMachineExport(r *request) {
 	columns := selectColumns(r.query(columnsParam))
-	var file bytes.Buffer // so that a failure cannot leave a file that looks complete
+	// The file is built in memory first, so that a failure cannot leave the browser with a truncated
+	// file that looks complete.
+	var file bytes.Buffer
 	out := csv.NewWriter(&file)
 	var header []string
 	for _, c := range columns {
-		if header = append(header, c.headers...); c.headers == nil {
+		if c.headers != nil {
+			header = append(header, c.headers...)
+		} else {
 			header = append(header, c.key)
 		}
 	}
@@ -212,6 +282,7 @@ func serveMachineExport(r *request) {
 	r.w.Write(file.Bytes())
 }
 
+// machineRecord returns a machine's row of the CSV export.
 func machineRecord(m *api.MachineView, columns []machineColumn) (record []string) {
 	for _, c := range columns {
 		if c.fields != nil {
