@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// BooterSilence is how long a running booter may go without reporting. After that it is shown as silent,
+// and its boot bus sessions count as lost. It is three report intervals.
+const BooterSilence = 45 * time.Second
+
 // BooterAdminService adds, lists and removes booters. Running booters call BooterService.
 type BooterAdminService interface {
 	// Booters returns every booter that has joined, with its last status if it has reported one.

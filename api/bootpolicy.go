@@ -2,6 +2,9 @@ package api
 
 import "context"
 
+// DefaultDHCPLease is the DHCP lease time in seconds for an admin network that sets none.
+const DefaultDHCPLease = 3600
+
 // BootPolicyService manages the boot policy and reports the use of its limited resources.
 type BootPolicyService interface {
 	// BootPolicy returns the current policy.

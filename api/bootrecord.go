@@ -5,6 +5,12 @@ import (
 	"time"
 )
 
+// The default and the maximum of how long a machine stays in rescue mode.
+const (
+	DefaultRescueDuration = 4 * time.Hour
+	MaxRescueDuration     = 24 * time.Hour
+)
+
 // BootRecordService manages boot records, which are keyed by MAC address.
 type BootRecordService interface {
 	// BootRecords returns one page of boot records, ordered by MAC address.

@@ -57,7 +57,9 @@ type Budget struct {
 }
 
 // FaultyAmount returns MaxFaulty, or its default.
-func (b Budget) FaultyAmount() module.Amount { return cmp.Or(b.MaxFaulty, "10%") }
+func (b Budget) FaultyAmount() module.Amount { return cmp.Or(b.MaxFaulty, defaultMaxFaulty) }
+
+const defaultMaxFaulty = "10%"
 
 // DefaultBudget is the budget of a new fleet.
 var DefaultBudget = Budget{MaxUnavailable: "10%", MinHealthySeconds: 15}

@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// MaxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
+// the key the wrong expiry.
+const MaxKeyTTL = 100 * 365 * 24 * time.Hour
+
 // KeyService manages API keys.
 type KeyService interface {
 	// Keys returns one page of API keys, oldest first, without their secrets.

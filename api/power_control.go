@@ -271,6 +271,9 @@ func (a PowerAction) PowersOn() bool { return a == PowerActionOn || a == PowerAc
 // machines on.
 const DefaultPowerStagger = 2 * time.Second
 
+// MaxPowerStagger is the longest stagger that a request may ask for.
+const MaxPowerStagger = 10 * time.Minute
+
 // MaxPowerMachines is the maximum number of machines in a PowerRequest.
 const MaxPowerMachines = 1000
 

@@ -9,6 +9,9 @@ import (
 // has the same time again to become healthy.
 const DefaultRebootDeadline = 20 * time.Minute
 
+// MaxRebootDeadline bounds RebootRequest.DeadlineSeconds.
+const MaxRebootDeadline = 24 * time.Hour
+
 // A RebootRequest starts a rollout that drains, reboots and verifies nodes within the
 // disruption budget.
 type RebootRequest struct {

@@ -104,7 +104,10 @@ type Webhook struct {
 }
 
 // Failing reports whether the receiver has failed often enough in a row to need attention.
-func (w Webhook) Failing() bool { return w.Failures >= 3 }
+func (w Webhook) Failing() bool { return w.Failures >= failingAfter }
+
+// failingAfter is the number of failures in a row after which a webhook needs attention.
+const failingAfter = 3
 
 // Matches reports whether w subscribes to events of a kind. It is always false for WebhookTestKind,
 // because a test event is sent only to the webhook under test.

@@ -25,8 +25,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/delivery"
-	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/sso"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -179,7 +179,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated",
 		appendNetwork(&cfg.ProxyFrom))
 	own.Func("audit-retention",
-		fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", events.DefaultAuditRetention/day),
+		fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", store.DefaultAuditRetention/day),
 		setDays(&cfg.AuditRetention))
 	own.Func("outage-after",
 		fmt.Sprintf("`duration` of silence after which a node raises the event node.outage_began (default %v)", delivery.DefaultOutageAfter),

@@ -4,7 +4,7 @@
 // calls the control plane while a machine waits for a packet.
 //
 // It must never send a DHCPNAK, serve anything that package boot has not allowed, or
-// send a setup script twice.
+// send a setup script twice. It records a reason for every request that it ignores.
 package booter
 
 import (

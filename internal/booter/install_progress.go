@@ -16,10 +16,9 @@ import (
 
 // Limits and timing of install progress reports.
 const (
-	progressInterval    = 500 * time.Millisecond // between batches
-	maxBufferedProgress = api.MaxProgressSteps
-	progressGrace       = 30 * time.Second // after this, assume that the agent does not report progress
-	finalFlushTimeout   = 30 * time.Second // for an install's last batch, including its wait in queuedControl
+	progressInterval  = 500 * time.Millisecond // between batches
+	progressGrace     = 30 * time.Second       // after this, assume that the agent does not report progress
+	finalFlushTimeout = 30 * time.Second       // for an install's last batch, including its wait in queuedControl
 )
 
 // progressBuffer holds setup progress until the control plane has received it. It keeps
@@ -56,10 +55,10 @@ func (ps *progressBuffer) add(uuid string, attempt int64, session string, steps 
 	trySignal(ps.more)
 }
 
-// trim drops lines until at most maxBufferedProgress remain. Lines that name a step matter more than
+// trim drops lines until at most api.MaxProgressSteps remain. Lines that name a step matter more than
 // plain output, so it drops the first output line in the older half, or else the oldest line.
 func (b *progressBatch) trim() {
-	for len(b.Steps) > maxBufferedProgress {
+	for len(b.Steps) > api.MaxProgressSteps {
 		olderHalf := b.Steps[:len(b.Steps)/2]
 		i := slices.IndexFunc(olderHalf, func(s api.SetupStep) bool { return s.Step == "" })
 		if i < 0 {

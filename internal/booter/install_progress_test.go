@@ -158,7 +158,7 @@ func TestProgressIsBounded(t *testing.T) {
 			steps++
 		}
 	}
-	if len(b.Steps) != maxBufferedProgress || len(b.Steps)+b.Dropped != 5001 || steps != 50 || b.Steps[len(b.Steps)-1].Text != "later" {
+	if len(b.Steps) != api.MaxProgressSteps || len(b.Steps)+b.Dropped != 5001 || steps != 50 || b.Steps[len(b.Steps)-1].Text != "later" {
 		t.Errorf("%d lines, %d steps, %d left out, the last is %q", len(b.Steps), steps, b.Dropped, b.Steps[len(b.Steps)-1].Text)
 	}
 	ps.add(uuidA, 2, "s2", api.SetupStep{Text: "x"})

@@ -60,7 +60,7 @@ type Config struct {
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	// AuditRetention is how long audit entries stay in the database before they are archived.
-	// The default is events.DefaultAuditRetention.
+	// The default is store.DefaultAuditRetention.
 	AuditRetention time.Duration
 	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
 	// nevertheless connect to.

@@ -193,7 +193,7 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	}
 	f := c.Flags()
 	cmdutil.ChoiceVar(c, &o.mode, "mode", "", "boot mode", api.BootModes...)
-	cmdutil.DurationVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
+	cmdutil.DurationVar(f, &o.rescueFor, "for", time.Minute, api.MaxRescueDuration, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
 	f.StringVar(&o.image, "image", "", `name of the image to boot; "" clears it`)
 	f.StringArrayVar(&o.args, "kernel-arg", nil, `kernel argument (repeatable); replaces the existing arguments; "" clears them`)
 	f.StringVar(&o.address, "address", "", "IP address with prefix length, such as 10.77.0.140/24")

@@ -1,5 +1,8 @@
 // Package find resolves what a user types, such as a hostname, a serial number or an ID prefix, to one
 // object of the fleet. A reference that matches several objects is an error.
+//
+// A destructive command also refuses a name that a less trusted machine has as a hardware identifier.
+// A command acts on the IDs that the user has confirmed, and never looks a name up again.
 package find
 
 import (

@@ -33,10 +33,6 @@ VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged, restart FROM revoked_keys WHERE id = $1`)
 )
 
-// maxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
-// the key the wrong expiry.
-const maxKeyTTL = 100 * 365 * 24 * time.Hour
-
 // CreateKey creates an API key for a program. Agent keys are created only by approving
 // a machine.
 func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
@@ -52,9 +48,9 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 	if n.ExpiresIn < 0 {
 		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime must not be negative")
 	}
-	if n.ExpiresIn > int(maxKeyTTL/time.Second) {
+	if n.ExpiresIn > int(api.MaxKeyTTL/time.Second) {
 		return api.CreatedKey{}, api.Invalid("expires_in_seconds",
-			"a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(maxKeyTTL/time.Second))
+			"a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(api.MaxKeyTTL/time.Second))
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
 		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
@@ -180,10 +176,10 @@ type keyRow struct {
 // expires, or nil if it never does. All failures return the same error, except for a key that was
 // revoked when its machine was expunged.
 func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
-	if id, ok := store.ParseSecretID(store.KeyPrefix, secret); ok {
+	if id, ok := store.ParseSecretID(api.KeyPrefix, secret); ok {
 		return s.authenticateKey(ctx, now, id, store.HashSecret(secret), source)
 	}
-	if id, ok := store.ParseSecretID(store.TokenPrefix, secret); ok {
+	if id, ok := store.ParseSecretID(api.TokenPrefix, secret); ok {
 		return s.authenticateToken(ctx, now, id, secret, source)
 	}
 	return api.Caller{}, nil, Unauthenticated()
@@ -192,7 +188,7 @@ func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, sourc
 // AuthenticateExpunged returns the caller identified by the revoked key of an expunged
 // machine. The caller's NodeID is set only if the key was the last one that the machine had.
 func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source string) (api.Caller, error) {
-	id, ok := store.ParseSecretID(store.KeyPrefix, secret)
+	id, ok := store.ParseSecretID(api.KeyPrefix, secret)
 	if !ok {
 		return api.Caller{}, Unauthenticated()
 	}
@@ -313,7 +309,7 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 		case old.ExpiresAt != nil && !now.Before(*old.ExpiresAt):
 			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
 		}
-		secret, hash, err := op.NewSecret(store.KeyPrefix, id)
+		secret, hash, err := op.NewSecret(api.KeyPrefix, id)
 		if err != nil {
 			return err
 		}
@@ -375,7 +371,7 @@ var KeyIDPattern = regexp.MustCompile(`^[a-z2-7]{12}$`)
 // MintKey generates a key's secret and stores its hash. The returned secret is the only
 // copy.
 func MintKey(t *store.Tx, k api.APIKey) (secret string, err error) {
-	secret, hash, err := t.Store.NewSecret(store.KeyPrefix, k.ID)
+	secret, hash, err := t.Store.NewSecret(api.KeyPrefix, k.ID)
 	if err != nil {
 		return "", err
 	}

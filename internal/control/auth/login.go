@@ -9,9 +9,6 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// loginRate limits wrong passwords per address or device.
-var loginRate = ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}
-
 // Login exchanges a password for a token, and limits wrong passwords.
 func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	ctx = db.WithPriority(ctx)

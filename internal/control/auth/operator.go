@@ -260,7 +260,7 @@ func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token
 	if err != nil {
 		return api.Token{}, err
 	}
-	secret, hash, err := s.NewSecret(store.TokenPrefix, id)
+	secret, hash, err := s.NewSecret(api.TokenPrefix, id)
 	if err != nil {
 		return api.Token{}, err
 	}

@@ -13,6 +13,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
+// loginRate limits wrong passwords per address or device.
+var loginRate = ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}
+
 // Config holds the settings of the service.
 type Config struct {
 	// EndBooter removes a booter and both of its keys. It is a callback because it is implemented in

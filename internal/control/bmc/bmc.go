@@ -137,8 +137,8 @@ func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, er
 }
 
 func newRetrier(e Endpoint) *retrier {
-	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
-	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
+	e.RequestTimeout = cmp.Or(e.RequestTimeout, defaultRequestTimeout)
+	e.ActionTimeout = cmp.Or(e.ActionTimeout, defaultActionTimeout)
 	return &retrier{Endpoint: e}
 }
 

@@ -11,6 +11,12 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
+// The timeouts of an Endpoint that sets none.
+const (
+	defaultRequestTimeout = 30 * time.Second
+	defaultActionTimeout  = 2 * time.Minute
+)
+
 // The retry policy. It is the same for both protocols, and for every request from the login to the read-back.
 const (
 	firstPause = 50 * time.Millisecond

@@ -57,7 +57,7 @@ func bootersPage(r *request) (*page, error) {
 }
 
 func booterStatus(r *request, b api.BooterStatus) string {
-	return status.OfBooter(&b, r.now, status.BooterSilence)
+	return status.OfBooter(&b, r.now, api.BooterSilence)
 }
 
 // booterFindings lists what needs attention on a booter: its errors, a wrong clock, other DHCP servers

@@ -69,12 +69,11 @@ type Views interface {
 func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
 	c := &Core{
 		Store: s, Dir: dir, Clock: clock, Log: log,
-		Metrics:    metrics.NewRegistry("muster", api.Build),
-		History:    history.New(s, clock.Now),
-		Watcher:    feed.NewWatcher(s.DB, log),
-		FleetQueue: ratelimit.NewQueue(ratelimit.FleetSlots, 1),
-		SecretLimiter: ratelimit.NewFailureLimiter("invalid keys and tokens",
-			ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second / 20, Burst: 200}),
+		Metrics:       metrics.NewRegistry("muster", api.Build),
+		History:       history.New(s, clock.Now),
+		Watcher:       feed.NewWatcher(s.DB, log),
+		FleetQueue:    ratelimit.NewQueue(ratelimit.FleetSlots, 1),
+		SecretLimiter: ratelimit.NewFailureLimiter("invalid keys and tokens", ratelimit.SourceSecretRate, ratelimit.TotalSecretRate),
 		reportLimiter: ratelimit.NewReportLimiter(),
 	}
 	c.Presence = presence.NewTracker(c.History.Opened())

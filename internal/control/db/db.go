@@ -5,7 +5,8 @@
 // All writes of a process go through one writer, which commits concurrent
 // transactions together. A change, its audit entry and its position in the change
 // feed are one transaction. The audit sequence is the feed's sequence: it has no
-// gaps and follows commit order.
+// gaps and follows commit order. On PostgreSQL, the writers of all replicas take turns
+// on one lock, so that none loses a race for the audit chain.
 package db
 
 import (

@@ -14,6 +14,7 @@ import (
 // are derived from the SQL statements, so that no code that writes can forget to record them.
 
 // watchedTables lists the tables whose writes are recorded, with the columns that may identify their rows.
+// Add a table here if it has rows for every node and the planner reads it.
 var watchedTables = map[string][]string{
 	"nodes":             {"node_id", "server_uuid"},
 	"registrations":     {"server_uuid"},

@@ -30,12 +30,9 @@ UPDATE log_streams SET seq = $2, batch = $3 WHERE stream_id = $1 AND seq < $2 AN
 	agentKeyHashQuery     = db.Define("keys/agent-hash", `SELECT secret_hash FROM api_keys WHERE server_uuid = $1 AND server_uuid <> ''`)
 )
 
-// Limits on open log streams, over all replicas. Each stream makes up to ten writes a
-// second.
-const (
-	maxLogStreams        = api.MaxLogStreams
-	MaxLogStreamsPerNode = 4
-)
+// MaxLogStreamsPerNode limits a node's open log streams over all replicas, as api.MaxLogStreams does for
+// the fleet. Each stream makes up to ten writes a second.
+const MaxLogStreamsPerNode = 4
 
 // LogStreamLease is how long a stream outlives a replica that crashed while serving its
 // reader.
@@ -102,12 +99,12 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 	if _, err := t.Get(countLogStreamsQuery, []any{n.ID}, &all, &ofNode); err != nil {
 		return err
 	}
-	if ofNode < MaxLogStreamsPerNode && all < maxLogStreams {
+	if ofNode < MaxLogStreamsPerNode && all < api.MaxLogStreams {
 		return nil
 	}
 	p := api.Problemf(api.CodeTooMany, "cannot open a log or console on node %s: "+
 		"too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry",
-		n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
+		n.Title(), ofNode, MaxLogStreamsPerNode, all, api.MaxLogStreams)
 	p.RetryAfter = 5
 	return p
 }

@@ -361,7 +361,7 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 			return err
 		}
 		var hash []byte
-		if k.APIKey, hash, err = op.NewSecret(store.KeyPrefix, id); err != nil {
+		if k.APIKey, hash, err = op.NewSecret(api.KeyPrefix, id); err != nil {
 			return err
 		}
 		if err := t.UpdateOne(setPendingKeyQuery, op.by.NodeID, id, hash, op.by.KeyID); err != nil {

@@ -11,7 +11,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/ratelimit"
@@ -362,7 +361,7 @@ func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (b
 	if err != nil {
 		return false, err
 	}
-	since := q.service.Now().Add(-netboot.BooterSilence)
+	since := q.service.Now().Add(-api.BooterSilence)
 	if since.Before(q.service.History.ServingSince()) {
 		// musterd has just started, so a silent booter may be running and not have reconnected yet.
 		since = time.Time{}

@@ -9,7 +9,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/image"
@@ -32,7 +31,7 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	}
 	var findings []api.DoctorCheck
 	for _, b := range booters {
-		state := status.OfBooter(&b, s.Now(), netboot.BooterSilence)
+		state := status.OfBooter(&b, s.Now(), api.BooterSilence)
 		if state == status.BooterOffline {
 			findings = append(findings, failedCheck("read the reason with muster boot booter ls", "booter %s is offline", b.Booter))
 			continue

@@ -23,9 +23,6 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-// DefaultAuditRetention is how long audit entries stay in the database by default.
-const DefaultAuditRetention = 365 * 24 * time.Hour
-
 const (
 	// MaxArchiveEntries is the most entries in one archive. It also bounds the transaction that deletes them.
 	MaxArchiveEntries = 5000
@@ -76,7 +73,7 @@ func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous 
 		}
 		// An entry that is dated far in the future came from a wrong clock. It must not keep the old
 		// entries after it from being archived.
-		isFarFuture := !e.At.Before(now.Add(DefaultAuditRetention))
+		isFarFuture := !e.At.Before(now.Add(store.DefaultAuditRetention))
 		return !e.At.Before(cutoff) && !isFarFuture
 	}
 	oldest, err := s.AuditAfter(ctx, 0, "", 1)

@@ -51,7 +51,7 @@ func (s *Service) ObserveRefusal(f httpapi.Refusal) {
 		}
 	case errors.As(f.Err, &p) && p.Type == api.TypeExpunged && f.Rejected.Bearer != "":
 		// This error is returned only for the correct secret of a revoked key, so the key ID is proven.
-		caller.KeyID, _ = store.ParseSecretID(store.KeyPrefix, f.Rejected.Bearer)
+		caller.KeyID, _ = store.ParseSecretID(api.KeyPrefix, f.Rejected.Bearer)
 		caller.Scope = api.ScopeAgent
 	default:
 		r.Claimed = claimedIdentity(f.Rejected.Bearer)
@@ -69,7 +69,7 @@ func (s *Service) ObserveRefusal(f httpapi.Refusal) {
 
 // claimedIdentity returns the public ID in a well-formed key or token, or "".
 func claimedIdentity(bearer string) string {
-	for prefix, kind := range map[string]string{store.KeyPrefix: "key:", store.TokenPrefix: "token:"} {
+	for prefix, kind := range map[string]string{api.KeyPrefix: "key:", api.TokenPrefix: "token:"} {
 		if id, ok := store.ParseSecretID(prefix, bearer); ok && auth.KeyIDPattern.MatchString(id) {
 			return kind + strings.Clone(id)
 		}

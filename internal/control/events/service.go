@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/refusal"
 	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/task"
 )
 
@@ -38,7 +39,7 @@ type Service struct {
 }
 
 // New returns the service, and adds its tasks to c. Audit entries are archived after auditRetention, or
-// DefaultAuditRetention if that is zero.
+// store.DefaultAuditRetention if that is zero.
 func New(
 	c *core.Core, auditRetention time.Duration, auth *auth.Service, planning *planning.Service,
 	registration *registration.Service, hardware *hardware.Service, nodes *nodes.Service,
@@ -48,7 +49,7 @@ func New(
 		Core: c, auth: auth, planning: planning, registration: registration, hardware: hardware,
 		nodes: nodes, recovery: recovery,
 	}
-	s.auditRetention = cmp.Or(auditRetention, DefaultAuditRetention)
+	s.auditRetention = cmp.Or(auditRetention, store.DefaultAuditRetention)
 	s.hub = newEventHub(s)
 	s.OnStop(s.hub.close)
 

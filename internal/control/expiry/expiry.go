@@ -47,8 +47,8 @@ func (s *Service) expireAndLog(ctx context.Context) error {
 
 	// A booter's silence means nothing if the control plane was too far behind to take its reports, or
 	// has only just begun to serve.
-	silenceDeadline := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-netboot.BooterSilence), netboot.BooterSilence)
-	if silenceDeadline.After(now) || now.Sub(s.History.ServingSince()) < netboot.BooterSilence {
+	silenceDeadline := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-api.BooterSilence), api.BooterSilence)
+	if silenceDeadline.After(now) || now.Sub(s.History.ServingSince()) < api.BooterSilence {
 		return nil
 	}
 	lost, err := s.registration.EndSilentSessions(ctx, now)

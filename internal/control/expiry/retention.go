@@ -11,11 +11,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/netboot"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -43,9 +40,6 @@ func (s *Service) ApplyRetention(ctx context.Context) error {
 	return errors.Join(archiveErr, pruneErr)
 }
 
-// HistoryRetention is how long records of past work are kept. Their audit entries outlive them.
-const HistoryRetention = 365 * 24 * time.Hour
-
 // A retentionRule describes, for the documentation, what keeps some tables from growing without limit.
 type retentionRule struct {
 	Tables string // separated by spaces
@@ -54,7 +48,7 @@ type retentionRule struct {
 
 var days = store.FormatDays
 
-var ofFormerNodeRule = "A decommissioned node's are deleted " + days(HistoryRetention) + " after it last connected."
+var ofFormerNodeRule = "A decommissioned node's are deleted " + days(store.HistoryRetention) + " after it last connected."
 
 // RetentionRules says how long the rows of each table are kept. Every table needs a rule.
 // docs/reference/retention.md is generated from this list.
@@ -77,17 +71,18 @@ var RetentionRules = []retentionRule{
 		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.",
 			netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
 	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", netboot.MaxUnannouncedNICs)},
-	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 5,000 for each booter and 20,000 in total."},
+	{"boot_traces", "The latest per booter and NIC, for " + days(store.TraceRetention) + ", and at most 5,000 for each booter and 20,000 in total."},
 	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.",
-		hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
+		store.MaxCollections, store.MaxUnadoptedCollections)},
 	{"machine_settings setting_sets", fmt.Sprintf("Up to three lists of %d values per machine, until its registration is deleted. "+
 		"Machines share the values that they have in common.", inventory.MaxSettings)},
 	{"accepted_differences missing_parts",
 		"One per accepted property, until the machine's registration is deleted, and one per node for the parts that have disappeared."},
 	{"unapproved_storage unapproved_totals", "One per unapproved or conflicting machine, and one per source of such machines."},
-	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
+	{"disk_locations", fmt.Sprintf("One per disk and machine, until %s after the disk left it. At most %d former disks per machine.",
+		days(store.HistoryRetention), store.MaxFormerDisks)},
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.",
-		store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
+		store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(store.HistoryRetention))},
 	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
 	{"bmc_refusals", "One per user and BMC, until a login is accepted. A row that is 32 minutes old is deleted with the next refusal."},
 	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
@@ -109,24 +104,24 @@ var RetentionRules = []retentionRule{
 	{"declarations", fmt.Sprintf("The last %d of each node, compressed. %s", store.MaxDeclarations, ofFormerNodeRule)},
 	{"serial_sessions", "Only open sessions. One that a crashed musterd replica left is deleted when the next is opened."},
 	{"log_streams", "Only open streams."},
-	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
+	{"grants", "Until " + days(store.HistoryRetention) + " after their revocation."},
 
 	{"blueprints", fmt.Sprintf("The last %d, or as many as fit in %d MiB, but at least %d. They are deleted %[3]d at a time. "+
 		"Most are stored as the changes to their parent.",
-		planning.MaxBlueprints, planning.MaxBlueprintBytes>>20, planning.BlueprintBatch)},
-	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", planning.MaxRolloutHistory)},
-	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
-	{"moves", "Until " + days(HistoryRetention) + " after they end."},
+		store.MaxBlueprints, store.MaxBlueprintBytes>>20, store.BlueprintBatch)},
+	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", store.MaxRolloutHistory)},
+	{"placements", "Until " + days(store.HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
+	{"moves", "Until " + days(store.HistoryRetention) + " after they end."},
 	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},
 	{"secret_holders", "One or two per secret and node that was given it, until the secret is removed."},
 	{"secret_versions", "Only versions that a node still uses."},
 
-	{"api_keys", "Until revoked, or " + days(HistoryRetention) + " after they expire."},
+	{"api_keys", "Until revoked, or " + days(store.HistoryRetention) + " after they expire."},
 	{"tokens", "Until they expire."},
 	{"idempotency_keys", fmt.Sprintf("For 24 hours, and at most %d per caller.", store.MaxIdempotencyKeys)},
 	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook. "+
 		"Hook calls are kept until %s after they end.",
-		days(webhooks.Retention), webhooks.MaxDelivered, api.WebhookQueueLimit, days(webhooks.HookRetention))},
+		days(store.WebhookRetention), store.MaxDelivered, api.WebhookQueueLimit, days(store.HookRetention))},
 	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks",
 		"Configuration; kept until an operator removes it."},
 }
@@ -158,29 +153,29 @@ const ofFormerNode = `node_id IN (SELECT n.node_id FROM nodes n LEFT JOIN node_l
 
 // pruners covers the tables whose rows no other operation deletes.
 var pruners = []pruner{
-	newPruner("api_keys", "id", 100, HistoryRetention, `expires_at <= $1 AND scope <> 'agent'`),
+	newPruner("api_keys", "id", 100, store.HistoryRetention, `expires_at <= $1 AND scope <> 'agent'`),
 	newPruner("audit_excerpts", "subject", 100, 0, `at <= $1 AND seq > 1 AND substr(subject, 1, 13) = 'registration/'
  AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = substr(audit_excerpts.subject, 14))
  AND NOT EXISTS (SELECT 1 FROM audit a WHERE a.subject = audit_excerpts.subject)`),
 	newPruner("audit_excerpts/backups", "subject", 1, 0, `at <= $1 AND subject = 'store' AND action = 'backup' AND seq > 1
  AND EXISTS (SELECT 1 FROM audit_excerpts x WHERE x.subject = 'store' AND x.action = 'backup' AND x.seq > audit_excerpts.seq)`),
-	newPruner("declarations", "node_id", 10, HistoryRetention, ofFormerNode),
-	newPruner("disk_locations", "identity", 100, HistoryRetention, `until <= $1`),
-	newPruner("grants", "name", 100, HistoryRetention, `state = 'revoked' AND changed_at <= $1`),
-	newPruner("install_lines", "operation_id", 5, HistoryRetention,
+	newPruner("declarations", "node_id", 10, store.HistoryRetention, ofFormerNode),
+	newPruner("disk_locations", "identity", 100, store.HistoryRetention, `until <= $1`),
+	newPruner("grants", "name", 100, store.HistoryRetention, `state = 'revoked' AND changed_at <= $1`),
+	newPruner("install_lines", "operation_id", 5, store.HistoryRetention,
 		`EXISTS (SELECT 1 FROM install_logs WHERE install_logs.operation_id = install_lines.operation_id AND `+logOfDeletedMachine+`)`),
-	newPruner("install_logs", "operation_id", 100, HistoryRetention,
+	newPruner("install_logs", "operation_id", 100, store.HistoryRetention,
 		logOfDeletedMachine+` AND NOT EXISTS (SELECT 1 FROM install_lines l WHERE l.operation_id = install_logs.operation_id)`),
-	newPruner("log_excerpts", "node_id", 100, HistoryRetention, ofFormerNode),
-	newPruner("moves", "move_id", 100, HistoryRetention, `ended_at <= $1`),
-	newPruner("node_mirrors", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("log_excerpts", "node_id", 100, store.HistoryRetention, ofFormerNode),
+	newPruner("moves", "move_id", 100, store.HistoryRetention, `ended_at <= $1`),
+	newPruner("node_mirrors", "node_id", 10, store.HistoryRetention, ofFormerNode),
 	newPruner("node_packages", "node_id", 100, 0,
 		`changed_at <= $1 AND node_id IN (SELECT n.node_id FROM nodes n WHERE n.state = 'decommissioned')`),
-	newPruner("node_reports", "node_id", 10, HistoryRetention, ofFormerNode),
-	newPruner("own_declarations", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("node_reports", "node_id", 10, store.HistoryRetention, ofFormerNode),
+	newPruner("own_declarations", "node_id", 10, store.HistoryRetention, ofFormerNode),
 	newPruner("package_lists", "list_digest", 10, 0,
 		`added_at <= $1 AND NOT EXISTS (SELECT 1 FROM node_packages p WHERE p.list_digest = package_lists.list_digest)`),
-	newPruner("placements", "placement_id", 100, HistoryRetention, `state = 'removed' AND changed_at <= $1`),
+	newPruner("placements", "placement_id", 100, store.HistoryRetention, `state = 'removed' AND changed_at <= $1`),
 	newPruner("tokens", "id", 100, 0, `expires_at <= $1`),
 }
 

@@ -75,7 +75,7 @@ func findCollection(from db.Querier, n inventoryTarget, number int64) (api.Colle
 	case number == 0:
 		return c, api.Problemf(api.CodeNotFound, "%s has no inventory yet; its agent reports one when it connects", n.title)
 	}
-	return c, api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, MaxCollections)
+	return c, api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, store.MaxCollections)
 }
 
 func scanCollection(scan db.Scan) (c api.Collection, err error) {
@@ -182,20 +182,6 @@ func findOtherLocation(from db.Querier, identity, except string) (*api.DiskLocat
 	return at, err
 }
 
-// Hardware snapshots (collections) retained per machine. Unapproved machines get fewer,
-// because their reports are untrusted.
-const (
-	MaxCollections          = 50
-	MaxUnadoptedCollections = 5
-)
-
-// Limits on the rows that are kept per machine. Without them, a machine could fill the database by
-// naming new disks or workloads in every report.
-const (
-	MaxFormerDisks      = 1024
-	MaxForeignWorkloads = 4096
-)
-
 var (
 	addCollectionQuery = db.Define("collections/add", `
 INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document)
@@ -236,9 +222,9 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 	if m.Node.State == api.NodeDecommissioned {
 		nodeID = ""
 	}
-	limit := int64(MaxCollections)
+	limit := int64(store.MaxCollections)
 	if nodeID == "" {
-		limit = MaxUnadoptedCollections
+		limit = store.MaxUnadoptedCollections
 	}
 	if nodeID != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
@@ -311,10 +297,10 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 			return err
 		}
 	}
-	if len(known) <= MaxFormerDisks {
+	if len(known) <= store.MaxFormerDisks {
 		return nil
 	}
-	_, err = t.Exec(trimDiskLocationsQuery, m.UUID, MaxFormerDisks)
+	_, err = t.Exec(trimDiskLocationsQuery, m.UUID, store.MaxFormerDisks)
 	return err
 }
 
@@ -337,7 +323,7 @@ func SaveForeignWorkloads(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	}
 	// After an incomplete scan no row was deleted, so new names could accumulate without limit.
 	if !h.ForeignScanned {
-		remaining := max(0, MaxForeignWorkloads-len(blockers.Foreign))
+		remaining := max(0, store.MaxForeignWorkloads-len(blockers.Foreign))
 		h.Foreign = h.Foreign[:min(len(h.Foreign), remaining)]
 	}
 	for _, w := range h.Foreign {

@@ -108,9 +108,6 @@ func (s *Service) imageBlobs(ctx context.Context) (map[string]string, error) {
 }
 
 const (
-	// BlobGrace is how long an unreferenced blob is kept. Clients upload blobs before the
-	// manifest and skip those that the server already has.
-	BlobGrace = 24 * time.Hour
 	// A replica tries to delete a blob for blobDeletionTimeout. Its lease is much longer, to
 	// cover a request that is still in flight and clocks that differ.
 	blobDeletionTimeout = time.Minute
@@ -197,18 +194,18 @@ func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
 	return exists, s.blobProblem("find", digest, err)
 }
 
-// keepBlob protects a blob from deletion for BlobGrace, and then reports whether it is stored. If it
+// keepBlob protects a blob from deletion for store.BlobGrace, and then reports whether it is stored. If it
 // checked first, another replica could delete the blob before the protection began.
 func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 	now := s.Now()
-	if err := s.LeaseBlob(ctx, now, now.Add(BlobGrace), digest); err != nil {
+	if err := s.LeaseBlob(ctx, now, now.Add(store.BlobGrace), digest); err != nil {
 		return false, err
 	}
 	return s.BlobExists(ctx, digest)
 }
 
 // MissingFiles returns the files of an image that are not stored. It protects all files of the image
-// from deletion for BlobGrace, which is ample time to store the manifest.
+// from deletion for store.BlobGrace, which is ample time to store the manifest.
 func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFile, error) {
 	var missing []api.ImageFile
 	for _, f := range image.Files(i) {
@@ -254,7 +251,7 @@ func (s *Service) usedBlobs(ctx context.Context) (map[string]string, error) {
 }
 
 // removeWithBlobs calls remove, which deletes images or packages, and then deletes the blobs that nothing
-// uses any longer. It does not wait for BlobGrace, because the caller may need the space.
+// uses any longer. It does not wait for store.BlobGrace, because the caller may need the space.
 func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) error {
 	before, err := s.usedBlobs(ctx)
 	if err != nil {
@@ -306,7 +303,7 @@ func (s *Service) deleteNewlyUnused(ctx context.Context, before map[string]strin
 }
 
 // CollectBlobs deletes the blobs that no manifest or package references and that nobody has
-// stored or asked for within BlobGrace.
+// stored or asked for within store.BlobGrace.
 func (s *Service) CollectBlobs(ctx context.Context) error {
 	used, err := s.usedBlobs(ctx)
 	if err != nil {
@@ -317,7 +314,7 @@ func (s *Service) CollectBlobs(ctx context.Context) error {
 		return err
 	}
 	for _, b := range stored {
-		if used[b.Digest] == "" && s.Now().Sub(b.Stored) >= BlobGrace {
+		if used[b.Digest] == "" && s.Now().Sub(b.Stored) >= store.BlobGrace {
 			if err := s.deleteUnusedBlob(ctx, b.Digest); err != nil {
 				return err
 			}

@@ -27,7 +27,7 @@ func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, 
 }
 
 // HasBlob reports whether a blob is stored. A client skips the upload of such a blob, so HasBlob also
-// protects it from deletion for BlobGrace.
+// protects it from deletion for store.BlobGrace.
 func (s *Service) HasBlob(ctx context.Context, digest string) (bool, error) {
 	if !image.ValidDigest(digest) {
 		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")

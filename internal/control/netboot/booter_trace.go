@@ -12,14 +12,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Retention limits for boot traces, by age, count and size. The oldest are deleted first.
-const (
-	TraceRetention  = 14 * 24 * time.Hour
-	maxTraces       = 20_000
-	maxBooterTraces = 5_000 // so that one booter cannot displace the traces of the others
-	// maxTraceBytes has room for api.TraceSteps ordinary steps with their packets.
-	maxTraceBytes = 48 << 10
-)
+// maxTraceBytes limits a stored trace. It has room for api.TraceSteps ordinary steps with their packets.
+const maxTraceBytes = 48 << 10
 
 var (
 	// Ignore a report that is older than the same booter's stored one. Timestamps are
@@ -86,7 +80,7 @@ func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.B
 				return err
 			}
 		}
-		_, err := t.Exec(trimBooterTracesQuery, booter, maxBooterTraces)
+		_, err := t.Exec(trimBooterTracesQuery, booter, store.MaxBooterTraces)
 		return err
 	})
 }
@@ -174,14 +168,14 @@ func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, erro
 // ExpireTraces deletes the boot traces that exceed the age or count limit. It writes
 // nothing if there are none.
 func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
-	return s.TrimTraces(ctx, now, maxTraces)
+	return s.TrimTraces(ctx, now, store.MaxTraces)
 }
 
 // TrimTraces deletes the boot traces that are past retention or beyond the newest
 // maxCount.
 func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
-		keepFrom := db.Micros(now.Add(-TraceRetention))
+		keepFrom := db.Micros(now.Add(-store.TraceRetention))
 		var newestExcess int64 // the time of the newest trace beyond maxCount
 		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount}, &newestExcess)
 		if err != nil {

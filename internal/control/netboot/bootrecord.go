@@ -258,7 +258,7 @@ func checkChange(c api.BootChange) error {
 		}
 	}
 	if c.RescueFor != nil {
-		maxSeconds := int(lifecycle.MaxRescue / time.Second)
+		maxSeconds := int(api.MaxRescueDuration / time.Second)
 		if c.Mode == nil || *c.Mode != api.RescueMode {
 			return api.Invalid("rescue_seconds", "requires mode rescue")
 		}

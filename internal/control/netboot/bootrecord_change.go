@@ -148,7 +148,7 @@ func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
 	if _, err := c.Transition(lifecycle.RescueOn, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	duration := lifecycle.RescueDefault
+	duration := api.DefaultRescueDuration
 	if seconds != nil {
 		duration = time.Duration(*seconds) * time.Second
 	}

@@ -8,13 +8,8 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/domain/status"
 	"muster.internal/internal/proto/setup"
 )
-
-// BooterSilence is how long a booter may go without reporting before its boot bus
-// sessions count as lost. It is three report intervals.
-const BooterSilence = status.BooterSilence
 
 var booterSessionsQuery = db.Define("links/of-booter", `
 SELECT server_uuid AS uuid, session_booter AS booter, session, session_run AS run

@@ -61,7 +61,7 @@ func (s *Service) nodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 // records of the MAC addresses in unserved as decommissioned.
 func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
 	visit func(api.Node, boot.Outlook) error) error {
-	f := status.Fleet{AsOf: s.Now(), BooterSilence: BooterSilence}
+	f := status.Fleet{AsOf: s.Now(), BooterSilence: api.BooterSilence}
 	err := s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return ReadBootForecast(r, &f) })
 	if err != nil {
 		return err

@@ -25,16 +25,6 @@ ORDER BY number DESC`)
 	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
 )
 
-// The limits of the blueprint history.
-const (
-	// BlueprintBatch is how many blueprints are pruned at once, and how many are always kept. The
-	// first blueprint of each batch is stored whole and not as a delta, so it can still be loaded
-	// after the previous batch has been pruned.
-	BlueprintBatch    = 100
-	MaxBlueprints     = 1000
-	MaxBlueprintBytes = 256 << 20
-)
-
 // A storedSize is the size of a blueprint in the database.
 type storedSize struct{ Number, Bytes int64 }
 
@@ -62,14 +52,14 @@ func isChainFull(chain []storedSize) bool {
 		deltaBytes += delta.Bytes
 	}
 	nextNumber := chain[len(chain)-1].Number + 1
-	beginsBatch := nextNumber%BlueprintBatch == 0
+	beginsBatch := nextNumber%store.BlueprintBatch == 0
 	return deltaBytes >= chain[0].Bytes || beginsBatch
 }
 
 // limitHistory prunes the oldest batches of blueprints if the history exceeds its limits. target is
 // the number of the new target. The limits are checked only once per batch.
 func limitHistory(t *store.Tx, target int64) error {
-	if target%BlueprintBatch != 0 {
+	if target%store.BlueprintBatch != 0 {
 		return nil
 	}
 	all, err := db.Select[storedSize](t, blueprintSizesQuery)
@@ -86,13 +76,13 @@ func firstKept(all []storedSize) int64 {
 	target, total := all[0].Number, int64(0)
 	for _, b := range all {
 		total += b.Bytes
-		if total > MaxBlueprintBytes && b.Number < target-BlueprintBatch {
+		if total > store.MaxBlueprintBytes && b.Number < target-store.BlueprintBatch {
 			// b does not fit, so the whole batch that contains b is pruned.
-			batchStart := b.Number - b.Number%BlueprintBatch
-			return max(target-MaxBlueprints, batchStart+BlueprintBatch)
+			batchStart := b.Number - b.Number%store.BlueprintBatch
+			return max(target-store.MaxBlueprints, batchStart+store.BlueprintBatch)
 		}
 	}
-	return target - MaxBlueprints
+	return target - store.MaxBlueprints
 }
 
 // pruneBlueprints deletes the blueprints whose number is below keepFrom, and returns how many.

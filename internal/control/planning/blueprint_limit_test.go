@@ -1,12 +1,16 @@
 package planning
 
-import "testing"
+import (
+	"testing"
+
+	"muster.internal/internal/control/store"
+)
 
 func TestFirstKeptBlueprint(t *testing.T) {
 	for size, want := range map[int64]int64{
-		1000:                    1000, // by number
-		MaxBlueprintBytes / 350: 1700, // by size
-		MaxBlueprintBytes:       1900, // one batch at least
+		1000:                          1000, // by number
+		store.MaxBlueprintBytes / 350: 1700, // by size
+		store.MaxBlueprintBytes:       1900, // one batch at least
 	} {
 		var all []storedSize
 		for number := int64(2000); number >= 900; number-- {

@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/membership"
@@ -37,7 +36,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		running := !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence
+		running := !b.Stopped && clock.Since(*b.LastSeen, now) < api.BooterSilence
 		in.Booters = append(in.Booters, planner.Booter{
 			Name: b.Booter, Networks: b.Networks, Offline: b.Offline, Running: running,
 			Seq: b.Seq, Staged: b.Staged, Errors: b.Errors,

@@ -102,9 +102,6 @@ func loadReboots(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api
 	})
 }
 
-// maxRebootDeadline bounds api.RebootRequest.DeadlineSeconds.
-const maxRebootDeadline = 24 * time.Hour
-
 // StartReboots starts a reboot rollout. It returns a conflict if one of the nodes is still part of another
 // rollout. The exception is a request that names an image, which supersedes the other rollout if that is
 // not progressing or is a rollback.
@@ -119,8 +116,8 @@ func (s *Service) startNodeRollout(
 	if len(req.NodeIDs) == 0 {
 		return r, api.Invalid("node_ids", "name at least one node")
 	}
-	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(maxRebootDeadline/time.Second) {
-		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", maxRebootDeadline)
+	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(api.MaxRebootDeadline/time.Second) {
+		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", api.MaxRebootDeadline)
 	}
 	if req.Image != "" {
 		if err := by.Require(api.ActBootContent, "change the image that nodes boot"); err != nil {

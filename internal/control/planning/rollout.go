@@ -37,10 +37,6 @@ WHERE module = $1 AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER B
 	dropRolloutQuery = db.Define("rollouts/drop", `DELETE FROM rollouts WHERE rollout_id = $1`)
 )
 
-// MaxRolloutHistory is the number of rollouts that are kept for each module, and for
-// reboots, besides those in the target blueprint.
-const MaxRolloutHistory = 20
-
 // Audit actions for rollouts, besides those of actionRollout.
 const (
 	actionRolloutStarted = "rollout_started"
@@ -138,10 +134,10 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
 }
 
-// pruneRollouts deletes a module's rollouts beyond MaxRolloutHistory, or those of reboots if module is "".
+// pruneRollouts deletes a module's rollouts beyond store.MaxRolloutHistory, or those of reboots if module is "".
 // Rollouts that are still in b stay, because they are active or can still be undone.
 func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
-	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(MaxRolloutHistory))
+	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(store.MaxRolloutHistory))
 	if err != nil {
 		return err
 	}

@@ -15,8 +15,6 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-const maxPowerStagger = 10 * time.Minute
-
 func validatePowerRequest(r api.PowerRequest) error {
 	if err := api.OneOf("action", r.Action, api.PowerActions); err != nil {
 		return err
@@ -24,8 +22,8 @@ func validatePowerRequest(r api.PowerRequest) error {
 	switch {
 	case len(r.Machines) == 0 || len(r.Machines) > api.MaxPowerMachines:
 		return api.Invalid("machines", "name 1 to %d machines", api.MaxPowerMachines)
-	case r.StaggerSeconds < 0 || r.StaggerSeconds > int(maxPowerStagger/time.Second):
-		return api.Invalid("stagger_seconds", "must be between 1 second and %v", maxPowerStagger)
+	case r.StaggerSeconds < 0 || r.StaggerSeconds > int(api.MaxPowerStagger/time.Second):
+		return api.Invalid("stagger_seconds", "must be between 1 second and %v", api.MaxPowerStagger)
 	case r.StaggerSeconds != 0 && !r.Action.PowersOn():
 		return api.Invalid("stagger_seconds", "applies only to on and cycle")
 	case r.Force && !r.Action.CutsPower():

@@ -42,6 +42,12 @@ const (
 	UnauthenticatedFileDivisor = 2
 )
 
+// Limits on invalid API keys and operator tokens, from one source and from all together.
+var (
+	SourceSecretRate = Rate{Interval: 6 * time.Second, Burst: 10}
+	TotalSecretRate  = Rate{Interval: time.Second / 20, Burst: 200}
+)
+
 // Budgets for audit entries; see AuditLimiter. RepeatedAuditRate counts entries. The others
 // count an entry once for each started AuditUnit of its detail.
 var (

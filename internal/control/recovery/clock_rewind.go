@@ -9,7 +9,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
@@ -97,8 +96,8 @@ UPDATE node_commands SET requested_at = $1 WHERE kind = 'reboot' AND requested_a
 		lifetime("enrollment_tokens.created_at", "expires_at"),
 		lifetime("windows.opened_at", "closes_at"),
 		lifetime("api_keys.rotated_at", "old_until"),
-		deadline("blob_leases.expires_at", images.BlobGrace),
-		deadline("boot_records.rescue_until", lifecycle.MaxRescue),
+		deadline("blob_leases.expires_at", store.BlobGrace),
+		deadline("boot_records.rescue_until", api.MaxRescueDuration),
 		deadline("registrations.code_expires", lifecycle.CodeDeadline),
 		deadline("registrations.setup_deadline", api.SetupDeadline),
 		deadline("bmcs.leased_until", time.Minute),

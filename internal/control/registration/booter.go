@@ -173,14 +173,14 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		uptime, silence := now.Sub(servingSince), now.Sub(state.seen)
-		if !state.seen.IsZero() && uptime < netboot.BooterSilence {
+		if !state.seen.IsZero() && uptime < api.BooterSilence {
 			return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s "+
-				"to learn which booters are still running; retry then", uptime.Round(time.Second), netboot.BooterSilence)
+				"to learn which booters are still running; retry then", uptime.Round(time.Second), api.BooterSilence)
 		}
-		if state.mayRun && silence < netboot.BooterSilence {
+		if state.mayRun && silence < api.BooterSilence {
 			p := api.Problemf(api.CodeConflict, "cannot remove booter %s: it last reported %s ago. Stop it and make sure nothing restarts it; "+
 				"it can be removed once it has reported its shutdown or been silent for %s. If you cannot trust it, run muster auth key revoke %s",
-				name, silence.Round(time.Second), netboot.BooterSilence, b.KeyID)
+				name, silence.Round(time.Second), api.BooterSilence, b.KeyID)
 			p.State = "reporting"
 			return p
 		}

@@ -23,10 +23,10 @@ WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 
 // EndSilentSessions ends the boot bus sessions of booters that have not reported for
-// netboot.BooterSilence, and returns their number. After startup, the caller must give booters time to
+// api.BooterSilence, and returns their number. After startup, the caller must give booters time to
 // report first.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
-	since := now.Add(-netboot.BooterSilence)
+	since := now.Add(-api.BooterSilence)
 	silent, err := db.QueryRows[netboot.OpenSession](ctx, s.DB, "finding silent booters", silentSessionsQuery, since)
 	if err != nil {
 		return 0, err
@@ -43,7 +43,7 @@ func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost in
 		lost = len(all)
 		for _, session := range all {
 			reason := fmt.Sprintf("booter %s, which held its connection, has not reported for %s",
-				session.Booter, netboot.BooterSilence)
+				session.Booter, api.BooterSilence)
 			if err := netboot.EndBusSession(t, session.UUID, reason); err != nil {
 				return err
 			}

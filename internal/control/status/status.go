@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
@@ -102,7 +101,7 @@ func (s *Service) readDetail(ctx context.Context, snapshot *status.Snapshot, key
 // readSnapshot reads the whole fleet. The caller must hold s.Building.
 func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
 	c := s.service
-	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: netboot.BooterSilence, ClockStep: c.Clock.Step()}
+	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: api.BooterSilence, ClockStep: c.Clock.Step()}
 	if err := s.readPlannerState(ctx, &f); err != nil {
 		return nil, err
 	}

@@ -32,10 +32,6 @@ SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHE
 // ActionDeclare is the audit action for declaring a node.
 const ActionDeclare = "declare"
 
-// MaxDeclarations is the number of declarations retained per node, for
-// troubleshooting.
-const MaxDeclarations = 10
-
 // DeclarationRow is a row of the declarations table.
 type DeclarationRow struct {
 	api.NodeDeclaration

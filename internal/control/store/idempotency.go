@@ -11,10 +11,6 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// MaxIdempotencyKeys is the number of keys kept for each caller. A further key displaces the
-// oldest, so that a busy caller is never refused.
-const MaxIdempotencyKeys = 10_000
-
 var (
 	getIdempotencyKeyQuery = db.Define("idempotency/get", `
 SELECT fingerprint, execution, response FROM idempotency_keys WHERE key_hash = $1 AND created_at > $2`)

@@ -194,10 +194,6 @@ func (t *Tx) releaseStorage(id string) error {
 	return nil
 }
 
-// EndedRetention is how long an ended enrollment token, enrollment window or workload
-// claim is retained. Its audit entries are kept.
-const EndedRetention = 30 * 24 * time.Hour
-
 // PurgeEnded deletes an ended enrollment token, enrollment window or workload claim, and reports
 // whether it did. drop takes the row's key and the time before which the row must have ended. That
 // check is repeated here because another process may have reopened a window.

@@ -9,15 +9,6 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Retention limits for an install log: the number of leading and trailing lines, and
-// the trailing bytes of the script's output.
-const (
-	InstallLogHeadLines = 50
-	InstallLogTailLines = 200
-	MaxInstallOutput    = 8 << 10
-	MaxInstallLogs      = 16 // logs per machine
-)
-
 // InstallLogColumns are the columns that ScanInstallLog reads.
 const InstallLogColumns = `operation_id, server_uuid, setup_attempt AS attempt, started_at, ended_at, outcome, reason,
  step, step_text, percent, lines AS "last", stdout, stderr`

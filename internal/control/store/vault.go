@@ -209,12 +209,6 @@ func (s *Store) RandomHex(n int) (string, error) {
 	return hex.EncodeToString(b), err
 }
 
-// The prefixes of secrets.
-const (
-	KeyPrefix   = api.KeyPrefix
-	TokenPrefix = api.TokenPrefix
-)
-
 // The lengths of the two parts of a secret that follow its prefix.
 const (
 	idLength     = 12

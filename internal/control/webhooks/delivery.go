@@ -9,12 +9,6 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Retention of deliveries. Pending ones are always kept.
-const (
-	Retention    = 7 * 24 * time.Hour // from the last attempt
-	MaxDelivered = 10_000             // successful deliveries per webhook
-)
-
 const selectDeliveries = `
 SELECT number, message_id, seq AS event_id, kind, subject, state, created_at, attempts, retry_at, attempted_at,
  status, duration_ms AS duration, error
@@ -160,10 +154,10 @@ func (s *Service) PurgeWebhookDeliveries(ctx context.Context, now time.Time) err
 // once it has no deliveries left.
 func purge(t *store.Tx, w row) error {
 	if w.Module == "" {
-		_, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-Retention), w.LastNumber-MaxDelivered)
+		_, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-store.WebhookRetention), w.LastNumber-store.MaxDelivered)
 		return err
 	}
-	if _, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-HookRetention), 0); err != nil {
+	if _, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-store.HookRetention), 0); err != nil {
 		return err
 	}
 	_, err := t.Exec(dropIdleHookQuery, w.Name)

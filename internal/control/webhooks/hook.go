@@ -29,8 +29,6 @@ const (
 	hookIDHeader = "Muster-Hook-Id"
 	// hookSigningSecret names the secret with which hook calls are signed, if it is set.
 	hookSigningSecret = "hook_signing_key"
-	// HookRetention is how long a hook call is kept after it has ended.
-	HookRetention = 365 * 24 * time.Hour
 )
 
 const hookState = `CASE d.state WHEN 'delivered' THEN 'done' WHEN 'failed' THEN 'given_up' ELSE 'waiting' END`
@@ -139,7 +137,7 @@ func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api
 }
 
 // HookReceivers returns the health of the receivers of hook calls, each with the name of its module.
-// Failed counts the calls that were abandoned within Retention.
+// Failed counts the calls that were abandoned within store.WebhookRetention.
 func (s *Service) HookReceivers(ctx context.Context, now time.Time) ([]api.Webhook, error) {
-	return db.QueryRows[api.Webhook](ctx, s.DB, "listing the receivers of hook calls", hookHealthQuery, now.Add(-Retention))
+	return db.QueryRows[api.Webhook](ctx, s.DB, "listing the receivers of hook calls", hookHealthQuery, now.Add(-store.WebhookRetention))
 }

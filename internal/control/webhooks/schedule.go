@@ -22,9 +22,6 @@ const (
 	firstDeliveryDelay, MaxDeliveryDelay = 5 * time.Second, time.Hour
 	firstWebhookDelay, maxWebhookDelay   = time.Second, time.Minute
 
-	// Lease is how long a replica may go without RenewWebhookLease before another takes over.
-	Lease = store.WorkLease
-
 	queueBatch = 100 // audit entries per transaction
 )
 
@@ -51,7 +48,7 @@ func isAhead(at int64, now time.Time, longest time.Duration) bool {
 
 // nextDue returns the number of the delivery that w should attempt now, or 0.
 func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
-	if w.Pending == 0 || isAhead(w.LeaseUntil, now, Lease) || isAhead(w.RetryAt, now, maxWebhookDelay) {
+	if w.Pending == 0 || isAhead(w.LeaseUntil, now, store.WorkLease) || isAhead(w.RetryAt, now, maxWebhookDelay) {
 		return 0, nil
 	}
 	_, err = r.Get(nextDueQuery, []any{w.Name, now, clock.Horizon(now, MaxDeliveryDelay)}, &number)
@@ -180,7 +177,7 @@ func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) 
 		if number == 0 {
 			return nil
 		}
-		a = &Attempt{Webhook: name, sealed: w.Sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
+		a = &Attempt{Webhook: name, sealed: w.Sealed, leaseUntil: db.Micros(t.Now.Add(store.WorkLease))}
 		if a.Delivery, err = loadDelivery(t, name, number); err != nil {
 			return err
 		}

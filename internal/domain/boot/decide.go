@@ -105,9 +105,6 @@ type Decision struct {
 	NodeConfig map[string]string
 }
 
-// defaultLease is the DHCP lease time in seconds for an admin network that sets none.
-const defaultLease = 3600
-
 // Decide applies the boot rules in order, and the first that applies wins. m is nil for
 // an unknown machine. A served machine can always renew its address, even if its boot
 // configuration is broken.

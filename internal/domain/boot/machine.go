@@ -70,7 +70,7 @@ func NewPolicy(p *api.BootPolicy) *Policy {
 	for i := range p.Networks {
 		n := &p.Networks[i]
 		out.networks[n.Name] = network{bits: prefixLength(n.Prefix), gateway: parse4(n.Gateway), dns: parseDNS(n.Resolvers),
-			lease: cmp.Or(uint32(max(n.Lease, 0)), defaultLease)}
+			lease: cmp.Or(uint32(max(n.Lease, 0)), api.DefaultDHCPLease)}
 	}
 	return out
 }
@@ -110,7 +110,7 @@ type network struct {
 func (m *Machine) effectiveNetwork(pol *Policy) network {
 	n, ok := pol.networks[m.Network]
 	if !ok {
-		n = network{bits: -1, lease: defaultLease}
+		n = network{bits: -1, lease: api.DefaultDHCPLease}
 	}
 	if m.overrides == nil {
 		return n

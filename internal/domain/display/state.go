@@ -235,13 +235,15 @@ func ModuleHealth(s api.ModuleStatus) Severity {
 	return Good
 }
 
-// KeyExpiry returns Danger if k has expired, Warning if it expires within two weeks, and otherwise Neutral.
+const keyExpiryNotice = 14 * 24 * time.Hour
+
+// KeyExpiry returns Danger if k has expired, Warning if it expires within keyExpiryNotice, and otherwise Neutral.
 func KeyExpiry(k api.APIKey, now time.Time) Severity {
 	switch {
 	case k.ExpiresAt == nil:
 	case !k.ExpiresAt.After(now):
 		return Danger
-	case k.ExpiresAt.Sub(now) < 14*24*time.Hour:
+	case k.ExpiresAt.Sub(now) < keyExpiryNotice:
 		return Warning
 	}
 	return Neutral

@@ -40,7 +40,7 @@ type Evidence struct {
 
 const (
 	// booterDownAfter is how long a booter must be silent before a failed boot is blamed on it. It is
-	// longer than status.BooterSilence, after which the fleet status merely shows the booter as silent.
+	// longer than api.BooterSilence, after which the fleet status merely shows the booter as silent.
 	booterDownAfter = 2 * time.Minute
 	// stageTimeout is how long a boot stage may take before it counts as stuck.
 	// Firmware retries much sooner.

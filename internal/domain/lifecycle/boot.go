@@ -95,7 +95,7 @@ func modeRows() *lifecycle {
 		[]stateDef[api.BootMode]{
 			{State: api.NormalMode, Doc: "served according to its state"},
 			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &stateExit[api.BootMode]{
-				After: RescueDefault, Raises: ExpireRescue, Leads: api.NormalMode, Out: RescueOff}},
+				After: api.DefaultRescueDuration, Raises: ExpireRescue, Leads: api.NormalMode, Out: RescueOff}},
 		},
 		[]R{
 			{On: RescueOn, From: in(api.NormalMode), To: api.RescueMode},

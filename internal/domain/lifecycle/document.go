@@ -125,7 +125,7 @@ func (d *document) writeDeadlines() {
 			}
 		}
 	}
-	d.writeLine("\nThe rescue timeout is configurable, up to %s. The following states wait for a condition, which the control plane checks on every pass:\n", formatDuration(MaxRescue))
+	d.writeLine("\nThe rescue timeout is configurable, up to %s. The following states wait for a condition, which the control plane checks on every pass:\n", formatDuration(api.MaxRescueDuration))
 	d.writeTableHeader("lifecycle", "state", "until", "event", "operator exit")
 	for _, l := range table.lifecycles {
 		for _, p := range l.states {

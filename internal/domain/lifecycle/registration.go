@@ -10,8 +10,6 @@ import (
 const (
 	CodeDeadline  = time.Hour // for approving an approval code, and for fetching the key afterwards
 	ProbeDeadline = 15 * time.Minute
-	RescueDefault = 4 * time.Hour
-	MaxRescue     = 24 * time.Hour
 )
 
 const none api.RegistrationState = NoRegistration

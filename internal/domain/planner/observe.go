@@ -72,7 +72,8 @@ func (k *RefKey) UnmarshalText(ref []byte) error {
 }
 
 // An ObserveCache remembers the comparison of one node's resources with its reports, which would
-// otherwise be most of the cost of every plan. The zero value is empty.
+// otherwise be most of the cost of every plan. The zero value is empty. It relies on stored blueprints
+// and decoded reports never being modified in memory.
 type ObserveCache struct {
 	share api.BlueprintNode
 	from  Observed

@@ -8,7 +8,8 @@
 // goes in the report and does not affect the rest.
 //
 // pass.go lists the steps in order. The inventory may be stale, so each step compares
-// its generation with the blueprint's before trusting it.
+// its generation with the blueprint's before trusting it. Health belongs to a revision: a placement
+// is available only after a probe made since its current version was applied.
 //
 // stop.go is the gate for stopping a placement, evidence.go asks for the probes that this needs,
 // and verify.go decides when it counts as serving again. rollout.go and reboot.go run the rollouts.

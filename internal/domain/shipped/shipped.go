@@ -1,5 +1,8 @@
 // Package shipped holds the built-in modules. They are added like any other module and
 // also serve as examples.
+//
+// muster has no hypervisor, storage engine or DNS server of its own. It decides and waits, and these
+// modules run libvirt, Ceph and Knot DNS to do the work.
 package shipped
 
 import (

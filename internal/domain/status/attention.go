@@ -268,9 +268,6 @@ func diskStatus(d api.NodeDisk) string {
 	return string(d.Policy)
 }
 
-// BooterSilence is how long a running booter can go without reporting.
-const BooterSilence = 45 * time.Second
-
 func (f *Fleet) booterStatus(b *api.BooterStatus) string { return OfBooter(b, f.AsOf, f.BooterSilence) }
 
 // OfBooter returns a booter's status: "stopped", "silent", BooterOffline or BooterRunning. A booter is silent if

@@ -24,6 +24,9 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
+// The EFI partitions only receive an image with which the agent has connected to the control plane, so
+// the loader counts no boots. The network stays first in the boot order.
+
 const (
 	// loadersDir holds the signed shim and GRUB in an image's root file system.
 	loadersDir = "usr/lib/muster/efi"

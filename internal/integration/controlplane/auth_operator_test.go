@@ -85,7 +85,7 @@ func TestOperators(t *testing.T) {
 		WantCode(t, err, api.CodeUnauthenticated)
 		tok := Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
 		want := Ada
-		want.TokenID, _ = store.ParseSecretID(store.TokenPrefix, tok.Token)
+		want.TokenID, _ = store.ParseSecretID(api.TokenPrefix, tok.Token)
 		if c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, tok.Token, "192.0.2.9")); c != want {
 			t.Fatalf("the token authenticates as %#v", c)
 		}

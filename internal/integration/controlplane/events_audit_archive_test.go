@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-const pastRetention = events.DefaultAuditRetention + 48*time.Hour
+const pastRetention = store.DefaultAuditRetention + 48*time.Hour
 
 func mustSucceed(t *testing.T, errs ...error) {
 	t.Helper()
@@ -79,7 +79,7 @@ func TestArchiveTakesOnlyOldEntries(t *testing.T) {
 	addEntries(t, c, clock.Now().AddDate(50, 0, 0), 1) // from a wrong clock
 	old := addEntries(t, c, clock.Now(), events.MaxArchiveEntries+20)
 	clock.Advance(pastRetention)
-	addEntries(t, c, clock.Now().Add(-events.DefaultAuditRetention), 1)
+	addEntries(t, c, clock.Now().Add(-store.DefaultAuditRetention), 1)
 	addEntries(t, c, time.Unix(0, 0), 1) // also from a wrong clock
 	addEntries(t, c, clock.Now(), 2*events.MinLiveEntries)
 	mustSucceed(t, c.Expiry.ApplyRetention(ctx))

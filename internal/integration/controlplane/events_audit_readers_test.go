@@ -13,7 +13,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/store"
 )
 
 func TestCheckpointIsRefusedInRecovery(t *testing.T) {
@@ -70,7 +70,7 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 			p.Error("the history mentions an archive before there is one")
 		}
 
-		p.Advance(events.DefaultAuditRetention + 48*time.Hour)
+		p.Advance(store.DefaultAuditRetention + 48*time.Hour)
 		var replicas sync.WaitGroup
 		for range 3 {
 			replicas.Go(func() {

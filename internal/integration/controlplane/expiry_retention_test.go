@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/expiry"
+	"muster.internal/internal/control/store"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/reference/retention.md")
@@ -79,8 +80,8 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 		node := Must[api.Registration](t)(s.Registration.Registration(ctx, uuid)).NodeID
 		Must[api.Provider](t)(s.Grants.SaveProvider(ctx, StartTime, Ada, AppProvider))
 		Must[bool](t)(s.Auth.CreateFirstOperator(ctx, StartTime, "ada", "correct horse battery"))
-		now := StartTime.Add(2 * expiry.HistoryRetention)
-		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-expiry.HistoryRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-expiry.HistoryRetention).UnixMicro()),
+		now := StartTime.Add(2 * store.HistoryRetention)
+		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-store.HistoryRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-store.HistoryRetention).UnixMicro()),
 			"FUTURE", fmt.Sprint(now.Add(time.Second).UnixMicro()), "NODE", node, "UUID", uuid)
 		manyMoves := ""
 		for n := range 250 {

@@ -13,9 +13,8 @@ import (
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/expiry"
-	"muster.internal/internal/control/hardware"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/store"
 )
 
 // A tableSize is a number of rows, and the bytes of the pages that they and their indexes take.
@@ -66,8 +65,8 @@ func churnNode(t *testing.T, s *Fixture, now time.Time, id string, machine Machi
 // in the first half. In the second, only the audit log may grow; events tests its archiving.
 // Too little is written here to fill recent_writes, whose limit db tests.
 func TestDatabaseReachesSteadySize(t *testing.T) {
-	const days, blueprintsPerDay, pause = 2 * (hardware.MaxCollections + 5), 20, 14 * 24 * time.Hour
-	if days/2*blueprintsPerDay != planning.MaxBlueprints+planning.BlueprintBatch {
+	const days, blueprintsPerDay, pause = 2 * (store.MaxCollections + 5), 20, 14 * 24 * time.Hour
+	if days/2*blueprintsPerDay != store.MaxBlueprints+store.BlueprintBatch {
 		t.Fatal("both measurements must follow a pruning of blueprints")
 	}
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
 )
 
@@ -65,13 +66,13 @@ func TestHooks(t *testing.T) {
 			if !strings.HasPrefix(id, "p1.") || !strings.HasSuffix(id, ".1") || to.URL != url || !strings.Contains(string(a.HookBody), `"placement_id":"p1"`) {
 				t.Fatalf("%+v to %s", a, to.URL)
 			}
-			if Must[*webhooks.Attempt](t)(s.Webhooks.LeaseWebhook(ctx, now, a.Webhook)) != nil || len(dueReceivers(s, t, now.Add(webhooks.Lease-time.Millisecond))) != 0 {
+			if Must[*webhooks.Attempt](t)(s.Webhooks.LeaseWebhook(ctx, now, a.Webhook)) != nil || len(dueReceivers(s, t, now.Add(store.WorkLease-time.Millisecond))) != 0 {
 				t.Fatal("the call must be leased exactly once")
 			}
-			if len(dueReceivers(s, t, now.Add(webhooks.Lease))) != 1 {
+			if len(dueReceivers(s, t, now.Add(store.WorkLease))) != 1 {
 				t.Fatal("the call is not due after its lease expired")
 			}
-			if !Must[bool](t)(s.Webhooks.RenewWebhookLease(ctx, now.Add(time.Second), a)) || len(dueReceivers(s, t, now.Add(webhooks.Lease))) != 0 {
+			if !Must[bool](t)(s.Webhooks.RenewWebhookLease(ctx, now.Add(time.Second), a)) || len(dueReceivers(s, t, now.Add(store.WorkLease))) != 0 {
 				t.Fatal("the lease was not renewed")
 			}
 			if err := s.Webhooks.RecordWebhookResult(ctx, now, a, rejected); err != nil {
@@ -95,7 +96,7 @@ func TestHooks(t *testing.T) {
 		if got := CountAuditEntries(t, s, "node/"+n[0], webhooks.ActionHookFailed); got != 2 {
 			t.Errorf("%d failure events, want 2", got)
 		}
-		for after, want := range map[time.Duration]int{0: 1, webhooks.Retention: 0} {
+		for after, want := range map[time.Duration]int{0: 1, store.WebhookRetention: 0} {
 			if got := Must[[]api.Webhook](t)(s.Webhooks.HookReceivers(ctx, now.Add(after))); len(got) != 1 || got[0].Name != "web" || got[0].Failed != want {
 				t.Errorf("receivers after %v: %+v", after, got)
 			}
@@ -124,11 +125,11 @@ func TestHookReceiverIsNotAnOperatorsWebhook(t *testing.T) {
 			t.Errorf("%d success events, want 1", got)
 		}
 
-		w.ok(s.Webhooks.PurgeWebhookDeliveries(ctx, StartTime.Add(webhooks.HookRetention)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(ctx, StartTime.Add(store.HookRetention)))
 		if calls := Must[[]api.HookCall](t)(s.Webhooks.PlacementHooks(ctx, "p1")); len(calls) != 1 || calls[0].State != api.HookDone || calls[0].DoneAt == nil {
 			t.Errorf("within its retention: %+v", calls)
 		}
-		w.ok(s.Webhooks.PurgeWebhookDeliveries(ctx, StartTime.Add(webhooks.HookRetention+time.Second)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(ctx, StartTime.Add(store.HookRetention+time.Second)))
 		if left := Must[[]api.Webhook](t)(s.Webhooks.HookReceivers(ctx, StartTime)); len(left) != 0 {
 			t.Errorf("after its retention: %+v", left)
 		}
@@ -164,7 +165,7 @@ func TestRecoveryModeInterruptsHookCalls(t *testing.T) {
 		if got := calls.Load(); got != 1 {
 			t.Errorf("%d calls, want 1", got)
 		}
-		if a := leaseHookCall(s, t, StartTime.Add(webhooks.Lease)); a.Delivery.Attempts != 0 {
+		if a := leaseHookCall(s, t, StartTime.Add(store.WorkLease)); a.Delivery.Attempts != 0 {
 			t.Errorf("the second call has used %d attempts", a.Delivery.Attempts)
 		}
 	})

@@ -122,16 +122,16 @@ func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
 			t.Errorf("listed %v, of which %v are pending", all, pending)
 		}
 
-		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), StartTime.Add(webhooks.Retention)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), StartTime.Add(store.WebhookRetention)))
 		if n := len(w.numbers("")); n != 3 {
 			t.Errorf("%d deliveries remain within their retention, want 3", n)
 		}
-		ExecSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", webhooks.MaxDelivered+2))
+		ExecSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", store.MaxDelivered+2))
 		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), w.now))
 		if got := w.numbers(""); !slices.Equal(got, []int64{3, 1}) {
 			t.Errorf("%v remain beyond the count limit, want 3 and the pending 1", got)
 		}
-		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), w.now.Add(webhooks.Retention+time.Second)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), w.now.Add(store.WebhookRetention+time.Second)))
 		if got := w.numbers(""); !slices.Equal(got, []int64{1}) {
 			t.Errorf("%v remain after their retention, want the pending 1", got)
 		}
@@ -144,7 +144,7 @@ func TestWebhookLeaseIsRenewed(t *testing.T) {
 		w.emit("node", 1)
 		slow := w.lease()
 		for range 5 {
-			w.now = w.now.Add(webhooks.Lease / 2)
+			w.now = w.now.Add(store.WorkLease / 2)
 			if w.lease() != nil || !Must[bool](t)(s.Webhooks.RenewWebhookLease(t.Context(), w.now, slow)) {
 				t.Fatal("a lease was lost although it was renewed")
 			}
@@ -162,7 +162,7 @@ func TestWebhookLease(t *testing.T) {
 		w.emit("node", 2)
 		stalled := w.lease()
 		Must[api.WebhookDelivery](t)(s.At(w.now, Ada).RedeliverWebhook(t.Context(), "w", 2))
-		if n := w.attempt(webhooks.Lease-time.Second, webhooks.Result{}); n != 0 {
+		if n := w.attempt(store.WorkLease-time.Second, webhooks.Result{}); n != 0 {
 			t.Fatalf("delivery %d was leased while another was being sent", n)
 		}
 		if n := w.attempt(time.Second, webhooks.Result{}); n != 1 {

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -131,13 +132,13 @@ func TestCollections(t *testing.T) {
 		}
 
 		// Only the newest collections are retained.
-		for i := range int64(hardware.MaxCollections + 2) {
+		for i := range int64(store.MaxCollections + 2) {
 			h.MemoryMiB = 100 + i
 			if err := s.At(StartTime, by).LinkHardware(ctx, h); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if all := Must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, node)); len(all) != hardware.MaxCollections {
+		if all := Must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, node)); len(all) != store.MaxCollections {
 			t.Errorf("%d collections retained", len(all))
 		}
 		CheckStore(t, s)
@@ -150,7 +151,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		ctx := t.Context()
 		SetUpSite(t, s)
 		AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
-		for i := range hardware.MaxUnadoptedCollections + 3 {
+		for i := range store.MaxUnadoptedCollections + 3 {
 			a := MachineNo(1).Announcement("s1")
 			a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), `"2048"`, `"`+strings.Repeat("9", i+1)+`"`, 1))
 			Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a))
@@ -161,7 +162,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 			}
 			return n
 		}
-		if n := count("collections"); n != hardware.MaxUnadoptedCollections {
+		if n := count("collections"); n != store.MaxUnadoptedCollections {
 			t.Errorf("%d collections of an unapproved machine", n)
 		}
 		if count("disk_locations") == 0 {

@@ -10,7 +10,6 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/netboot"
 )
 
 // A booterRun simulates one booter process. A killed process stops reporting, and its
@@ -188,7 +187,7 @@ func TestSilentBooter(t *testing.T) {
 		m.ReportSighting()
 		r.accept(m)
 		r.sendStatus()
-		p.Advance(netboot.BooterSilence - time.Second)
+		p.Advance(api.BooterSilence - time.Second)
 		p.OK(p.Control.Expiry.Tick(p.Context()))
 		if reason := p.Registration(m.UUID).DisconnectReason; reason != "" {
 			p.Errorf("disconnected too early: %s", reason)
@@ -215,7 +214,7 @@ func TestSilentBooter(t *testing.T) {
 		}
 		// A booter can be removed only after 45 seconds of silence.
 		p.WantProblem(p.Admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict)
-		p.Advance(netboot.BooterSilence)
+		p.Advance(api.BooterSilence)
 		reconnect(m) // otherwise the expiry loop may end its session first
 		r.accept(m)
 		p.OK(p.Admin.RemoveBooter(p.Context(), "b1"))

@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -68,7 +67,7 @@ func TestRemoveBooter(t *testing.T) {
 		now = StartTime.Add(44 * time.Second)
 		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
 		s.Seen.RecordBooter("b1", 3, now)
-		now = now.Add(netboot.BooterSilence - time.Second)
+		now = now.Add(api.BooterSilence - time.Second)
 		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
 			t.Errorf("after rejections: %s", got)
@@ -92,7 +91,7 @@ func TestRemoveBooter(t *testing.T) {
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.Seen.RecordBooter("b1", head, now.Add(-netboot.BooterSilence)) // its confirmations are removed with it
+		s.Seen.RecordBooter("b1", head, now.Add(-api.BooterSilence)) // its confirmations are removed with it
 		if err := s.Registration.DeleteBooter(ctx, now, Ada, "b1", time.Time{}); err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/store"
 )
 
 // TestTraces checks that each booter's latest trace per NIC is stored without advancing
@@ -54,7 +54,7 @@ func TestTraces(t *testing.T) {
 		if got := fmt.Sprint(len(traces("52:54:00:88:00:13")), len(traces("52:54:00:88:00:00")), len(traces("52:54:00:77:00:01")), len(traces("52:54:00:77:00:02"))); got != "1 0 0 1" {
 			t.Errorf("want the latest 10 of 23 traces: %s", got)
 		}
-		if err := s.Netboot.ExpireTraces(ctx, at(100).Add(netboot.TraceRetention+time.Second)); err != nil {
+		if err := s.Netboot.ExpireTraces(ctx, at(100).Add(store.TraceRetention+time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		if n := len(traces("52:54:00:77:00:02")); n != 0 {

@@ -177,7 +177,7 @@ func TestBootRecordOperatorActions(t *testing.T) {
 		image, rescue := "enroll", api.RescueMode
 		r = Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, mac, api.BootChange{
 			Mode: &rescue, AssignedImage: &image, KernelArgs: &[]string{"console=ttyS0"}, Networking: &net}))
-		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(StartTime.Add(lifecycle.RescueDefault)) || r.AssignedImage.Digest != DigestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
+		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(StartTime.Add(api.DefaultRescueDuration)) || r.AssignedImage.Digest != DigestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
 			t.Fatalf("%+v", r)
 		}
 		net.Address = "10.78.0.101/24"

@@ -9,9 +9,9 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -133,10 +133,10 @@ func TestReportedPartsAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if n := queryInt(t, s, `SELECT count(*) FROM disk_locations WHERE until IS NOT NULL`); n != hardware.MaxFormerDisks {
+		if n := queryInt(t, s, `SELECT count(*) FROM disk_locations WHERE until IS NOT NULL`); n != store.MaxFormerDisks {
 			t.Errorf("%d former disks", n)
 		}
-		if n := queryInt(t, s, `SELECT count(*) FROM foreign_workloads`); n != hardware.MaxForeignWorkloads {
+		if n := queryInt(t, s, `SELECT count(*) FROM foreign_workloads`); n != store.MaxForeignWorkloads {
 			t.Errorf("%d foreign workloads", n)
 		}
 	})

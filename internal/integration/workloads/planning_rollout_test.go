@@ -13,7 +13,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -108,11 +107,11 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 			WantCode(t, err, api.CodeNotFound)
 		}
 
-		for i := range planning.MaxRolloutHistory {
+		for i := range store.MaxRolloutHistory {
 			planRollouts(t, s, motdRollout(fmt.Sprint("later", i), 1, 3, api.RolloutCompleted), reboot)
 		}
 		kept := Must[[]api.Rollout](t)(api.All(t.Context(), s.Planning.Rollouts, api.RolloutFilter{}))
-		if n := planning.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
+		if n := store.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
 			t.Errorf("kept %+v, want the newest %d of motd and the reboot", kept, n)
 		}
 		planRollouts(t, s, motdRollout("0123456789-a", 1, 3, api.RolloutCompleted))
@@ -129,7 +128,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 func TestRebootsDoNotEvictAnUpgrade(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		upgrade := api.Rollout{ID: "upgrade", Kind: api.RolloutReboot, State: api.RolloutCompleted}
-		for i := range planning.MaxRolloutHistory + 2 {
+		for i := range store.MaxRolloutHistory + 2 {
 			planRollouts(t, s, upgrade, api.Rollout{ID: fmt.Sprint("reboot", i), Kind: api.RolloutReboot, State: api.RolloutCompleted})
 		}
 		Must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "upgrade"))
