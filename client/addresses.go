@@ -18,8 +18,8 @@ import (
 )
 
 // Addresses holds the addresses of one control plane: those that were configured, and those
-// that its replicas advertise. Clients use one address until it fails, then the next. It is
-// safe for concurrent use, and clients that share it fail over together.
+// that its replicas advertise. Clients use one address until it fails, then the next. An Addresses
+// is safe for concurrent use, and clients that share one fail over together.
 type Addresses struct {
 	// OnFailover, unless it is nil, is called when an address responds after another has failed.
 	// An outage of all addresses therefore causes at most one call. Set it before the first request.
@@ -33,36 +33,38 @@ type Addresses struct {
 	save       func([]string)
 
 	mu         sync.Mutex
-	list       []string // the first is in use
+	list       []string // all addresses; the first is in use
 	saved      []string // the list when it was last saved
 	advertised string   // the last api.AddressesHeader
 	pending    Failover // the first failure since an address last responded
 }
 
-// A Failover is a move from one address to another.
+// A Failover records that clients have switched from one address of the control plane to another.
 type Failover struct {
 	From, To string
-	Cause    error // why From was left
+	Cause    error // the error at From that caused the switch
 }
 
+// String describes the failover for a log.
 func (f Failover) String() string {
 	cause := f.Cause
-	if u := new(Unreachable); errors.As(cause, &u) {
-		cause = u.Err // without the address
+	if u, ok := errors.AsType[*Unreachable](cause); ok {
+		cause = u.Err // the wrapper's text would repeat the address
 	}
 	return fmt.Sprintf("the control plane at %s failed (%v); now using %s", f.From, cause, f.To)
 }
 
 // NewAddresses returns the addresses in configured, which has the form
-// https://HOST:PORT[,https://HOST:PORT]...
+// https://HOST:PORT[,https://HOST:PORT]... It returns an error if an address is malformed or has a
+// user name.
 //
 // To remember addresses across restarts, store each list that is passed to save, and pass the
-// last one as saved. Both may be nil. save must not call a Client.
+// newest list as saved. save and saved may be nil. save must not call a Client.
 func NewAddresses(configured string, saved []string, save func([]string)) (*Addresses, error) {
 	a := &Addresses{save: save}
 	for _, text := range strings.Split(configured, ",") {
 		text = strings.TrimSuffix(strings.TrimSpace(text), "/")
-		if strings.Contains(text, "@") { // not quoted, because it may have a password
+		if strings.Contains(text, "@") { // the error omits the address, which may contain a password
 			return nil, errors.New("the control plane's address must be https://HOST:PORT, without a user name or password")
 		}
 		if !isAddress(text) {
@@ -79,11 +81,17 @@ func NewAddresses(configured string, saved []string, save func([]string)) (*Addr
 // isAddress reports whether API paths can be appended to s, and its host can be dialed.
 func isAddress(s string) bool {
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "https" || !isHost(u.Hostname()) || strings.HasSuffix(u.Host, ":") || strings.ContainsAny(s, `?#"' `) {
+	if err != nil {
 		return false
 	}
+	if u.Scheme != "https" || !isHost(u.Hostname()) || strings.ContainsAny(s, `?#"' `) {
+		return false
+	}
+	if u.Port() == "" {
+		return !strings.HasSuffix(u.Host, ":") // the port may be omitted, but not empty
+	}
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	return err == nil && port > 0 || u.Port() == ""
+	return err == nil && port > 0
 }
 
 // isHost reports whether s is an IP address or has the form of a host name.
@@ -91,10 +99,15 @@ func isHost(s string) bool {
 	if _, err := netip.ParseAddr(s); err == nil {
 		return true
 	}
-	labels := strings.Split(strings.TrimSuffix(s, "."), ".")
-	return strings.Trim(s, "0123456789.") != "" && !slices.Contains(labels, "") && !strings.ContainsFunc(s, func(r rune) bool {
-		return r <= unicode.MaxASCII && !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
+	isNumeric := strings.Trim(s, "0123456789.") == "" // such as an invalid IPv4 address
+	hasEmptyLabel := slices.Contains(strings.Split(strings.TrimSuffix(s, "."), "."), "")
+	hasInvalidCharacter := strings.ContainsFunc(s, func(r rune) bool {
+		if r > unicode.MaxASCII {
+			return false // internationalized names are allowed
+		}
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
 	})
+	return !isNumeric && !hasEmptyLabel && !hasInvalidCharacter
 }
 
 // isOrigin reports whether s has exactly the form https://HOST[:PORT].
@@ -121,14 +134,15 @@ func (a *Addresses) All() []string {
 }
 
 // current returns the address in use, the number of addresses, and whether the control plane
-// has advertised any. One that does also sends keepalives.
+// has advertised its addresses. A control plane that advertises addresses also supports keepalives.
 func (a *Addresses) current() (address string, count int, advertises bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.list[0], len(a.list), a.advertised != ""
 }
 
-// markFailed moves on to the next address, unless a concurrent call already has.
+// markFailed moves a failed address to the end of the list, so that the next address is used. It
+// does nothing if a concurrent call has already switched to another address.
 func (a *Addresses) markFailed(address string, cause error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -140,21 +154,24 @@ func (a *Addresses) markFailed(address string, cause error) {
 	}
 }
 
-// reportFailover calls OnFailover if the response from address completes one.
+// reportFailover is called when address has responded. It calls OnFailover if another address had
+// failed before.
 func (a *Addresses) reportFailover(address string) {
 	var f Failover
 	a.mu.Lock()
-	if a.list[0] == address { // otherwise it is a late response from an address that was left
+	if a.list[0] == address { // a late response from an address that is no longer in use does not count
 		f, a.pending = a.pending, Failover{}
 	}
 	a.mu.Unlock()
-	if f.To = address; f.From != "" && f.From != f.To && a.OnFailover != nil {
+	f.To = address
+	if f.From != "" && f.From != f.To && a.OnFailover != nil {
 		a.OnFailover(f)
 	}
 }
 
-// markWorking records that address responded with the given api.AddressesHeader. Saving only
-// now keeps an outage from causing a write for every attempt.
+// markWorking records that address has responded. advertised is the response's api.AddressesHeader,
+// from which the list is updated. The list is saved here, and not after each failure, so that an
+// outage does not cause a write for every attempt.
 func (a *Addresses) markWorking(address, advertised string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -162,13 +179,14 @@ func (a *Addresses) markWorking(address, advertised string) {
 		a.advertised = advertised
 		others := slices.DeleteFunc(strings.Split(advertised, ","), func(s string) bool { return !isOrigin(s) })
 		others = others[:min(len(others), api.MaxAddresses)]
-		// The clients of a failed replica spread over the remaining ones.
+		// A random order spreads the clients of a failed replica over the remaining replicas.
 		rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 		a.list = union([]string{address}, others, a.configured)
 	}
-	isKnown := func(s string) bool { return slices.Contains(a.saved, s) }
-	unchanged := a.list[0] == a.saved[0] && len(a.list) == len(a.saved) && !slices.ContainsFunc(a.list, func(s string) bool { return !isKnown(s) })
-	if a.save != nil && !unchanged {
+	// The order of the addresses after the first is random, so it is no reason to save.
+	hasNewAddress := slices.ContainsFunc(a.list, func(s string) bool { return !slices.Contains(a.saved, s) })
+	hasChanged := a.list[0] != a.saved[0] || len(a.list) != len(a.saved) || hasNewAddress
+	if a.save != nil && hasChanged {
 		a.saved = a.list
 		a.save(slices.Clone(a.list))
 	}

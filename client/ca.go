@@ -17,17 +17,19 @@ import (
 // A caFollower is a transport that follows rotations of the control plane's CA.
 type caFollower struct {
 	trust    Trust
-	template *http.Transport // never used, so that its clones share no connections
+	template *http.Transport // only cloned and never used, so that its clones share no connections
 	current  atomic.Pointer[trustedTransport]
-	learning sync.Mutex
+	learning sync.Mutex // held while the new CA is being fetched
 }
 
+// A trustedTransport is a transport that trusts one set of CAs.
 type trustedTransport struct {
 	*http.Transport
-	digest string // of the CAs that it trusts
+	digest string // the api.CADigest of those CAs
 }
 
-// follow returns transport, or one like it that follows the CA if t asks for that.
+// follow wraps transport in a caFollower if t has OnChange. With AnyTime it does not, because an
+// expired certificate must not be enough to introduce a new CA.
 func (t Trust) follow(transport *http.Transport) http.RoundTripper {
 	if t.OnChange == nil || t.AnyTime {
 		return transport
@@ -39,6 +41,8 @@ func (t Trust) follow(transport *http.Transport) http.RoundTripper {
 	return f
 }
 
+// use switches to a new transport that trusts the PEM certificates in learned. If learned is empty,
+// the transport trusts the configured CA or fingerprint.
 func (f *caFollower) use(learned []byte) error {
 	t := f.trust
 	t.Learned = learned
@@ -47,7 +51,8 @@ func (f *caFollower) use(learned []byte) error {
 		return err
 	}
 	next := &trustedTransport{f.template.Clone(), api.CADigest(t.certificates())}
-	next.TLSClientConfig, next.TLSNextProto = conf, nil
+	next.TLSClientConfig = conf
+	next.TLSNextProto = nil // the clone sets up HTTP/2 for itself
 	if old := f.current.Swap(next); old != nil {
 		old.CloseIdleConnections()
 	}
@@ -56,30 +61,44 @@ func (f *caFollower) use(learned []byte) error {
 
 func (f *caFollower) CloseIdleConnections() { f.current.Load().CloseIdleConnections() }
 
+// RoundTrip sends a request. If the response announces other CAs than the transport trusts, it
+// fetches the new CAs before it returns.
 func (f *caFollower) RoundTrip(r *http.Request) (*http.Response, error) {
 	transport := f.current.Load()
 	resp, err := transport.RoundTrip(r)
 	if err != nil {
 		return nil, err
 	}
-	// A server with the site's certificate also names muster's CA, which did not sign it.
 	digest := resp.Header.Get(api.CAHeader)
-	if digest != "" && digest != transport.digest && resp.TLS != nil && strings.HasPrefix(resp.TLS.PeerCertificates[0].Issuer.CommonName, api.CANamePrefix) && f.learning.TryLock() {
+	if digest == "" || digest == transport.digest || resp.TLS == nil {
+		return resp, nil
+	}
+	// A server that presents a certificate from the site's own CA also announces muster's CA. The
+	// client must not switch to muster's CA then, because that CA did not sign the certificate.
+	issuer := resp.TLS.PeerCertificates[0].Issuer.CommonName
+	if !strings.HasPrefix(issuer, api.CANamePrefix) {
+		return resp, nil
+	}
+	if f.learning.TryLock() { // otherwise a concurrent request is already fetching the CAs
 		defer f.learning.Unlock()
 		f.learn(r.URL.Host)
 	}
 	return resp, nil
 }
 
-// learnTimeout limits the delay that learning adds to a call.
+// learnTimeout limits the delay that fetching a new CA adds to a call.
 const learnTimeout = 5 * time.Second
 
-// learn fetches the CA from a server that the present one verifies. After a failure, the next
-// response starts another attempt.
+// learn fetches the control plane's CAs from host, over a connection that the current CAs verify,
+// and switches to them. It ignores failures, because the next response starts another attempt.
 func (f *caFollower) learn(host string) {
 	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
 	defer cancel()
-	r := &http.Request{Method: http.MethodGet, URL: &url.URL{Scheme: "https", Host: host, Path: api.OpVersion.Path()}, Header: http.Header{}}
+	r := &http.Request{
+		Method: http.MethodGet,
+		URL:    &url.URL{Scheme: "https", Host: host, Path: api.OpVersion.Path()},
+		Header: http.Header{},
+	}
 	transport := f.current.Load()
 	resp, err := transport.RoundTrip(r.WithContext(ctx))
 	if err != nil {
@@ -88,7 +107,15 @@ func (f *caFollower) learn(host string) {
 	var v api.Version
 	err = json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&v)
 	resp.Body.Close()
-	if ca := []byte(v.CA); err == nil && len(ca) > 0 && api.CADigest(ca) != transport.digest && f.use(ca) == nil {
-		f.trust.OnChange(ca)
+	if err != nil {
+		return
 	}
+	ca := []byte(v.CA)
+	if len(ca) == 0 || api.CADigest(ca) == transport.digest {
+		return
+	}
+	if err := f.use(ca); err != nil {
+		return
+	}
+	f.trust.OnChange(ca)
 }

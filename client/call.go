@@ -31,23 +31,24 @@ func newCall(o *api.Operation) call { return call{op: o, path: o.Path(), query: 
 func (k call) withPath(name string, value any) call {
 	segment := fmt.Sprint(value)
 	if segment == "" || segment == "." || segment == ".." {
-		segment = "-" // match nothing rather than a different route
+		segment = "-" // these values would change the route, whereas "-" just names nothing that exists
 	}
 	k.path = strings.Replace(k.path, "{"+name+"}", url.PathEscape(segment), 1)
 	return k
 }
 
-// withQuery sets a query parameter, unless value is zero. A duration makes k a long poll. It is
-// capped at a minute and rounded up to whole seconds.
+// withQuery sets a query parameter, unless value is zero. A time.Duration makes k a long poll that
+// waits that long. The duration is capped at a minute, and sent as seconds, rounded up.
 func (k call) withQuery(name string, value any) call {
 	switch v := value.(type) {
 	case time.Duration:
 		k.wait = min(max(v, 0), time.Minute)
 		value = int((k.wait + time.Second - 1) / time.Second)
 	case time.Time:
-		if value = ""; !v.IsZero() {
-			value = v.UTC().Format(time.RFC3339Nano)
+		if v.IsZero() {
+			return k
 		}
+		value = v.UTC().Format(time.RFC3339Nano)
 	case []string:
 		value = strings.Join(v, ",")
 	}
@@ -57,7 +58,8 @@ func (k call) withQuery(name string, value any) call {
 	return k
 }
 
-// withFilter applies the fields of filter that have a path or query tag.
+// withFilter fills the path and the query of k from the fields of the struct filter, as their
+// "path" and "query" tags say.
 func (k call) withFilter(filter any) call {
 	v := reflect.ValueOf(filter)
 	for _, field := range reflect.VisibleFields(v.Type()) {
@@ -79,6 +81,6 @@ func (k call) withBody(in any) call {
 // isDryRun reports whether k is a change that the server must validate but not make.
 func (k call) isDryRun(ctx context.Context) bool { return api.IsDryRun(ctx) && !k.op.IsRead() }
 
-// needsCertificate reports whether only a node's certificate permits k. A token must not
-// accompany that, because the server would prefer the token.
+// needsCertificate reports whether k is authorized by a node's client certificate. Such a request
+// must not also carry a token, because the server would use the token instead of the certificate.
 func (k call) needsCertificate() bool { return slices.Contains(k.op.Actions, api.ActLink) }

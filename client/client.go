@@ -3,13 +3,14 @@
 // [api.AgentService] and [api.LinkService]; its methods are documented on those interfaces.
 // Most are generated from the declarations there; see [api.Operation].
 //
-// An error response is returned as an [*api.Problem], and a call that got no response
-// as an [*Unreachable]. Calls time out after 30 seconds or their operation's Timeout, plus any long-poll wait, and
-// make up to three attempts when retrying is safe. Calls that create something or start an
-// action carry an idempotency key, which makes it safe; see [api.WithIdempotencyKey].
+// An error response is returned as an [*api.Problem], and a call that got no response as an
+// [*Unreachable]. Each attempt times out after 30 seconds or its operation's Timeout, plus any
+// long-poll wait. A call makes up to three attempts when retrying is safe. Calls that create
+// something or start an action carry an idempotency key, so that they are safe to retry too; see
+// [api.WithIdempotencyKey].
 //
 // A client may know several addresses of a control plane, and learns more from its responses.
-// It leaves an address that is unreachable, frozen or unavailable; see [Addresses].
+// It switches to the next address when one is unreachable, frozen or unavailable; see [Addresses].
 //
 // The agent links this package and runs as root on every machine, so the package must
 // not import server code, SQL or HTML. Errors must never contain a token.
@@ -41,11 +42,11 @@ type Client struct {
 	addresses      *Addresses
 	timeouts       failoverTimeouts
 	token          string
-	hasCertificate bool // the client has a certificate
+	hasCertificate bool // the client presents a node's certificate
 	// learnsAddresses is set if servers are verified by the control plane's own CA. With the
 	// system roots, an advertised address could lead the token to any public server.
 	learnsAddresses   bool
-	tracesConnections bool // the transport reports when it has a connection
+	tracesConnections bool // the transport calls httptrace's GotConn, which a custom one may not
 	http              *http.Client
 	keys              *keySupport
 	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
@@ -91,7 +92,8 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 		// Agents make one request at a time and mostly wait. For them, an HTTP/1.1
 		// connection costs the control plane half the memory of HTTP/2.
 		ForceAttemptHTTP2: t.Pair == nil,
-		// Canceling a request leaves its HTTP/2 connection in use, even if the peer is gone.
+		// Canceling a request does not close its HTTP/2 connection. Pings detect a dead connection,
+		// which later requests would otherwise keep using.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 20 * time.Second, PingTimeout: 15 * time.Second},
 	}
 	if addresses.Proxy != nil {
@@ -101,7 +103,9 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 	}
 	separateProxyTLS(transport, addresses.proxyRoots)
 	c := NewWithTransport("", token, t.follow(transport))
-	c.addresses, c.hasCertificate, c.tracesConnections = addresses, t.Pair != nil, true
+	c.addresses = addresses
+	c.hasCertificate = t.Pair != nil
+	c.tracesConnections = true
 	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
 	return c, nil
 }
@@ -110,8 +114,11 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 // for verifying the server. It uses only the one address rawURL.
 func NewWithTransport(rawURL, token string, transport http.RoundTripper) *Client {
 	return &Client{
-		addresses: &Addresses{list: []string{strings.TrimSuffix(rawURL, "/")}}, timeouts: defaultFailoverTimeouts,
-		token: token, Pause: sleepContext, keys: new(keySupport),
+		addresses: &Addresses{list: []string{strings.TrimSuffix(rawURL, "/")}},
+		timeouts:  defaultFailoverTimeouts,
+		token:     token,
+		Pause:     sleepContext,
+		keys:      new(keySupport),
 		http: &http.Client{
 			Transport: transport,
 			// Never follow redirects, which could leak the token.
@@ -162,15 +169,14 @@ func (e *Unreachable) Unwrap() error { return e.Err }
 // unreachable wraps err in an *Unreachable. It strips net/http's wrapper, whose text
 // includes the query and so may include a poll token.
 func unreachable(address string, err error) *Unreachable {
-	var u *url.Error
-	if errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
 	return &Unreachable{URL: address, Err: err}
 }
 
-// interrupted returns the error for a response whose body could not be read, and leaves its
-// address.
+// interrupted returns the error for a response whose body could not be read. Unless the caller
+// canceled the request, it also switches to the next address and closes the idle connections.
 func (c *Client) interrupted(resp *http.Response, err error) error {
 	if !errors.Is(err, context.Canceled) {
 		c.addresses.markFailed(addressOf(resp), err)
@@ -179,6 +185,7 @@ func (c *Client) interrupted(resp *http.Response, err error) error {
 	return unreachable(addressOf(resp), err)
 }
 
+// addressOf returns the address that a response came from, as https://HOST:PORT, or "".
 func addressOf(resp *http.Response) string {
 	if resp.Request == nil { // a custom transport need not set it
 		return ""

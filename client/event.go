@@ -19,7 +19,8 @@ const (
 	// streamIdleTimeout is how long an event stream may be idle. The server sends a
 	// checkpoint every 15 seconds.
 	streamIdleTimeout = 50 * time.Second
-	maxEventLine      = 8 << 20
+	// maxEventLine is the maximum length of a line in an event stream, in bytes.
+	maxEventLine = 8 << 20
 )
 
 // Events streams events to f until ctx ends, f returns an error, or the stream is
@@ -28,7 +29,7 @@ const (
 func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	k := newCall(api.OpEvents).withQuery("subject", q.Subject).withQuery("kind", q.Kind)
 	if q.After != api.FromNow {
-		k.query.Set("after", strconv.FormatInt(q.After, 10)) // also if it is 0
+		k.query.Set("after", strconv.FormatInt(q.After, 10)) // withQuery would omit 0
 	} else if q.Last > 0 {
 		k = k.withQuery("last", q.Last)
 	}
@@ -70,16 +71,18 @@ func (c *Client) stream(ctx context.Context, k call, f sseHandler) error {
 
 var errStreamInterrupted = errors.New("the event stream was interrupted")
 
-// readEvents parses server-sent events (WHATWG HTML, section 9.2). It discards an
-// incomplete event at the end.
-func readEvents(r io.Reader, alive func(), f sseHandler) error {
+// readEvents parses server-sent events (WHATWG HTML, section 9.2), and calls f for each event and
+// onLine for each line. It always returns an error: the first error of f, the problem in the
+// server's "end" event, or errStreamInterrupted. An incomplete event at the end is discarded.
+func readEvents(r io.Reader, onLine func(), f sseHandler) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 16<<10), maxEventLine)
 	var kind, id string
 	var data []byte
 	for lines.Scan() {
-		alive()
+		onLine()
 		line := lines.Bytes()
+		// An empty line completes an event.
 		if len(line) == 0 && kind == "end" {
 			p := new(api.Problem)
 			if json.Unmarshal(data, p) != nil || p.Code == "" {
@@ -114,14 +117,13 @@ func readEvents(r io.Reader, alive func(), f sseHandler) error {
 	return errStreamInterrupted
 }
 
+// dispatchEvent decodes a server-sent event and passes it to f. An event without data is a
+// checkpoint, which only tells the caller from which ID to resume.
 func dispatchEvent(id string, data []byte, f func(api.FeedEvent) error) error {
-	switch {
-	case len(data) == 0 && id == "":
-		return nil
-	case len(data) == 0:
+	if len(data) == 0 {
 		n, err := strconv.ParseInt(id, 10, 64)
 		if err != nil {
-			return nil
+			return nil // with neither data nor a valid ID, there is nothing to pass on
 		}
 		return f(api.FeedEvent{ID: n})
 	}

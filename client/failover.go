@@ -14,8 +14,9 @@ import (
 	"muster.internal/api"
 )
 
-// failoverTimeouts limit how long a client waits for a silent server. The kernel of a frozen
-// replica, or a relay that has lost a connection, still acknowledges data.
+// failoverTimeouts limit how long a client waits for a silent server. TCP does not notice a frozen
+// replica, or a relay that has lost its upstream connection, because their kernels still
+// acknowledge data.
 type failoverTimeouts struct {
 	connect     time.Duration // until the TLS handshake is complete
 	silence     time.Duration // between keepalives
@@ -23,7 +24,9 @@ type failoverTimeouts struct {
 }
 
 var defaultFailoverTimeouts = failoverTimeouts{
-	connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2,
+	connect:     5 * time.Second,
+	silence:     5 * api.KeepaliveInterval / 2,     // tolerates one lost keepalive
+	slowSilence: 3 * api.SlowKeepaliveInterval / 2, // tolerates a late keepalive
 }
 
 var errSilent error = silenceError{}
@@ -34,82 +37,110 @@ type silenceError struct{}
 func (silenceError) Error() string { return "it stopped responding" }
 func (silenceError) Timeout() bool { return true }
 
-// send sends a request to the address in use. If it provably did not start there, send tries
-// each of the others, which is safe for every request. It returns an error status as an
-// *api.Problem. body returns the request body, and may be nil.
+// send sends a request to the address in use. If the error proves that the server did not start the
+// operation, send tries the other addresses in turn, which is safe for every request. It returns an
+// error status as an *api.Problem. body returns a new reader of the request body, and may be nil.
+// size is the length of that body in bytes.
 func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size int64) (*http.Response, error) {
-	var first error
+	var bestErr error // the most useful error so far
 	for tried := 1; ; tried++ {
 		address, count, advertises := c.addresses.current()
 		req, err := c.newRequest(ctx, address, k, body, size)
 		if err != nil {
 			return nil, err
 		}
-		var silence time.Duration
-		switch {
-		case count > 1 && advertises && k.stream == nil: // the server sends no keepalives during an upload
-			req.Header.Set(api.KeepaliveHeader, "1")
-			silence = c.timeouts.silence
-		case k.wait > 0 && c.hasCertificate: // other clients have HTTP/2 pings
-			req.Header.Set(api.KeepaliveHeader, api.SlowKeepalives)
-			silence = c.timeouts.slowSilence
-		}
-		resp, err := c.roundTrip(req, address, count > 1, silence)
+		resp, err := c.sendTo(address, req, k, count > 1, advertises)
 		if err == nil {
-			if err = c.checkResponse(resp, address, k); err == nil {
-				return resp, nil
-			}
+			return resp, nil
 		}
 		if isOutage(err) && !errors.Is(ctx.Err(), context.Canceled) {
 			c.addresses.markFailed(address, err)
 		}
-		var p *api.Problem
-		isProblem := errors.As(err, &p)
-		if !notStarted(err) || isProblem && k.stream != nil || ctx.Err() != nil {
+		// If the server has answered an upload, part of the stream may have been read and cannot be resent.
+		isAnsweredUpload := k.stream != nil && errors.As(err, new(*api.Problem))
+		if !notStarted(err) || isAnsweredUpload || ctx.Err() != nil {
 			return nil, err
 		}
-		if first == nil || explanatory(err) > explanatory(first) {
-			first = err
+		if bestErr == nil || usefulness(err) > usefulness(bestErr) {
+			bestErr = err
 		}
 		if tried >= count {
-			var u *Unreachable
-			if errors.As(first, &u) {
+			if u, ok := errors.AsType[*Unreachable](bestErr); ok {
 				u.OtherAddresses = count - 1
 			}
-			return nil, first
+			return nil, bestErr
 		}
 	}
 }
 
-// explanatory ranks the errors of several addresses: a replica's own explanation is the most
-// useful, and a failure to connect the least, because it would hide a certificate error.
-func explanatory(err error) int {
-	var op *net.OpError
+// sendTo sends req, the request for k, to one address. It asks the server for keepalives where they
+// help to detect a frozen replica. It returns an error status as an *api.Problem.
+func (c *Client) sendTo(address string, req *http.Request, k call, canFailOver, supportsKeepalives bool) (*http.Response, error) {
+	var silence time.Duration
+	switch {
+	case canFailOver && supportsKeepalives && k.stream == nil: // the server sends no keepalives during an upload
+		req.Header.Set(api.KeepaliveHeader, "1")
+		silence = c.timeouts.silence
+	case k.wait > 0 && c.hasCertificate: // an agent's long poll uses HTTP/1.1, which has no pings
+		req.Header.Set(api.KeepaliveHeader, api.SlowKeepalives)
+		silence = c.timeouts.slowSilence
+	}
+	resp, err := c.roundTrip(req, address, canFailOver, silence)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.checkResponse(resp, address, k); err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
+
+// usefulness ranks the errors from several addresses, so that the best can be shown. A replica's own
+// explanation ranks highest. A failure to connect ranks lowest, so that it does not hide a
+// certificate error from another address.
+func usefulness(err error) int {
 	switch {
 	case errors.As(err, new(*api.Problem)):
 		return 2
-	case errors.As(err, &op) && op.Op == "dial", errors.Is(err, errSilent):
+	case isDialError(err), errors.Is(err, errSilent):
 		return 0
 	}
 	return 1
 }
 
-// roundTrip performs one request. With canFailOver it gives up early on a replica that does
-// not complete the handshake, and unless silence is zero, on a server that is silent that long.
+func isDialError(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "dial"
+}
+
+// roundTrip performs one request, and returns any failure as an *Unreachable. If canFailOver is set,
+// it gives up on a replica that does not complete the TLS handshake in time. If silence is not zero,
+// it gives up on a server that sends neither a keepalive nor the response for that long.
 func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, silence time.Duration) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(req.Context())
-	var connected atomic.Bool
-	var answered atomic.Bool
+	var connected, answered atomic.Bool
+	// One timer first limits the time to connect, and then the time between keepalives.
 	timer := time.AfterFunc(c.timeouts.connect, func() {
-		if !answered.Load() && (connected.Load() && silence > 0 || !connected.Load() && canFailOver) {
+		hasTimeLimit := canFailOver
+		if connected.Load() {
+			hasTimeLimit = silence > 0
+		}
+		if hasTimeLimit && !answered.Load() {
 			cancel(errSilent)
 		}
 	})
 	defer timer.Stop()
-	resp, err := c.http.Do(req.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GotConn:        func(httptrace.GotConnInfo) { connected.Store(true); timer.Reset(silence) },
-		Got1xxResponse: func(int, textproto.MIMEHeader) error { timer.Reset(min(silence, c.timeouts.slowSilence)); return nil },
-	})))
+	trace := &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) {
+			connected.Store(true)
+			timer.Reset(silence)
+		},
+		Got1xxResponse: func(int, textproto.MIMEHeader) error { // a keepalive
+			timer.Reset(min(silence, c.timeouts.slowSilence))
+			return nil
+		},
+	}
+	resp, err := c.http.Do(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	answered.Store(true)
 	if err == nil {
 		resp.Body = cancelOnClose{resp.Body, cancel}
@@ -119,16 +150,18 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, 
 		err = errSilent
 	}
 	if err == errSilent || ctx.Err() == context.DeadlineExceeded {
-		c.http.CloseIdleConnections() // they are probably just as dead
+		c.http.CloseIdleConnections() // the other connections to this server are probably dead too
 	}
 	cancel(nil)
 	u := unreachable(address, err)
-	// net/http dials again only if it is safe to repeat the request.
-	var op *net.OpError
-	u.unsent = c.tracesConnections && !connected.Load() || errors.As(err, &op) && op.Op == "dial"
+	// A dial error can also follow a broken connection. The request still counts as unsent then,
+	// because net/http dials again only if it is safe to repeat the request.
+	neverConnected := c.tracesConnections && !connected.Load()
+	u.unsent = neverConnected || isDialError(err)
 	return nil, u
 }
 
+// A cancelOnClose is a response body that cancels its request's context when it is closed.
 type cancelOnClose struct {
 	io.ReadCloser
 	cancel context.CancelCauseFunc
@@ -139,8 +172,9 @@ func (b cancelOnClose) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// checkResponse learns from the headers of a response. For an error status it closes the body
-// and returns the problem.
+// checkResponse returns the *api.Problem in a response with an error status, and closes its body. It
+// also records whether the server honors idempotency keys and, unless the response signals an
+// outage, that address works and which other addresses it advertises.
 func (c *Client) checkResponse(resp *http.Response, address string, k call) (err error) {
 	c.keys.observe(resp)
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
@@ -159,10 +193,9 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 
 // isOutage reports whether err is a reason to try another replica.
 func isOutage(err error) bool {
-	var p *api.Problem
-	if errors.As(err, &p) {
-		if p.Type == api.TypeRecovery || p.Type == api.TypeHeld { // every replica would say the same
-			return false
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		if p.Type == api.TypeRecovery || p.Type == api.TypeHeld {
+			return false // every replica would give the same answer
 		}
 		return p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway
 	}
@@ -171,9 +204,11 @@ func isOutage(err error) bool {
 
 // notStarted reports whether err proves that the server did not begin the operation.
 func notStarted(err error) bool {
-	var p *api.Problem
-	var u *Unreachable
-	return errors.As(err, &p) && p.Type == api.TypeNotStarted || errors.As(err, &u) && u.unsent
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeNotStarted {
+		return true
+	}
+	u, ok := errors.AsType[*Unreachable](err)
+	return ok && u.unsent
 }
 
 // An idleLimitedBody fails a download that makes no progress for streamIdleTimeout.
@@ -183,6 +218,7 @@ type idleLimitedBody struct {
 }
 
 func (b idleLimitedBody) Read(p []byte) (int, error) {
-	defer time.AfterFunc(streamIdleTimeout, b.abort).Stop()
+	timer := time.AfterFunc(streamIdleTimeout, b.abort)
+	defer timer.Stop()
 	return b.ReadCloser.Read(p)
 }

@@ -9,7 +9,8 @@ import (
 	"muster.internal/api"
 )
 
-// needsKey reports whether k gets an idempotency key of its own, so that it can be retried.
+// needsKey reports whether k can be retried only with an idempotency key. The client generates a key
+// for such a call, unless the caller supplies one.
 func (k call) needsKey() bool {
 	return k.op.Method() == http.MethodPost && k.op.AcceptsIdempotencyKey() && k.op.Retry == api.RetryIfSafe
 }
@@ -18,16 +19,18 @@ func (k call) needsKey() bool {
 // first response.
 type keySupport struct{ state atomic.Int32 }
 
+// The states of a keySupport. Zero means unknown.
 const (
 	keysHonored = iota + 1
 	keysIgnored
 )
 
+// observe updates s from a response. A server that honors keys says how long it remembers them.
 func (s *keySupport) observe(resp *http.Response) {
 	switch {
 	case resp.Header.Get(api.IdempotencyTTLHeader) != "":
 		s.state.Store(keysHonored)
-	case resp.StatusCode < 300: // an error may come from a proxy
+	case resp.StatusCode < 300: // an error without the header proves nothing, as it may come from a proxy
 		s.state.Store(keysIgnored)
 	}
 }
@@ -40,7 +43,8 @@ func (c *Client) idempotencyKey(ctx context.Context, k call) (string, error) {
 	case k.op.IsRead(), k.isDryRun(ctx):
 		return "", nil
 	case c.keys.state.Load() == keysIgnored:
-		// net/http resends a request that has the header if a reused connection breaks.
+		// If a reused connection breaks, net/http resends a request that has an idempotency key. A
+		// server that ignores keys could then perform the operation twice.
 		return "", nil
 	case key != "":
 		return key, api.ValidateIdempotencyKey(key)

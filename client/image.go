@@ -26,8 +26,8 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 	return err == nil, err
 }
 
-// PutBlob uploads size bytes from r. It has no timeout other than ctx, and is never
-// retried.
+// PutBlob uploads size bytes from r as the blob with the given digest. It has no timeout other than
+// ctx, and is never retried once the server has received a part of the request.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	k := newCall(api.OpPutBlob).withPath("digest", digest)
 	k.stream = r
@@ -38,8 +38,8 @@ func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Re
 	return resp.Body.Close()
 }
 
-// Blob opens a blob for reading. The caller must close it and verify the digest. It fails
-// if no data arrives for 50 seconds, but has no other timeout than ctx.
+// Blob opens a blob for reading. The caller must close the reader and verify the digest. A read
+// fails if no data arrives for 50 seconds. There is no other timeout than ctx.
 func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	return c.download(ctx, newCall(api.OpBlob).withPath("digest", digest))
 }
@@ -52,5 +52,6 @@ func (c *Client) download(ctx context.Context, k call) (io.ReadCloser, error) {
 		cancel(nil)
 		return nil, err
 	}
-	return idleLimitedBody{cancelOnClose{resp.Body, cancel}, func() { cancel(c.interrupted(resp, errSilent)) }}, nil
+	abort := func() { cancel(c.interrupted(resp, errSilent)) }
+	return idleLimitedBody{cancelOnClose{resp.Body, cancel}, abort}, nil
 }

@@ -19,8 +19,10 @@ func (c *Client) PlacementLogs(ctx context.Context, placementID string, q api.Lo
 	return c.streamLogs(ctx, newCall(api.OpPlacementLogs).withPath("id", placementID), q, f)
 }
 
+// errLogComplete stops the stream when the server reports the end of the log.
 var errLogComplete = errors.New("the log is complete")
 
+// streamLogs passes each batch of log lines to f, and returns nil once the log is complete.
 func (c *Client) streamLogs(ctx context.Context, k call, q api.LogQuery, f func(api.LogBatch) error) error {
 	k = k.withQuery("unit", q.Unit).withQuery("container", q.Container).
 		withQuery("since", q.Since).withQuery("tail", q.Tail).withQuery("follow", q.Follow)

@@ -18,8 +18,9 @@ import (
 	"golang.org/x/net/http/httpproxy"
 )
 
-// ParseProxyURL returns the value of the proxy variable name as a complete URL, or "" if it is
-// empty. Its error does not quote the value.
+// ParseProxyURL validates the value of a proxy variable, such as https_proxy, and returns it as a
+// complete URL. The default scheme is http, and an empty value yields "". The error names the
+// variable, but does not quote the value, which may contain a password.
 func ParseProxyURL(name, value string) (string, error) {
 	if value == "" {
 		return "", nil
@@ -27,16 +28,24 @@ func ParseProxyURL(name, value string) (string, error) {
 	if !strings.Contains(value, "://") {
 		value = "http://" + value
 	}
+	errMalformed := fmt.Errorf("%s must have the form http://[USER:PASSWORD@]HOST:PORT, "+
+		"with special characters in the password percent-encoded", name)
 	u, err := url.Parse(strings.TrimSuffix(value, "/"))
-	// After an unescaped / ? or # in a password, its beginning would be taken for the port.
-	if err != nil || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" || !slices.Contains([]string{"http", "https", "socks5", "socks5h"}, u.Scheme) {
-		return "", fmt.Errorf("%s must have the form http://[USER:PASSWORD@]HOST:PORT, with special characters in the password percent-encoded", name)
+	if err != nil {
+		return "", errMalformed
+	}
+	// Text after the host usually comes from an unescaped /, ? or # in the password. The beginning of
+	// the password has then been parsed as the port.
+	hasTextAfterHost := u.Path != "" || u.RawQuery != "" || u.Fragment != ""
+	isKnownScheme := slices.Contains([]string{"http", "https", "socks5", "socks5h"}, u.Scheme)
+	if u.Hostname() == "" || hasTextAfterHost || !isKnownScheme {
+		return "", errMalformed
 	}
 	return u.String(), nil
 }
 
-// ExceptThisHost returns a Proxy function for an http.Transport. It chooses as proxy does, except that
-// it reaches the addresses of this host directly, and their names in /etc/hosts.
+// ExceptThisHost wraps the Proxy function of an http.Transport. The result uses no proxy for this
+// host's own addresses, or for names that /etc/hosts maps to them.
 func ExceptThisHost(proxy func(*http.Request) (*url.URL, error)) func(*http.Request) (*url.URL, error) {
 	return func(r *http.Request) (*url.URL, error) {
 		chosen, err := proxy(r)
@@ -50,12 +59,14 @@ func ExceptThisHost(proxy func(*http.Request) (*url.URL, error)) func(*http.Requ
 	}
 }
 
-// withoutDNS knows only /etc/hosts. Behind a proxy, a DNS query may have to time out.
+// withoutDNS resolves names only through /etc/hosts. A machine behind a proxy may have no working
+// DNS, and each query would then wait for its timeout.
 var withoutDNS = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 	return nil, errors.ErrUnsupported
 }}
 
-// isThisHost reports false if it cannot tell.
+// isThisHost reports whether host is one of this machine's addresses, or a name for one in
+// /etc/hosts. It returns false if a lookup fails.
 func isThisHost(ctx context.Context, host string) bool {
 	addresses, _ := withoutDNS.LookupIP(ctx, "ip", host)
 	if len(addresses) == 0 {
@@ -68,8 +79,8 @@ func isThisHost(ctx context.Context, host string) bool {
 	})
 }
 
-// checkProxyEnvironment refuses a malformed https_proxy that applies to one of addresses.
-// net/http would ignore it, or dial a part of it, which may belong to the password.
+// checkProxyEnvironment returns an error if https_proxy is malformed and would be used for one of the
+// addresses. net/http would ignore such a value, or take a part of its password for the proxy's address.
 func checkProxyEnvironment(addresses []string) error {
 	config := httpproxy.FromEnvironment()
 	_, malformed := ParseProxyURL("https_proxy", config.HTTPSProxy)
@@ -78,52 +89,62 @@ func checkProxyEnvironment(addresses []string) error {
 	}
 	config.HTTPSProxy = "http://proxy" // any valid value shows where no_proxy applies
 	for _, address := range addresses {
-		if u, err := url.Parse(address); err == nil {
-			if proxy, _ := config.ProxyFunc()(u); proxy != nil && !isThisHost(context.Background(), u.Hostname()) {
-				return malformed
-			}
+		u, err := url.Parse(address)
+		if err != nil {
+			continue // not reached: NewAddresses has validated the addresses
+		}
+		if proxy, _ := config.ProxyFunc()(u); proxy != nil && !isThisHost(context.Background(), u.Hostname()) {
+			return malformed
 		}
 	}
 	return nil
 }
 
-// separateProxyTLS makes transport verify an https:// proxy by roots, or by the system's CAs if
-// that is nil. net/http would use the control plane's TLS configuration for the proxy too, with
-// its CA and the node's certificate. The transport is therefore told that the proxy speaks plain
-// HTTP, and its dialer adds the TLS.
+// separateProxyTLS makes transport verify an https:// proxy with the CAs in roots, or with the system's
+// CAs if roots is nil. By itself, net/http would use the control plane's CA and the node's
+// certificate for the proxy too. The transport is therefore told that the proxy speaks plain HTTP,
+// and its dialer adds the TLS.
 func separateProxyTLS(transport *http.Transport, roots *x509.CertPool) {
-	var usesTLS sync.Map // by a proxy's HOST:PORT
+	var usesTLS sync.Map // its keys are the HOST:PORT of the https:// proxies
 	choose, dial := transport.Proxy, transport.DialContext
 	transport.Proxy = func(r *http.Request) (*url.URL, error) {
 		proxy, err := choose(r)
-		if err != nil || proxy == nil {
+		if err != nil {
 			return nil, err
 		}
+		if proxy == nil {
+			return nil, nil // the request needs no proxy
+		}
 		if proxy.Scheme != "https" {
-			usesTLS.Delete(proxy.Host) // the setting may have changed
+			usesTLS.Delete(proxy.Host) // an earlier setting may have used https:// at this address
 			return proxy, nil
 		}
 		address := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "443"))
 		if strings.ContainsFunc(address, func(r rune) bool { return r > unicode.MaxASCII }) {
-			// net/http would dial another spelling, and send the password without TLS.
+			// net/http would dial the name's xn-- form. The dialer would not find that form in
+			// usesTLS, and the proxy's password would be sent without TLS.
 			return nil, errors.New("the name of an https:// proxy must be in ASCII; use its xn-- form")
 		}
 		usesTLS.Store(address, true)
 		return &url.URL{Scheme: "http", User: proxy.User, Host: address}, nil
 	}
 	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		_, secure := usesTLS.Load(address)
+		_, isTLSProxy := usesTLS.Load(address)
 		conn, err := dial(ctx, network, address)
-		if err != nil || !secure {
-			return conn, err
+		if err != nil {
+			return nil, err
+		}
+		if !isTLSProxy {
+			return conn, nil
 		}
 		ctx, cancel := context.WithTimeout(ctx, transport.TLSHandshakeTimeout)
 		defer cancel()
-		host, _, _ := net.SplitHostPort(address) // it was just dialed
+		host, _, _ := net.SplitHostPort(address) // the address is valid, because dialing it succeeded
 		encrypted := tls.Client(conn, &tls.Config{ServerName: host, RootCAs: roots})
 		if err := encrypted.HandshakeContext(ctx); err != nil {
 			conn.Close()
-			// Not wrapped, or callers would blame the control plane's certificate.
+			// The error is not wrapped, because callers would take a certificate error for one
+			// about the control plane's certificate.
 			return nil, fmt.Errorf("TLS handshake with the proxy %s, which is verified by the system's CAs: %v", address, err)
 		}
 		return encrypted, nil

@@ -19,7 +19,7 @@ import (
 )
 
 // do performs a call and decodes the response. Reads are retried, as are calls whose
-// idempotency key the server is known to honor. Others are retried only if the server
+// idempotency key the server is known to honor. Other calls are retried only if the server
 // cannot have begun them.
 func (c *Client) do(ctx context.Context, k call) (err error) {
 	if k.key, err = c.idempotencyKey(ctx, k); err != nil {
@@ -31,41 +31,54 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 			return fmt.Errorf("cannot encode the request: %w", err)
 		}
 	}
-	if all := api.Recording(ctx); all != nil && !k.op.IsRead() {
-		*all = append(*all, api.Request{Method: k.op.Method(), Path: k.target(ctx, url.Values{}), Body: body})
+	// A caller that is recording wants the changes listed, and not sent.
+	if recorded := api.Recording(ctx); recorded != nil && !k.op.IsRead() {
+		*recorded = append(*recorded, api.Request{Method: k.op.Method(), Path: k.target(ctx, url.Values{}), Body: body})
 		return api.ErrDryRun
 	}
-	limit := cmp.Or(k.op.Timeout, callTimeout) + k.wait
-	for attempt, failovers := 1, 0; ; attempt++ {
-		err := c.doAttempt(ctx, k, body, limit)
-		if err == nil || ctx.Err() != nil || !c.isRetryable(k, err) {
+	timeout := cmp.Or(k.op.Timeout, callTimeout) + k.wait
+	attempt, failovers := 1, 0
+	for {
+		err := c.doAttempt(ctx, k, body, timeout)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil || !c.isRetryable(k, err) {
 			return err
 		}
-		if _, count, _ := c.addresses.current(); failovers < count-1 && !notStarted(err) {
+		// Each other replica is tried at once, without using up an attempt. For a request that never
+		// started, send has already tried them all.
+		_, addressCount, _ := c.addresses.current()
+		if failovers < addressCount-1 && !notStarted(err) {
 			failovers++
-			attempt--
-			continue // the next attempt goes to another replica, so it need not wait
+			continue
 		}
 		if attempt == maxAttempts {
 			return err
 		}
-		wait := time.Duration(attempt*attempt) * 200 * time.Millisecond
-		var p *api.Problem
-		if errors.As(err, &p) && p.RetryAfter > 0 {
-			wait = min(time.Duration(p.RetryAfter)*time.Second, 5*time.Second)
-		}
-		c.Pause(ctx, wait)
+		c.Pause(ctx, retryDelay(attempt, err))
+		attempt++
 	}
 }
 
-func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	var r func() io.Reader
-	if body != nil {
-		r = func() io.Reader { return bytes.NewReader(body) }
+// retryDelay returns how long to wait after an attempt, counted from 1, has failed with err. It
+// follows the server's Retry-After for up to five seconds.
+func retryDelay(attempt int, err error) time.Duration {
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.RetryAfter > 0 {
+		return min(time.Duration(p.RetryAfter)*time.Second, 5*time.Second)
 	}
-	resp, err := c.send(ctx, k, r, int64(len(body)))
+	return time.Duration(attempt*attempt) * 200 * time.Millisecond
+}
+
+// doAttempt sends k once, with the encoded body or nil, and decodes the response into k.out.
+func (c *Client) doAttempt(ctx context.Context, k call, body []byte, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var newBody func() io.Reader
+	if body != nil {
+		newBody = func() io.Reader { return bytes.NewReader(body) }
+	}
+	resp, err := c.send(ctx, k, newBody, int64(len(body)))
 	if err != nil {
 		return err
 	}
@@ -76,7 +89,9 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 	if k.out == nil {
 		return nil
 	}
-	if k.wait > 0 { // what is left of the wait must not delay noticing a connection that drops now
+	// A long poll has a long timeout. If its connection drops during the response, the client should
+	// not wait for the rest of that timeout.
+	if k.wait > 0 {
 		resp.Body = idleLimitedBody{resp.Body, cancel}
 	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
@@ -92,7 +107,8 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 	return nil
 }
 
-// target returns the path of k with its query, which it adds to the given one.
+// target returns the path and query of k's URL. The query consists of the given parameters, those of
+// k, and the reason in ctx. It modifies query.
 func (k call) target(ctx context.Context, query url.Values) string {
 	maps.Copy(query, k.query)
 	if reason := api.ReasonOf(ctx); reason != "" && k.op.AcceptsReason() {
@@ -126,7 +142,8 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	case body != nil:
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if c.token != "" && !(k.needsCertificate() && c.hasCertificate) {
+	usesCertificate := k.needsCertificate() && c.hasCertificate
+	if c.token != "" && !usesCertificate {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
 	if signed := api.CheckpointOf(ctx); signed != "" {
@@ -139,7 +156,7 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 }
 
 // decodeProblem returns the problem in an error response. If the response did not come
-// from muster (but from a proxy, for example), it builds one from the status.
+// from muster (but from a proxy, for example), it builds a problem from the status.
 func decodeProblem(resp *http.Response, k call) error {
 	p := new(api.Problem)
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
@@ -147,8 +164,8 @@ func decodeProblem(resp *http.Response, k call) error {
 		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s returned %s", k.op.Method(), k.path, resp.Status)
 	}
 	p.Status = resp.StatusCode
-	if s, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil && p.RetryAfter == 0 {
-		p.RetryAfter = s
+	if seconds, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil && p.RetryAfter == 0 {
+		p.RetryAfter = seconds
 	}
 	return p
 }
@@ -161,12 +178,15 @@ func (c *Client) isRetryable(k call, err error) bool {
 	if errors.Is(err, ErrUntrusted) {
 		return false
 	}
-	safe := k.op.Retry == api.RetryAlways || k.op.Retry == api.RetryIfSafe && k.op.IsRead()
-	safe = safe || k.needsKey() && k.key != "" && c.keys.honored()
-	if errors.As(err, new(*api.Problem)) {
-		safe = safe && isOutage(err)
+	if notStarted(err) {
+		return true
 	}
-	return safe || notStarted(err)
+	if errors.As(err, new(*api.Problem)) && !isOutage(err) {
+		return false // the server has refused the request, and would do so again
+	}
+	isIdempotent := k.op.Retry == api.RetryAlways || (k.op.Retry == api.RetryIfSafe && k.op.IsRead())
+	hasHonoredKey := k.needsKey() && k.key != "" && c.keys.honored()
+	return isIdempotent || hasHonoredKey
 }
 
 // fetch performs a call whose response is a T.

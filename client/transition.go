@@ -35,7 +35,7 @@ func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event)
 	return fetch[api.NodeDisk](ctx, c, eventCall(api.OpTransitionDisk, cmp.Or(verbs[e], e)).withPath("id", diskID))
 }
 
-// eventCall returns a call of o, with the form of e that is used in paths.
+// eventCall returns a call of o with the event in its path, where hyphens replace underscores.
 func eventCall(o *api.Operation, e api.Event) call {
 	return newCall(o).withPath("event", strings.ReplaceAll(string(e), "_", "-"))
 }

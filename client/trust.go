@@ -20,19 +20,20 @@ type Trust struct {
 	CA          []byte // PEM
 	Fingerprint string // of the CA's DER encoding, in a form that api.ParseFingerprint accepts
 	// AnyTime ignores certificate validity periods when verifying by Fingerprint, so
-	// that a machine with a wrong clock can fetch the time. Do not send secrets with
-	// it.
+	// that a machine with a wrong clock can fetch the time. Do not send secrets through such a
+	// client.
 	AnyTime bool
 	// Pair is the client certificate and key of a node. To change it, create a new
 	// Client.
 	Pair *tls.Certificate
-	// OnChange makes the client follow rotations of the CA. The client switches to the
-	// control plane's new certificates, and passes them to OnChange, which must not call it.
-	// To keep them across restarts, pass the last ones as Learned.
+	// OnChange, unless it is nil, makes the client follow rotations of the CA. The client switches to
+	// the control plane's new CA certificates, and passes them to OnChange in PEM form. OnChange must
+	// not call the client. To keep the certificates across restarts, pass the newest as Learned.
 	OnChange func(ca []byte)
 	Learned  []byte // PEM; replaces CA or Fingerprint
 }
 
+// certificates returns the trusted CA certificates in PEM form. It is empty if there are none yet.
 func (t Trust) certificates() []byte {
 	if len(t.Learned) > 0 {
 		return t.Learned
@@ -44,6 +45,8 @@ func (t Trust) certificates() []byte {
 // Trust.Fingerprint. No part of the request was sent.
 var ErrUntrusted = errors.New("the server does not match the pinned CA")
 
+// tlsConfig returns the TLS configuration that t describes, or an error if its CA or fingerprint is
+// malformed.
 func (t Trust) tlsConfig() (*tls.Config, error) {
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
 	if t.Pair != nil {
@@ -70,6 +73,8 @@ func (t Trust) tlsConfig() (*tls.Config, error) {
 		conf.InsecureSkipVerify = true // verifyPinned verifies instead
 		conf.VerifyConnection = func(cs tls.ConnectionState) error { return verifyPinned(cs, pins, t.AnyTime) }
 	}
+	// The client names the CAs that it trusts through ALPN, so that the server can choose a
+	// certificate that one of them has signed.
 	if len(pins) > 0 {
 		conf.NextProtos = []string{"http/1.1"} // the transport adds h2
 		for _, pin := range pins {
@@ -117,8 +122,7 @@ func verifyPinned(cs tls.ConnectionState, want []string, anyTime bool) error {
 	if anyTime {
 		o.CurrentTime = cs.PeerCertificates[0].NotBefore
 	}
-	_, err := cs.PeerCertificates[0].Verify(o)
-	if err != nil {
+	if _, err := cs.PeerCertificates[0].Verify(o); err != nil {
 		return fmt.Errorf("%w: %w", ErrUntrusted, err)
 	}
 	return nil

@@ -7,8 +7,8 @@ import (
 )
 
 // A Command is a program and its arguments, which may contain template variables. The agent
-// runs it as root, without a shell. Exit status 0 means yes or done, and anything else means
-// no. It is repeated, so it must be idempotent.
+// runs the command as root, without a shell. Exit status 0 means yes or done, and anything else
+// means no. The agent runs a command repeatedly, so the command must be idempotent.
 type Command []string
 
 const (
@@ -16,7 +16,8 @@ const (
 	maxCommandBytes = 8 << 10
 )
 
-// Fill returns a copy of c with the template variables substituted.
+// Fill returns a copy of c with the template variables substituted. It returns an error for an
+// unknown variable or invalid template syntax.
 func (c Command) Fill(value Value) ([]string, error) {
 	out := slices.Clone(c)
 	for i := range out {
@@ -28,7 +29,8 @@ func (c Command) Fill(value Value) ([]string, error) {
 	return out, nil
 }
 
-// Commands holds the commands of a module. Those that it lacks are nil.
+// Commands collects the commands from a module's Health and HandOver. A command that the module
+// does not define is nil.
 type Commands struct {
 	Health, OKToStop, Warnings, Evacuate, Cancel, Forget Command
 }
@@ -44,7 +46,7 @@ func (m *Module) Commands() (c Commands) {
 	return c
 }
 
-// commandFields names the results of Commands.all.
+// commandFields has the path in a module file of each command, in the order of Commands.all.
 var commandFields = []string{
 	"health.command", "health.ok_to_stop", "health.warnings", "hand_over.evacuate", "hand_over.cancel", "hand_over.forget",
 }
@@ -62,9 +64,13 @@ func (m *Module) HasCommands() bool {
 // Evacuates reports whether a placement of m, which may be nil, must be evacuated before it is removed.
 func (m *Module) Evacuates() bool { return len(m.Commands().Evacuate) > 0 }
 
-// HasMoveResources reports whether m, which may be nil, declares other resources during a live move.
+// HasMoveResources reports whether m, which may be nil, has resources that replace its regular ones
+// during a live move: hand_over.leaving or hand_over.arriving.
 func (m *Module) HasMoveResources() bool {
-	return m != nil && m.HandOver != nil && (m.HandOver.Leaving != nil || m.HandOver.Arriving != nil)
+	if m == nil || m.HandOver == nil {
+		return false
+	}
+	return m.HandOver.Leaving != nil || m.HandOver.Arriving != nil
 }
 
 // commandArgs returns the arguments of all commands, for finding the variables that they use.
@@ -86,11 +92,13 @@ func (m *Module) checkCommands(report reportFunc) {
 	if commands.Evacuate != nil && m.Base {
 		report("hand_over.evacuate", "a base module cannot hold data")
 	}
-	if m.HandOver != nil && !m.HasMoveResources() && commands.Evacuate == nil && commands.Cancel == nil && commands.Forget == nil {
+	hasHandOverCommand := commands.Evacuate != nil || commands.Cancel != nil || commands.Forget != nil
+	if m.HandOver != nil && !m.HasMoveResources() && !hasHandOverCommand {
 		report("hand_over", "must have evacuate, forget, or leaving and arriving")
 	}
 }
 
+// check returns the first problem of c. sample supplies a value for each valid template variable.
 func (c Command) check(sample Value) error {
 	text := strings.Join(c, "")
 	switch {
@@ -104,8 +112,11 @@ func (c Command) check(sample Value) error {
 		return fmt.Errorf("must not contain a secret, which would be visible in the process list; write it to a file")
 	}
 	filled, err := c.Fill(sample)
-	if err == nil && !strings.HasPrefix(filled[0], "/") && strings.ContainsAny(filled[0], "/ ") {
+	if err != nil {
+		return err
+	}
+	if program := filled[0]; !strings.HasPrefix(program, "/") && strings.ContainsAny(program, "/ ") {
 		return fmt.Errorf("%q must be an absolute path or the name of a program; no shell is used, so list each argument separately", c[0])
 	}
-	return err
+	return nil
 }

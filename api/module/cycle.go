@@ -11,17 +11,18 @@ func FindCycle(m *Module, others []Module) []string {
 	}
 	after[m.Name] = m.After
 	seen := map[string]bool{}
+	// pathFrom returns a chain of dependencies that leads from the named module to m, or nil.
 	var pathFrom func(name string) []string
 	pathFrom = func(name string) []string {
-		for _, before := range after[name] {
-			if before == m.Name {
-				return []string{name, before}
+		for _, dependency := range after[name] {
+			if dependency == m.Name {
+				return []string{name, dependency}
 			}
-			if seen[before] {
+			if seen[dependency] {
 				continue
 			}
-			seen[before] = true
-			if rest := pathFrom(before); rest != nil {
+			seen[dependency] = true
+			if rest := pathFrom(dependency); rest != nil {
 				return slices.Insert(rest, 0, name)
 			}
 		}

@@ -10,9 +10,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// HoldsData reports whether the placements of m keep data that would be missed. A writable mount, a
-// disk and a guest's disk are data unless they are marked disposable. So is a durable disk, and
-// whatever a caught_up check or an evacuate command looks after. m may be nil.
+// HoldsData reports whether the placements of m keep data that must not be lost. A writable mount,
+// a disk, a guest's disk and a requested durable disk count as data, unless they are marked
+// disposable. A module with a caught_up check or an evacuate command always holds data. m may be nil.
 func (m *Module) HoldsData() bool { return m != nil && (m.ChecksCopies() || m.anyStore(nil)) }
 
 // ChecksCopies reports whether m, which may be nil, has its own way to show that other placements
@@ -22,16 +22,22 @@ func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Evacuates()
 // ChecksCatchUp reports whether m, which may be nil, has a caught_up check.
 func (m *Module) ChecksCatchUp() bool { return m != nil && m.Health != nil && m.Health.CaughtUp != "" }
 
-// DroppedData names data of version old that m no longer has, marks as disposable or looks for in
-// another place, or returns "". inputs and oldInputs are the variables that a placement has pinned.
+// DroppedData describes data that a placement would abandon by changing from version old to m, such
+// as "mount /srv/db", or returns "" if there is none. Data is abandoned if m no longer declares its
+// store, marks the store as disposable, or expects it in another place. inputs and oldInputs are
+// the placement's values of template variables after and before the change.
 func (m *Module) DroppedData(inputs map[string]string, old *Module, oldInputs map[string]string) (dropped string) {
-	if m == old && maps.Equal(inputs, oldInputs) || !old.HoldsData() {
+	isUnchanged := m == old && maps.Equal(inputs, oldInputs)
+	if isUnchanged || !old.HoldsData() {
 		return ""
 	}
-	old.anyStore(func(was store) bool {
-		place := old.fillPlace(was.name, oldInputs)
-		if !m.anyStore(func(is store) bool { return is.kind == was.kind && m.fillPlace(is.name, inputs) == place }) {
-			dropped = strings.TrimSpace(was.kind + " " + was.name)
+	old.anyStore(func(oldStore store) bool {
+		oldName := old.fillStoreName(oldStore.name, oldInputs)
+		isKept := m.anyStore(func(s store) bool {
+			return s.kind == oldStore.kind && m.fillStoreName(s.name, inputs) == oldName
+		})
+		if !isKept {
+			dropped = strings.TrimSpace(oldStore.kind + " " + oldStore.name)
 		}
 		return dropped != ""
 	})
@@ -41,28 +47,33 @@ func (m *Module) DroppedData(inputs map[string]string, old *Module, oldInputs ma
 	return dropped
 }
 
-// A store is a place where a module keeps data. Its name is a template.
+// A store is a place where a module keeps data. Its name may contain template variables.
 type store struct{ kind, name string }
 
-// anyStore reports whether m has a store that matches. A nil match accepts any.
+// anyStore reports whether m has a store that holds data and satisfies match. A nil match accepts
+// every store.
 func (m *Module) anyStore(match func(store) bool) bool {
-	is := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
-	durable := m.Requests.DurableMiB > 0
+	matches := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
+	// The placement's durable disk is a single store, whether the module requests space on it,
+	// declares a disk resource for it, or both. If there is such a resource, it decides.
+	durableDiskHoldsData := m.Requests.DurableMiB > 0
 	for i := range m.Resources {
 		for _, s := range m.Resources[i].Stores() {
-			if s.Type == resource.StoreDisk && strings.Contains(s.Name, "disk.id") && !isTransient(s.Name) {
-				durable = !s.Disposable
-			} else if isData(s) && is(s.Type, s.Name) {
+			isDurableDisk := s.Type == resource.StoreDisk && strings.Contains(s.Name, "disk.id") && !isTransient(s.Name)
+			if isDurableDisk {
+				durableDiskHoldsData = !s.Disposable
+			} else if isData(s) && matches(s.Type, s.Name) {
 				return true
 			}
 		}
 	}
-	return durable && is("its durable disk", "")
+	return durableDiskHoldsData && matches("its durable disk", "")
 }
 
-// fillPlace fills in the variables of a template that a new version or a node can change. Those that
-// are not in inputs are unknown, and equal only themselves.
-func (m *Module) fillPlace(text string, inputs map[string]string) string {
+// fillStoreName substitutes the variables in the name of a store, so that the names in two versions
+// of a module can be compared. A variable that inputs lacks stays as a placeholder. If it is one of
+// the module's values or the module's version, the placeholder is followed by what m defines for it.
+func (m *Module) fillStoreName(text string, inputs map[string]string) string {
 	filled, err := fillText(text, func(name string) (string, bool) {
 		value, isKnown := inputs[name]
 		if key, isValue := strings.CutPrefix(name, ValuePrefix); isValue {
@@ -75,8 +86,8 @@ func (m *Module) fillPlace(text string, inputs map[string]string) string {
 		}
 		return value, value != ""
 	}, false)
-	if err != nil { // it has no value
-		return text
+	if err != nil {
+		return text // a variable has no value, so only the templates can be compared
 	}
 	return filled
 }

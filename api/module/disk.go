@@ -14,17 +14,18 @@ const (
 	TransientDisk
 )
 
-// A DiskUse is what a placement does with one of its disks. It follows from the module's resources.
+// A DiskUse describes how a placement uses one of its disks, as derived from the module's resources.
 type DiskUse struct {
-	MiB int64 // the space that it requests
-	// Mount is the file system and mount point that it declares for the disk, or "".
+	MiB int64 // the space that the placement requests
+	// Mount is the file system and mount point that the module declares for the disk, such as
+	// "xfs at /srv/data". It is empty if the module has no disk resource for it.
 	Mount string
-	// Whole means that it claims the whole disk: it uses the raw device, or mounts it at a path that
-	// no other placement knows.
+	// Whole means that the placement needs the disk to itself. It either uses the raw device, or
+	// mounts the disk at a path that differs for each placement.
 	Whole bool
 }
 
-// DiskUse returns what a placement of m, which may be nil, does with a disk.
+// DiskUse returns how a placement of m, which may be nil, uses its durable or its transient disk.
 func (m *Module) DiskUse(role DiskRole) (use DiskUse) {
 	if m == nil {
 		return use
@@ -35,13 +36,13 @@ func (m *Module) DiskUse(role DiskRole) (use DiskUse) {
 		variable, use.MiB = "transient.identity", m.Requests.TransientMiB
 	}
 	for i := range m.Resources {
-		k := m.Resources[i].Disk
-		if k == nil || !strings.Contains(k.Identity, variable) {
+		disk := m.Resources[i].Disk
+		if disk == nil || !strings.Contains(disk.Identity, variable) {
 			continue
 		}
-		path, _ := fillText(k.Path, m.sampleValues(m.Name+"-1", "1"), false) // validated by Parse
-		use.Mount = k.Filesystem + " at " + path
-		use.Whole = k.Filesystem == resource.BlueStore || strings.Contains(k.Path, "placement.")
+		path, _ := fillText(disk.Path, m.sampleValues(m.Name+"-1", "1"), false) // validated by Parse
+		use.Mount = disk.Filesystem + " at " + path
+		use.Whole = disk.Filesystem == resource.BlueStore || strings.Contains(disk.Path, "placement.")
 	}
 	return use
 }
@@ -49,6 +50,6 @@ func (m *Module) DiskUse(role DiskRole) (use DiskUse) {
 // Excludes reports whether two placements cannot have the same disk. A disk has one file system, and
 // the agent mounts it in one place.
 func (u DiskUse) Excludes(other DiskUse) bool {
-	bothMount := u.Mount != "" && other.Mount != ""
-	return u.Whole || other.Whole || bothMount && u.Mount != other.Mount
+	mountsDiffer := u.Mount != "" && other.Mount != "" && u.Mount != other.Mount
+	return u.Whole || other.Whole || mountsDiffer
 }

@@ -40,7 +40,8 @@ func (m *Module) checkDNS(report reportFunc) {
 	if d == nil {
 		return
 	}
-	if len(d.Domain) > maxDomain || slices.ContainsFunc(strings.Split(d.Domain, "."), func(label string) bool { return !IsDNSLabel(label) }) {
+	isInvalidLabel := func(label string) bool { return !IsDNSLabel(label) }
+	if len(d.Domain) > maxDomain || slices.ContainsFunc(strings.Split(d.Domain, "."), isInvalidLabel) {
 		report("dns.domain", "invalid domain %q: use at most %d lowercase letters, digits, hyphens and dots, as in fleet.internal", d.Domain, maxDomain)
 	}
 	if ttl := d.TTLTime(); ttl < time.Second || ttl > maxTTL || ttl%time.Second != 0 {
@@ -48,24 +49,34 @@ func (m *Module) checkDNS(report reportFunc) {
 	}
 }
 
-// IsDNSLabel reports whether s is one label of a host name, in lowercase.
+// IsDNSLabel reports whether s is one label of a host name (RFC 1123, section 2.1), in lowercase.
 func IsDNSLabel(s string) bool {
-	return s != "" && len(s) <= 63 && s[0] != '-' && s[len(s)-1] != '-' && !strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-'
-	})
+	if s == "" || len(s) > 63 {
+		return false
+	}
+	for _, r := range s {
+		isLetter := 'a' <= r && r <= 'z'
+		isDigit := '0' <= r && r <= '9'
+		if !isLetter && !isDigit && r != '-' {
+			return false
+		}
+	}
+	return s[0] != '-' && s[len(s)-1] != '-'
 }
 
-// ServicePort returns the port that DNS announces for a placement with the given allocated port,
-// or 0 if the module has none.
+// ServicePort returns the port that DNS announces for a placement, or 0 if there is none. allocated
+// is the placement's port from Ports, or 0. Without an allocated port, the result is the first
+// container port that is neither UDP nor bound to loopback, or else the port of the health check.
 func (m *Module) ServicePort(allocated int) int {
-	if m.DNS != nil { // it serves only its own node
-		return 0
+	if m.DNS != nil {
+		return 0 // a DNS server answers only its own node
 	}
 	port := allocated
 	for i := range m.Resources {
 		if c := m.Resources[i].Container; c != nil {
 			for _, p := range c.Ports {
-				if p.Protocol != "udp" && !strings.HasPrefix(p.Address, "127.") && p.Address != "::1" {
+				isLoopback := strings.HasPrefix(p.Address, "127.") || p.Address == "::1"
+				if p.Protocol != "udp" && !isLoopback {
 					port = cmp.Or(port, p.Host)
 				}
 			}

@@ -9,7 +9,9 @@ import (
 
 // Guest returns the module's virtual machine with its variables unfilled, or nil. m may be nil.
 func (m *Module) Guest() *resource.VM {
-	if m == nil || m.Moves != Live { // Validate requires it, and the planner asks for every placement
+	// Validate requires moves: live for a virtual machine. Testing that first spares the planner a
+	// search of the resources for each of its placements.
+	if m == nil || m.Moves != Live {
 		return nil
 	}
 	for i := range m.Resources {
@@ -23,17 +25,19 @@ func (m *Module) Guest() *resource.VM {
 // Demand returns the capacity that a placement occupies: its requests, raised to the size of
 // its guest.
 func (m *Module) Demand() Capacity {
-	c, v := m.Requests, m.Guest()
-	if v == nil {
-		return c
+	demand, guest := m.Requests, m.Guest()
+	if guest == nil {
+		return demand
 	}
-	c.CPUMillis, c.MemoryMiB = max(c.CPUMillis, 1000*int64(v.CPUs)), max(c.MemoryMiB, v.MemoryMiB)
-	if c.DurableMiB == 0 {
-		c.DiskMiB = max(c.DiskMiB, localDiskMiB(v))
+	demand.CPUMillis = max(demand.CPUMillis, 1000*int64(guest.CPUs))
+	demand.MemoryMiB = max(demand.MemoryMiB, guest.MemoryMiB)
+	if demand.DurableMiB == 0 { // without a durable disk, the guest's local disks count against the node's pool
+		demand.DiskMiB = max(demand.DiskMiB, localDiskMiB(guest))
 	}
-	return c
+	return demand
 }
 
+// localDiskMiB returns the total size of the disks of v that are not on Ceph.
 func localDiskMiB(v *resource.VM) (sum int64) {
 	for _, d := range v.Disks {
 		if d.Ceph == nil {
@@ -43,15 +47,20 @@ func localDiskMiB(v *resource.VM) (sum int64) {
 	return sum
 }
 
-// GuestOf returns the parts of a replica's guest that are the same on every node. The error
-// names a variable that is not.
+// GuestOf returns the virtual machine of the replica with the given number, without the fields that
+// may differ from node to node. It returns an error if one of the remaining fields uses a variable
+// other than placement.module, placement.name and placement.number. m must have a guest.
 func (m *Module) GuestOf(number int) (*resource.VM, error) {
 	v := m.Guest().Clone()
 	v.Bridge, v.Directory, v.RestartOn = "", "", nil
 	for i := range v.Disks {
 		v.Disks[i].URL, v.Disks[i].SHA256 = "", ""
 	}
-	values := map[string]string{"placement.module": m.Name, "placement.name": m.Name + "-" + strconv.Itoa(number), "placement.number": strconv.Itoa(number)}
+	values := map[string]string{
+		"placement.module": m.Name,
+		"placement.name":   m.Name + "-" + strconv.Itoa(number),
+		"placement.number": strconv.Itoa(number),
+	}
 	filled, err := Fill([]resource.Resource{{VM: v}}, func(name string) (string, bool) {
 		value, found := values[name]
 		return value, found
@@ -92,17 +101,21 @@ func (m *Module) checkGuest(report reportFunc) {
 	}
 }
 
+// checkGuestIdentity verifies that a guest keeps its definition when it migrates, and that two
+// replicas do not get the same name, MAC address or Ceph image.
 func (m *Module) checkGuestIdentity(report reportFunc) {
 	first, err := m.GuestOf(1)
 	if err != nil {
-		report("resources", "%v: a guest must be the same on every node, so only its bridge, directory, url and sha256 can use variables other than placement.name, placement.number and placement.module", err)
+		report("resources", "%v: a guest must be the same on every node, "+
+			"so only its bridge, directory, url and sha256 can use variables "+
+			"other than placement.name, placement.number and placement.module", err)
 		return
 	}
 	second, _ := m.GuestOf(2)
 	shared := ""
 	for i, d := range first.Disks {
-		if o := second.Disks[i].Ceph; d.Ceph != nil && o.Pool == d.Ceph.Pool && o.Image == d.Ceph.Image {
-			shared = "Ceph image " + o.Image
+		if isSameCephImage(d.Ceph, second.Disks[i].Ceph) {
+			shared = "Ceph image " + d.Ceph.Image
 		}
 	}
 	if first.Name == second.Name {
@@ -115,32 +128,47 @@ func (m *Module) checkGuestIdentity(report reportFunc) {
 	}
 }
 
-// GuestChange returns what in version m would cost the guests of version old their identity or
-// their data, or "". Both must have a guest.
+// isSameCephImage reports whether a and b name the same image. It is false if either is nil.
+func isSameCephImage(a, b *resource.CephDisk) bool {
+	if a == nil || b == nil {
+		return false
+	}
+	return a.Pool == b.Pool && a.Image == b.Image
+}
+
+// GuestChange describes a change from version old to m that would cost a guest its identity or its
+// data, such as "removes a disk". It returns "" if there is no such change. Both versions must have
+// a guest.
 func (m *Module) GuestChange(old *Module) string {
-	was, errOld := old.GuestOf(1)
-	is, errNew := m.GuestOf(1)
+	before, err := old.GuestOf(1)
+	if err != nil {
+		return "" // Validate reports the error
+	}
+	after, err := m.GuestOf(1)
+	if err != nil {
+		return "" // Validate reports the error
+	}
 	switch {
-	case errOld != nil || errNew != nil: // Validate reports it
-		return ""
-	case was.Name != is.Name:
+	case before.Name != after.Name:
 		return "renames the guest"
 	case m.Guest().Directory != old.Guest().Directory:
 		return "changes the guest's directory"
-	case len(is.Disks) < len(was.Disks):
+	case len(after.Disks) < len(before.Disks):
 		return "removes a disk"
 	}
-	for i, d := range was.Disks {
-		switch now := is.Disks[i]; {
-		case now.Name != d.Name:
-			return "renames or reorders disk " + d.Name
-		case (now.Ceph == nil) != (d.Ceph == nil), d.Ceph != nil && (now.Ceph.Pool != d.Ceph.Pool || now.Ceph.Image != d.Ceph.Image):
-			return "stores disk " + d.Name + " elsewhere"
-		case now.SizeMiB < d.SizeMiB:
-			return "shrinks disk " + d.Name
+	for i, oldDisk := range before.Disks {
+		newDisk := after.Disks[i]
+		staysLocal := oldDisk.Ceph == nil && newDisk.Ceph == nil
+		switch {
+		case newDisk.Name != oldDisk.Name:
+			return "renames or reorders disk " + oldDisk.Name
+		case !staysLocal && !isSameCephImage(oldDisk.Ceph, newDisk.Ceph):
+			return "stores disk " + oldDisk.Name + " elsewhere"
+		case newDisk.SizeMiB < oldDisk.SizeMiB:
+			return "shrinks disk " + oldDisk.Name
 		}
 	}
-	if is.HasLocalDisks() != was.HasLocalDisks() {
+	if after.HasLocalDisks() != before.HasLocalDisks() {
 		return "adds a local disk to a guest on Ceph"
 	}
 	return ""

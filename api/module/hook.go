@@ -8,11 +8,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// WebhookOrigin returns the scheme and host of a webhook URL. The user name, path and query
-// may hold secrets.
+// WebhookOrigin returns the scheme and host of a webhook URL, such as "https://example.net". It
+// drops the user name, path and query, because they may hold secrets.
 func WebhookOrigin(address string) string {
-	scheme, rest, is := strings.Cut(address, "://")
-	if !is {
+	scheme, rest, hasScheme := strings.Cut(address, "://")
+	if !hasScheme {
 		return "(invalid URL)"
 	}
 	if end := strings.IndexAny(rest, `/?#\`); end >= 0 {
@@ -22,33 +22,35 @@ func WebhookOrigin(address string) string {
 }
 
 // Redacted returns a copy of m for read-only callers. It reduces webhook URLs to their scheme
-// and host, and hides possible secrets in resources and the values that those use.
+// and host. It hides the fields of resources that may hold a secret, and the module's values that
+// those fields refer to.
 func (m Module) Redacted() Module {
 	values := m.Values
-	original := func(name string) (string, bool) { return values[strings.TrimPrefix(name, ValuePrefix)], true }
+	originalValue := func(name string) (string, bool) { return values[strings.TrimPrefix(name, ValuePrefix)], true }
 	m.Values = maps.Clone(values)
-	hideValues := func(text string) {
+	hideValuesUsedBy := func(text string) {
 		for name, v := range m.Values {
 			if v != "" && strings.Contains(text, ValuePrefix+name) {
 				m.Values[name] = resource.Hidden
 			}
 		}
 	}
-	hide := func(all []resource.Resource) []resource.Resource {
+	redact := func(all []resource.Resource) []resource.Resource {
 		all = slices.Clone(all)
 		for i := range all {
 			address := all[i].DownloadURL()
-			if filled, _ := fillText(address, original, false); resource.PublicURL(filled) != filled {
-				hideValues(address) // the credentials may be in a value only
+			// A URL that looks harmless as a template may get its credentials from a value.
+			if filled, _ := fillText(address, originalValue, false); resource.PublicURL(filled) != filled {
+				hideValuesUsedBy(address)
 			}
-			all[i] = all[i].Redacted(hideValues)
+			all[i] = all[i].Redacted(hideValuesUsedBy)
 		}
 		return all
 	}
-	m.Resources = hide(m.Resources)
+	m.Resources = redact(m.Resources)
 	if m.HandOver != nil {
 		m.HandOver = new(*m.HandOver)
-		m.HandOver.Leaving, m.HandOver.Arriving = hide(m.HandOver.Leaving), hide(m.HandOver.Arriving)
+		m.HandOver.Leaving, m.HandOver.Arriving = redact(m.HandOver.Leaving), redact(m.HandOver.Arriving)
 	}
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {

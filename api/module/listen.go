@@ -8,20 +8,22 @@ import (
 // maxListenPorts bounds the planner's search for conflicts.
 const maxListenPorts = 2000
 
-// anyFreePort is the Want of each port in a range of Listens. Two programs that both look for a free
-// port can share a range, but either could take a port that a third one needs.
+// anyFreePort is the Occupancy.Want of each port in a range of Listens. Two programs that both look
+// for a free port can share a range. They conflict with a program that needs one particular port of
+// the range, because they could take that port first.
 const anyFreePort = "any that is free"
 
-// parseListen parses an element of Listens.
+// parseListen parses an element of Listens, such as "5432/tcp" or "6800-7568/udp".
 func parseListen(text string) (r PortRange, protocol string, ok bool) {
 	ports, protocol, _ := strings.Cut(text, "/")
 	from, to, isRange := strings.Cut(ports, "-")
 	if !isRange {
 		to = from
 	}
-	r.From, _ = strconv.Atoi(from) // 0 is invalid too
+	// Text that is not a number yields 0, which is not a valid port.
+	r.From, _ = strconv.Atoi(from)
 	r.To, _ = strconv.Atoi(to)
-	return r, protocol, (protocol == "tcp" || protocol == "udp") && 1 <= r.From && r.From <= r.To && r.To <= 65535
+	return r, protocol, r.isValid() && (protocol == "tcp" || protocol == "udp")
 }
 
 func (m *Module) checkListens(report reportFunc) {
@@ -39,7 +41,7 @@ func (m *Module) checkListens(report reportFunc) {
 	}
 }
 
-// eachListen visits the ports that fields other than Ports and Resources name.
+// eachListen calls visit for the ports in m's Health, Database, Overlay and Listens.
 func (m *Module) eachListen(visit func(r PortRange, protocol string)) {
 	if m.Health != nil && m.Health.Port != 0 {
 		visit(PortRange{m.Health.Port, m.Health.Port}, "tcp")
@@ -57,16 +59,19 @@ func (m *Module) eachListen(visit func(r PortRange, protocol string)) {
 	}
 }
 
-// ListensOn reports whether a field other than Ports and Resources names a port.
+// ListensOn reports whether the port is among those in m's Health, Database, Overlay and Listens.
+// protocol is "tcp" or "udp". It does not consider Ports, or the ports of containers.
 func (m *Module) ListensOn(port int, protocol string) (found bool) {
-	m.eachListen(func(r PortRange, its string) {
-		if its == protocol && r.From <= port && port <= r.To {
+	m.eachListen(func(r PortRange, rangeProtocol string) {
+		if rangeProtocol == protocol && r.From <= port && port <= r.To {
 			found = true
 		}
 	})
 	return found
 }
 
+// portOccupancies returns an Occupancy for each port in m's Health, Database, Overlay and Listens.
+// A single port is exclusive, and the ports of a range can be shared with other ranges.
 func (m *Module) portOccupancies() (all []Occupancy) {
 	m.eachListen(func(r PortRange, protocol string) {
 		want := ""

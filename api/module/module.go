@@ -21,8 +21,8 @@ import (
 type Module struct {
 	Name    string `json:"module"`
 	Version int64  `json:"version,omitempty"`
-	// Shipped names the built-in module that provides the fields which this one omits. Only a file
-	// can have it: the CLI merges the two.
+	// Shipped names a built-in module that provides the fields which this module omits. It is valid
+	// only in a file for the CLI, which merges the two modules before it uploads the result.
 	Shipped string `json:"shipped,omitempty"`
 	// Base modules are placed first, while a node is initializing. The node enters
 	// service only once they are healthy.
@@ -33,14 +33,15 @@ type Module struct {
 	// OnDrain says whether the workloads of an each_node module keep running on a drained
 	// node. By default they do.
 	OnDrain DrainAction `json:"on_drain,omitempty"`
-	// Moves is the strategy for moving a replica to another node or version. By default a
-	// singleton moves as with Restart and others as with Surge, and new versions come in place.
+	// Moves is the strategy for moving a replica to another node or version. By default, a module
+	// with a single placement changes nodes as with Restart, any other module as with Surge, and a
+	// new version is installed in place.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
 	Rollout  Rollout   `json:"rollout,omitzero"`
-	// Confirm is a duration such as "2m". If a node cannot reach the control plane within
-	// it after a change, the node reverts the change and the rollout halts.
+	// Confirm is a duration such as "2m". If a node cannot reach the control plane within that
+	// time after a change, the node reverts the change and the rollout halts.
 	Confirm string `json:"confirm,omitempty"`
 	// Values are the defaults of {{ values.NAME }}. A node's own values override them.
 	Values map[string]string `json:"values,omitempty"`
@@ -50,19 +51,19 @@ type Module struct {
 	// Ports is a range from which each placement gets a port that is unique on its
 	// node.
 	Ports *PortRange `json:"ports,omitempty"`
-	// Listens lists the other ports that a placement opens on its node, such as "5432/tcp". Of a range,
-	// such as "6800-7568/tcp", it takes any that are free.
+	// Listens lists the other ports that a placement opens on its node, such as "5432/tcp". A range,
+	// such as "6800-7568/tcp", means that the placement takes whichever of those ports are free.
 	Listens   []string `json:"listens,omitempty"`
 	OnExpunge []Hook   `json:"on_expunge,omitempty"`
 	// DNS makes the module a server of the fleet's DNS records.
 	DNS *DNS `json:"dns,omitempty"`
 	// Overlay makes the module join its nodes to the fleet's WireGuard network.
 	Overlay *Overlay `json:"overlay,omitempty"`
-	// Database declares that the module runs PostgreSQL. If musterd keeps its own database there,
-	// it refuses to remove the module.
+	// Database declares that the module runs PostgreSQL. If musterd keeps its own database on that
+	// server, musterd refuses to remove the module.
 	Database *Database `json:"database,omitempty"`
-	// After lists modules that must be available somewhere before this one is placed.
-	// On a node that runs both, their resources are applied first.
+	// After lists modules that must be available somewhere before this module is placed. On a node
+	// that also runs a listed module, the resources of the listed module are applied first.
 	After     []string            `json:"after,omitempty"`
 	Resources []resource.Resource `json:"resources"`
 }
@@ -78,8 +79,8 @@ type Rule struct {
 	// Spread is a label, such as rack, across whose values replicas are spread.
 	// Replicas are always spread across nodes.
 	Spread string `json:"spread,omitempty"`
-	// Minimum is the number of placements that must stay available when muster stops
-	// one. For replicas, the default leaves room for one batch of the default size.
+	// Minimum is the number of placements that must stay available when muster stops a placement.
+	// For replicas, the default is Replicas minus the default size of a rollout's batch.
 	Minimum *int `json:"minimum,omitempty"`
 	// ControlPlane marks replicas of musterd. They run only on the nodes that an admin has
 	// allowed to receive the master key.
@@ -102,13 +103,17 @@ type Capacity struct {
 
 // Plus returns c with the CPU, memory and pool space of o added.
 func (c Capacity) Plus(o Capacity) Capacity {
-	c.CPUMillis, c.MemoryMiB, c.DiskMiB = c.CPUMillis+o.CPUMillis, c.MemoryMiB+o.MemoryMiB, c.DiskMiB+o.DiskMiB
+	c.CPUMillis += o.CPUMillis
+	c.MemoryMiB += o.MemoryMiB
+	c.DiskMiB += o.DiskMiB
 	return c
 }
 
 // Minus returns c with the CPU, memory and pool space of o subtracted.
 func (c Capacity) Minus(o Capacity) Capacity {
-	c.CPUMillis, c.MemoryMiB, c.DiskMiB = c.CPUMillis-o.CPUMillis, c.MemoryMiB-o.MemoryMiB, c.DiskMiB-o.DiskMiB
+	c.CPUMillis -= o.CPUMillis
+	c.MemoryMiB -= o.MemoryMiB
+	c.DiskMiB -= o.DiskMiB
 	return c
 }
 
@@ -148,13 +153,13 @@ type HandOver struct {
 	// live move. Afterwards the destination gets the module's regular resources.
 	Leaving  []resource.Resource `json:"leaving,omitempty"`
 	Arriving []resource.Resource `json:"arriving,omitempty"`
-	// Evacuate is repeated while a running placement leaves for good. It starts the evacuation, and
-	// succeeds once the application is safe without the placement.
+	// Evacuate is run repeatedly before a running placement is removed permanently. The command
+	// starts the evacuation, and succeeds once the application is safe without the placement.
 	Evacuate Command `json:"evacuate,omitempty"`
 	// Cancel is repeated after an evacuation was canceled, until it succeeds.
 	Cancel Command `json:"cancel,omitempty"`
-	// Forget runs beside one surviving placement for each that has gone for good, until it
-	// succeeds.
+	// Forget tells the application that a placement is permanently gone. For each such placement,
+	// the command is repeated on the node of one surviving placement until it succeeds.
 	Forget Command `json:"forget,omitempty"`
 }
 
@@ -168,13 +173,13 @@ type Health struct {
 	// CaughtUp is an optional HTTP path that returns 2xx once a stateful replica is in
 	// sync with its peers.
 	CaughtUp string `json:"caught_up,omitempty"`
-	// Clock requires the node's clock to be synchronized. If it is the only field, no port
-	// is probed.
+	// Clock requires the node's clock to be synchronized. If no other field is set, no port is
+	// probed.
 	Clock bool `json:"clock,omitempty"`
 	// Command must succeed for the placement to be healthy. A port is probed too only if
 	// Port, Path or CaughtUp is set.
 	Command Command `json:"command,omitempty"`
-	// OKToStop must have just succeeded before muster stops or restarts the placement by choice.
+	// OKToStop must have just succeeded before muster voluntarily stops or restarts the placement.
 	OKToStop Command `json:"ok_to_stop,omitempty"`
 	// Warnings prints a line "warning CODE text" or "error CODE text" for each problem of the
 	// application. It has no effect on the placement's health.
@@ -183,22 +188,36 @@ type Health struct {
 
 // ProbesPort reports whether the check connects to a port. h may be nil.
 func (h *Health) ProbesPort() bool {
-	return h != nil && (h.Port != 0 || h.Path != "" || h.CaughtUp != "" ||
-		!h.Clock && h.Command == nil && h.OKToStop == nil && h.Warnings == nil)
+	if h == nil {
+		return false
+	}
+	if h.Port != 0 || h.Path != "" || h.CaughtUp != "" {
+		return true
+	}
+	// An empty check probes the placement's port from Ports.
+	hasCommand := h.Command != nil || h.OKToStop != nil || h.Warnings != nil
+	return !h.Clock && !hasCommand
 }
 
 // HasCheck reports whether h, which may be nil, has a condition for being healthy.
-func (h *Health) HasCheck() bool { return h.ProbesPort() || h != nil && (h.Clock || h.Command != nil) }
+func (h *Health) HasCheck() bool {
+	if h == nil {
+		return false
+	}
+	return h.ProbesPort() || h.Clock || h.Command != nil
+}
 
-// A PortRange is an inclusive range of ports. Each placement keeps one, unique on its
-// node. It is available as {{ placement.port }}, and is the default for the health
-// check and for a container's host port.
+// A PortRange is an inclusive range of ports. Each placement keeps one port of its module's range,
+// which is unique on its node. That port is available as {{ placement.port }}, and is the default
+// for the health check and for a container's host port.
 type PortRange struct {
 	From int `json:"from"`
 	To   int `json:"to"`
 }
 
-// String formats the range for messages.
+func (r PortRange) isValid() bool { return 1 <= r.From && r.From <= r.To && r.To <= 65535 }
+
+// String formats the range, which may be nil, for messages.
 func (r *PortRange) String() string {
 	if r == nil {
 		return "no ports"
@@ -218,12 +237,16 @@ type Hook struct {
 	Event   string `json:"event,omitempty"`   // name of an event to emit
 }
 
-// IsExclusive reports whether a placement starts only on evidence that the one it replaces has
-// stopped, apart from a live hand-over. That holds for a module that moves by restart or live,
-// and for a singleton: one replica or one pinned node, with no explicit strategy. A module on
-// each node or disk is never replaced elsewhere. m may be nil.
+// IsExclusive reports whether a replacement may start only when there is evidence that the old
+// placement has stopped, apart from the overlap of a live hand-over. m may be nil.
 func (m *Module) IsExclusive() bool {
-	return m != nil && m.Copies() > 0 && (m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Copies() == 1)
+	if m == nil || m.Copies() <= 0 {
+		return false // a placement on each node or disk is never replaced elsewhere
+	}
+	if m.Moves == "" {
+		return m.Copies() == 1 // a singleton is exclusive by default
+	}
+	return m.Moves == Restart || m.Moves == Live
 }
 
 // Copies returns the number of replicas or pinned nodes. It is zero for other modules.
@@ -233,19 +256,24 @@ func (m *Module) Copies() int { return m.Place.Replicas + len(m.Place.Pinned) }
 // replacement is up.
 func (m *Module) StartsFirst() bool { return m.Moves == Live || !m.IsExclusive() }
 
-// AsksAtBoot reports whether a placement starts after a boot only once the control plane has
-// answered, because it is exclusive and may have been replaced. A node may need a pinned module
-// with Confirm to reach the control plane, so that one asks only if it says moves: restart.
+// AsksAtBoot reports whether a placement waits for the control plane before it starts after a boot.
+// An exclusive placement waits, because it may have been replaced while its node was down.
 func (m *Module) AsksAtBoot() bool {
-	connects := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
-	return m.IsExclusive() && !connects
+	// The node may need a pinned module with Confirm in order to reach the control plane at all.
+	// Such a module therefore waits only if it sets Moves explicitly.
+	mayProvideConnection := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
+	return m.IsExclusive() && !mayProvideConnection
 }
 
-// Surges reports whether a new version replaces replicas instead of restarting them. It does not
-// if nothing would show that a replacement has the data.
+// Surges reports whether a new version starts new replicas before the old ones stop, instead of
+// restarting the replicas in place.
 func (m *Module) Surges() bool {
-	overlaps := m.Moves == Surge || m.Moves == Live && m.Guest() == nil
-	return overlaps && m.Place.Replicas > 0 && (m.ChecksCopies() || !m.HoldsData())
+	overlaps := m.Moves == Surge || (m.Moves == Live && m.Guest() == nil)
+	if !overlaps || m.Place.Replicas <= 0 {
+		return false
+	}
+	// A replica with data is replaced only if the module can show that the data has been copied.
+	return m.ChecksCopies() || !m.HoldsData()
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced
@@ -271,7 +299,7 @@ func Find(all []Module, name string) *Module {
 	return &all[i]
 }
 
-// String formats the rule for messages.
+// String formats the rule for messages, as in "3 replicas over rack with role=web".
 func (r Rule) String() string {
 	var words string
 	switch {
@@ -292,13 +320,20 @@ func (r Rule) String() string {
 	if r.Spread != "" {
 		words += " over " + r.Spread
 	}
-	for _, on := range []struct {
-		what string
-		want map[string]string
-	}{{"", r.Where}, {"on disks ", r.WhereDisk}} {
-		for i, k := range slices.Sorted(maps.Keys(on.want)) {
-			words += []string{" " + on.what + "with ", ", "}[min(i, 1)] + k + "=" + on.want[k]
-		}
+	if len(r.Where) > 0 {
+		words += " with " + formatLabels(r.Where)
+	}
+	if len(r.WhereDisk) > 0 {
+		words += " on disks with " + formatLabels(r.WhereDisk)
 	}
 	return words
+}
+
+// formatLabels returns the labels sorted by key, as in "rack=a, role=web".
+func formatLabels(labels map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		pairs = append(pairs, key+"="+labels[key])
+	}
+	return strings.Join(pairs, ", ")
 }

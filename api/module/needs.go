@@ -17,8 +17,10 @@ const Any = "any"
 
 // NeedNames lists the profile fields that a module can require. Booleans are "true" or
 // "false".
-var NeedNames = []string{"arch", "container_runtime", "firmware", "graphical_session", "kernel", "os", "os_version", "package_manager",
-	"service_manager", "virtualised", "zfs"}
+var NeedNames = []string{
+	"arch", "container_runtime", "firmware", "graphical_session", "kernel", "os", "os_version",
+	"package_manager", "service_manager", "virtualised", "zfs",
+}
 
 // UnmarshalJSON accepts a string, a list of strings or a boolean.
 func (w *Alternatives) UnmarshalJSON(b []byte) error {
@@ -35,12 +37,15 @@ func (w *Alternatives) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// FirstUnmet describes the first requirement that profile does not meet, or returns "".
+// FirstUnmet describes the alphabetically first requirement that a node does not meet, as in
+// "os debian or ubuntu", or returns "". profile returns the node's value of a profile field.
 func (n Needs) FirstUnmet(profile func(name string) string) string {
-	first := "" // alphabetically first; avoids sorting, because this runs for every node
-	for name, words := range n {
-		have := profile(name)
-		if (first == "" || name < first) && !slices.Contains(words, have) && (have == "" || !slices.Contains(words, Any)) {
+	// The planner calls this for every node, so it finds the smallest name without sorting.
+	first := ""
+	for name, accepted := range n {
+		value := profile(name)
+		isMet := slices.Contains(accepted, value) || (value != "" && slices.Contains(accepted, Any))
+		if !isMet && (first == "" || name < first) {
 			first = name
 		}
 	}

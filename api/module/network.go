@@ -8,8 +8,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// IsConfirmed reports whether nodes revert a change of m that disconnects them. A change of the
-// network is always confirmed.
+// IsConfirmed reports whether a node reverts a change of m that cuts it off from the control plane.
+// That is so if m sets Confirm, and always if m declares the node's network.
 func (m *Module) IsConfirmed() bool { return m.Confirm != "" || m.HasNetwork() }
 
 // HasNetwork reports whether m declares its nodes' network.
@@ -17,47 +17,52 @@ func (m *Module) HasNetwork() bool {
 	return slices.ContainsFunc(m.Resources, func(r resource.Resource) bool { return r.Network != nil })
 }
 
-// useNetworkSamples puts a valid sample in each field of n that has known variables. Their real
-// values are validated for each node.
+// useNetworkSamples replaces each field of n that contains valid template variables with a sample
+// value, so that the rest of n can be validated. The real values are validated later, for each node.
 func useNetworkSamples(n *resource.Network, value Value) {
-	varies := func(text string) bool {
+	hasVariables := func(text string) bool {
 		_, err := fillText(text, value, false)
 		return err == nil && strings.Contains(text, "{{")
 	}
-	for _, l := range n.Links() { // their lists are shared with n
+	// Links returns copies, but their slices are shared with n, so this loop modifies n.
+	for _, l := range n.Links() {
 		for i := range l.Routes {
-			useAddressSamples(varies, &l.Routes[i].To, &l.Routes[i].Via, &l.Routes[i].From)
+			useAddressSamples(hasVariables, &l.Routes[i].To, &l.Routes[i].Via, &l.Routes[i].From)
 		}
 		for i := range l.RoutingPolicy {
-			useAddressSamples(varies, &l.RoutingPolicy[i].From, &l.RoutingPolicy[i].To)
+			useAddressSamples(hasVariables, &l.RoutingPolicy[i].From, &l.RoutingPolicy[i].To)
 		}
 	}
-	var count int
+	var count int // makes the sample addresses distinct, because validation rejects duplicates
 	(&resource.Resource{Network: n}).EachText(func(field string, text *string) {
-		if !varies(*text) {
+		if !hasVariables(*text) {
 			return
 		}
-		switch count++; field {
+		count++
+		high, low := byte(count>>8), byte(count)
+		switch field {
 		case "addresses":
-			*text = fmt.Sprintf("198.18.%d.%d/15", count>>8&255, count&255)
+			*text = fmt.Sprintf("198.18.%d.%d/15", high, low)
 		case "macaddress":
-			*text = fmt.Sprintf("02:00:5e:00:%02x:%02x", count>>8&255, count&255)
+			*text = fmt.Sprintf("02:00:5e:00:%02x:%02x", high, low)
 		case "gateway6":
 			*text = "2001:db8::1"
-		default: // also valid as a name
+		default: // this address is also valid as a host, domain or interface name
 			*text = "192.0.2.1"
 		}
 	})
 }
 
-// useAddressSamples replaces the fields that vary with an address of the same IP version as the others.
-func useAddressSamples(varies func(string) bool, fields ...*string) {
+// useAddressSamples replaces each of the fields that contains variables with a sample address. The
+// sample is IPv6 if one of the literal fields is, because a route or rule cannot mix IP versions.
+func useAddressSamples(hasVariables func(string) bool, fields ...*string) {
 	sample := "192.0.2.1"
-	if slices.ContainsFunc(fields, func(f *string) bool { return !varies(*f) && strings.Contains(*f, ":") }) {
+	isLiteralIPv6 := func(f *string) bool { return !hasVariables(*f) && strings.Contains(*f, ":") }
+	if slices.ContainsFunc(fields, isLiteralIPv6) {
 		sample = "2001:db8::1"
 	}
 	for _, f := range fields {
-		if varies(*f) {
+		if hasVariables(*f) {
 			*f = sample
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Overlay marks a module as the one that joins its nodes to the fleet's WireGuard network.
+// Overlay declares that a module joins its nodes to the fleet's WireGuard network.
 type Overlay struct {
 	// Network is the prefix, such as 10.213.0.0/16, from which each node gets an address.
 	Network string `json:"network"`
@@ -42,7 +42,11 @@ func (m *Module) checkOverlay(report reportFunc) {
 		return
 	}
 	p := o.Prefix()
-	if !p.IsValid() || p != p.Masked() || !p.Addr().IsGlobalUnicast() || p.Addr().Is4In6() || p.Bits() < 8 || p.Addr().BitLen()-p.Bits() < 2 {
+	isNetwork := p.IsValid() && p == p.Masked()
+	isUnicast := p.Addr().IsGlobalUnicast() && !p.Addr().Is4In6()
+	hostBits := p.Addr().BitLen() - p.Bits()
+	hasValidSize := p.Bits() >= 8 && hostBits >= 2
+	if !isNetwork || !isUnicast || !hasValidSize {
 		report("overlay.network", "%q must be a unicast network of at least 4 addresses and at most a /8, such as 10.213.0.0/16 or fd5e:1::/64", o.Network)
 	}
 	if o.Port < 1 || o.Port > 65535 {

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// DefaultBatch is the share of a module's placements that may be down for a change, unless they
-// go one at a time.
+// DefaultBatch is the default share of a stateless module's placements that may be down for a
+// change. The placements of a stateful module are changed one at a time by default.
 const DefaultBatch Amount = "10%"
 
 // A Pace is how many placements of a module may be down for a change, with the defaults filled in.
@@ -15,26 +15,29 @@ type Pace struct {
 	Minimum int
 	// Batch is how many placements may be changed and not yet verified.
 	Batch Amount
-	// Reason says why the defaults allow only one at a time, as in "it holds data". It is empty
-	// if they allow more, or if the module is too small for more.
+	// Reason says why the defaults allow only one placement to be down at a time, as in "it holds
+	// data". It is empty if DefaultBatch applies, or would amount to one placement anyway.
 	Reason string
 }
 
-// Pace decides the defaults of place.minimum and rollout.batch. They spare the same number of
-// replicas, so that the minimum has room for a batch. Setting one does not change the other.
+// Pace returns place.minimum and rollout.batch with their defaults filled in. The default minimum
+// is the number of replicas minus the default batch, so that a whole batch can be down. Setting one
+// of the two fields does not change the default of the other.
 func (m *Module) Pace() Pace {
 	var p Pace
-	spare := Amount("1")
-	if m.Copies() == 0 || DefaultBatch.Of(m.Copies()) > 1 {
-		if p.Reason = m.statefulReason(); p.Reason == "" {
-			spare = DefaultBatch
+	batch := Amount("1")
+	isOnEachNodeOrDisk := m.Copies() == 0
+	if isOnEachNodeOrDisk || DefaultBatch.Of(m.Copies()) > 1 {
+		p.Reason = m.statefulReason()
+		if p.Reason == "" {
+			batch = DefaultBatch
 		}
 	}
-	p.Batch = cmp.Or(m.Rollout.Batch, spare)
+	p.Batch = cmp.Or(m.Rollout.Batch, batch)
 	if m.Place.Minimum != nil {
 		p.Minimum = *m.Place.Minimum
 	} else if m.Place.Replicas > 0 {
-		p.Minimum = m.Place.Replicas - spare.Of(m.Place.Replicas)
+		p.Minimum = m.Place.Replicas - batch.Of(m.Place.Replicas)
 	}
 	return p
 }
@@ -42,8 +45,8 @@ func (m *Module) Pace() Pace {
 // Minimum returns the number of placements that must stay available.
 func (m *Module) Minimum() int { return m.Pace().Minimum }
 
-// statefulReason returns why the placements of m may not be interchangeable, or "". A cluster can
-// lose its data or its quorum with any two members, however many it has.
+// statefulReason returns why the placements of m should be changed one at a time, or "" if they are
+// interchangeable. Even a large cluster can lose its data or its quorum when two members are down.
 func (m *Module) statefulReason() string {
 	switch commands := m.Commands(); {
 	case m.Guest() != nil:
@@ -56,14 +59,17 @@ func (m *Module) statefulReason() string {
 		return "it runs the control plane"
 	case commands.OKToStop != nil:
 		return "it has an ok_to_stop command"
-	case m.Copies() == 0: // a list of peers on every node is configuration, such as a hosts file
+	case m.Copies() == 0:
+		// A module on every node or disk that lists its peers is not a cluster. It only writes
+		// configuration, such as a hosts file.
 	case commands.Forget != nil || slices.ContainsFunc(m.Names(), m.isPeerList):
 		return "its placements know each other"
 	}
 	return ""
 }
 
+// isPeerList reports whether a template variable lists the placements of m itself.
 func (m *Module) isPeerList(variable string) bool {
-	of, _, isList := SplitListName(variable)
-	return isList && (of == Peers || of == m.Name)
+	group, _, isList := SplitListName(variable)
+	return isList && (group == Peers || group == m.Name)
 }

@@ -10,33 +10,37 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
 )
 
-// MaxBytes is the maximum size of a module.
+// MaxBytes is the maximum size of a module's text, and of the files that a module directory adds.
 const MaxBytes = 4 << 20
 
-// Parse decodes and validates a module written in JSON or YAML. The error is a
-// *resource.DocumentError.
+// Parse decodes and validates a module written in JSON or YAML. source names the text in errors,
+// and is usually a file name. The error is a *resource.DocumentError.
 func Parse(source string, text []byte) (Module, error) {
 	m, err := ParseDraft(source, text)
-	if err == nil && m.Version == 0 {
+	if err != nil {
+		return Module{}, err
+	}
+	if m.Version == 0 { // Validate reports the missing version
 		return Module{}, resource.Locate(source, text, m.Validate())
 	}
-	return m, err
+	return m, nil
 }
 
 // maxVersion leaves room to increment the version without overflow.
 const maxVersion = 1_000_000_000_000
 
 // ParseDraft is like Parse but allows the version to be omitted. The control plane then
-// assigns the next one.
+// assigns the next version number.
 func ParseDraft(source string, text []byte) (Module, error) { return ParseDirectory(source, text, nil) }
 
-// ParseDirectory is like ParseDraft for the text of a DirectoryFile. Unless read is nil, the result
-// contains the files that the text refers to.
+// ParseDirectory is like ParseDraft for the text of a DirectoryFile. Unless read is nil, it replaces
+// each source and template_source with the content of the file that the field names.
 func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
 	return ParseWith(source, text, func(converted []byte) (Module, []resource.FieldError) { return Decode(converted, read) })
 }
@@ -54,6 +58,7 @@ func ParseWith(source string, text []byte, decode func([]byte) (Module, []resour
 	return m, nil
 }
 
+// toJSON converts a module from YAML to JSON, unless it exceeds MaxBytes.
 func toJSON(text []byte) ([]byte, error) {
 	if len(text) > MaxBytes {
 		return nil, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
@@ -71,19 +76,22 @@ func Decode(text []byte, read SourceReader) (m Module, errs []resource.FieldErro
 	if read != nil {
 		errs = resource.Combine(errs, m.inlineSources(read))
 	}
-	numbered := m
+	numbered := m // a draft may omit its version, which Validate would reject
 	numbered.Version = cmp.Or(m.Version, 1)
 	return m, resource.Combine(errs, numbered.Validate())
 }
 
-// Validate returns every validation error in m.
+// reservedNames cannot name a module, because template variables begin with them.
+var reservedNames = []string{Peers, Fleet, Admitted, "placement", "node"}
+
+// Validate returns every validation error in m. The errors have no line numbers.
 func (m *Module) Validate() (errs []resource.FieldError) {
 	report := func(field, format string, args ...any) {
 		errs = append(errs, resource.FieldError{Field: field, Message: fmt.Sprintf(format, args...)})
 	}
 	if !isName(m.Name) {
 		report("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
-	} else if m.Name == Peers || m.Name == Fleet || m.Name == Admitted || m.Name == "placement" || m.Name == "node" {
+	} else if slices.Contains(reservedNames, m.Name) {
 		report("module", "%q is reserved for template variables", m.Name)
 	}
 	if m.Version < 1 {
@@ -100,27 +108,21 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 	m.checkGuest(report)
 	m.checkRollout(report)
 	m.checkSettings(report)
-	for name, words := range m.Needs {
+	for name, accepted := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
 			report("needs."+name, "unknown profile field; valid fields are %s", strings.Join(NeedNames, ", "))
-		} else if len(words) == 0 || slices.Contains(words, "") {
+		} else if len(accepted) == 0 || slices.Contains(accepted, "") {
 			report("needs."+name, "must be a value, a list of values, or %s", Any)
 		}
 	}
-	for _, a := range []struct {
-		field string
-		value int64
-	}{{"cpu_millis", m.Requests.CPUMillis}, {"memory_mib", m.Requests.MemoryMiB}, {"disk_mib", m.Requests.DiskMiB}, {"durable_mib", m.Requests.DurableMiB}, {"transient_mib", m.Requests.TransientMiB}} {
-		if a.value < 0 || a.value > 1<<40 {
-			report("asks."+a.field, "%d must be from 0 to 2^40", a.value)
-		}
-	}
+	m.checkRequests(report)
 	m.checkPorts(report)
 	m.checkListens(report)
 	m.checkDNS(report)
 	m.checkOverlay(report)
 	m.checkDatabase(report)
 	m.checkHealth(report)
+	m.checkHooks(report)
 	m.checkCommands(report)
 	for i, name := range m.After {
 		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
@@ -136,34 +138,41 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 		errs = append(errs, m.checkResources(ResourceListFields[i], list)...)
 	}
 	m.checkNotRedacted(report)
-	if what := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && what != "" {
-		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
+	if conflict := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && conflict != "" {
+		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", conflict)
 	}
 	return errs
 }
 
+// A reportFunc reports a validation error in the field with the given path, such as "place.spread".
 type reportFunc func(field, format string, args ...any)
 
-func isName(s string) bool {
-	if s == "" || len(s) > 40 || s[0] < 'a' || s[0] > 'z' || s[len(s)-1] == '-' {
-		return false
+// isName reports whether s can name a module: it is a short DNS label that starts with a letter.
+func isName(s string) bool { return IsDNSLabel(s) && len(s) <= 40 && unicode.IsLetter(rune(s[0])) }
+
+func (m *Module) checkRequests(report reportFunc) {
+	check := func(field string, value int64) {
+		if value < 0 || value > 1<<40 {
+			report("asks."+field, "%d must be from 0 to 2^40", value)
+		}
 	}
-	return !strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-'
-	})
+	check("cpu_millis", m.Requests.CPUMillis)
+	check("memory_mib", m.Requests.MemoryMiB)
+	check("disk_mib", m.Requests.DiskMiB)
+	check("durable_mib", m.Requests.DurableMiB)
+	check("transient_mib", m.Requests.TransientMiB)
 }
 
 func (m *Module) checkPlace(report reportFunc) {
 	r := m.Place
 	rules := 0
-	for _, is := range []bool{r.EachNode, r.EachDisk, r.Replicas != 0, len(r.Pinned) > 0} {
-		if is {
+	for _, isSet := range []bool{r.EachNode, r.EachDisk, r.Replicas != 0, len(r.Pinned) > 0} {
+		if isSet {
 			rules++
 		}
 	}
-	most := max(r.Replicas, len(r.Pinned))
 	switch {
-	case rules == 0: // which includes replicas: 0
+	case rules == 0: // a module with replicas: 0 ends up here too
 		report("place", "asks for no placements; set replicas to at least 1, or use each_node, each_disk or pinned (to stop a module, use muster module rm)")
 	case rules > 1:
 		report("place", "must have exactly one of each_node, each_disk, replicas and pinned, but has %d", rules)
@@ -173,26 +182,39 @@ func (m *Module) checkPlace(report reportFunc) {
 		report("base", "a base module must use each_node")
 	case r.Spread != "" && r.Replicas == 0:
 		report("place.spread", "only replicas can be spread")
-	case r.Minimum != nil && *r.Minimum < 0:
-		report("place.minimum", "must not be negative")
-	case r.Minimum != nil && most > 0 && *r.Minimum > most:
-		report("place.minimum", "%d is more than the %d placements", *r.Minimum, most)
-	case r.Minimum != nil && most > 0 && *r.Minimum == most && !m.Surges():
-		report("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", most)
+	case r.Minimum != nil:
+		m.checkMinimum(*r.Minimum, report)
 	}
-	if r.ControlPlane && (r.Replicas < 2 || m.Minimum() < 1 || m.IsExclusive()) {
-		report("place.control_plane", "one replica must always run, and start without the control plane; use at least 2 replicas, a minimum of at least 1, and neither moves: restart nor live")
+	if r.ControlPlane {
+		keepsOneRunning := r.Replicas >= 2 && m.Minimum() >= 1
+		if !keepsOneRunning || m.IsExclusive() {
+			report("place.control_plane", "one replica must always run, and start without the control plane; "+
+				"use at least 2 replicas, a minimum of at least 1, and neither moves: restart nor live")
+		}
 	}
 	for i, id := range r.Pinned {
 		if id == "" || slices.Index(r.Pinned, id) < i {
 			report("place.pinned", "%q must be a node ID, listed once", id)
 		}
 	}
-	if r.WhereDisk != nil && !r.EachDisk && m.Requests.DurableMiB == 0 && m.Requests.TransientMiB == 0 {
+	usesDisk := r.EachDisk || m.Requests.DurableMiB != 0 || m.Requests.TransientMiB != 0
+	if r.WhereDisk != nil && !usesDisk {
 		report("place.where_disk", "the module uses no disk")
 	}
 	if r.EachDisk && m.Requests.TransientMiB > 0 {
 		report("asks.transient_mib", "an each_disk module cannot request a second disk")
+	}
+}
+
+func (m *Module) checkMinimum(minimum int, report reportFunc) {
+	switch copies := m.Copies(); {
+	case minimum < 0:
+		report("place.minimum", "must not be negative")
+	case copies == 0: // with each_node or each_disk, the number of placements depends on the fleet
+	case minimum > copies:
+		report("place.minimum", "%d is more than the %d placements", minimum, copies)
+	case minimum == copies && !m.Surges():
+		report("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", copies)
 	}
 }
 
@@ -240,14 +262,14 @@ func checkDeclaration(d resource.Declaration) []resource.FieldError {
 		return []resource.FieldError{{Message: err.Error()}}
 	}
 	_, err = resource.ParseRemote("", text)
-	if invalid, is := errors.AsType[*resource.DocumentError](err); is {
+	if invalid, ok := errors.AsType[*resource.DocumentError](err); ok {
 		return invalid.Errors
 	}
 	return nil
 }
 
 func (m *Module) checkPorts(report reportFunc) {
-	if r := m.Ports; r != nil && (r.From < 1 || r.To > 65535 || r.To < r.From || r.To-r.From >= 1000) {
+	if r := m.Ports; r != nil && (!r.isValid() || r.To-r.From >= 1000) {
 		report("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
 	}
 }
@@ -268,8 +290,13 @@ func (m *Module) checkHealth(report reportFunc) {
 		if port == 0 && m.Ports != nil {
 			port = m.Ports.From
 		}
-		resource.ValidateProbe(port, h.Path, h.CaughtUp, func(field, format string, args ...any) { report("health."+field, format, args...) })
+		resource.ValidateProbe(port, h.Path, h.CaughtUp, func(field, format string, args ...any) {
+			report("health."+field, format, args...)
+		})
 	}
+}
+
+func (m *Module) checkHooks(report reportFunc) {
 	for i, h := range m.OnExpunge {
 		switch field := fmt.Sprintf("on_expunge[%d]", i); {
 		case (h.Webhook == "") == (h.Event == ""):
@@ -284,38 +311,39 @@ func (m *Module) checkHealth(report reportFunc) {
 
 // isWebhook reports whether text is an http or https URL with a host.
 func isWebhook(text string) bool {
-	rest, secure := strings.CutPrefix(text, "https://")
-	if !secure {
-		var plain bool
-		if rest, plain = strings.CutPrefix(text, "http://"); !plain {
-			return false
-		}
+	scheme, rest, _ := strings.Cut(text, "://")
+	if scheme != "http" && scheme != "https" {
+		return false
 	}
 	host, _, _ := strings.Cut(rest, "/")
-	return host != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
+	isSpaceOrControl := func(r rune) bool { return r <= ' ' || r == 0x7f }
+	return host != "" && !strings.ContainsFunc(text, isSpaceOrControl)
 }
 
-// ResourceListFields are the fields that hold the lists of ResourceLists.
+// ResourceListFields has the path in a module file of each list that ResourceLists returns.
 var ResourceListFields = []string{"resources", "hand_over.leaving", "hand_over.arriving"}
 
-// checkResources renders the list in a field for a sample placement, and validates the result.
+// checkResources renders a list of resources for a sample placement, and validates the result as
+// an agent would. field is the path of the list, such as "hand_over.leaving".
 func (m *Module) checkResources(field string, list []resource.Resource) (errs []resource.FieldError) {
 	if len(list) == 0 {
 		return []resource.FieldError{{Field: field, Message: "must name at least one resource"}}
 	}
 	values, samples := m.sampleValues("sample-1", "1"), m.withSampleLabels(list)
 	for k := range list {
-		report := func(below, format string, args ...any) {
-			errs = append(errs, resourceError(field, list, k, below, fmt.Sprintf(format, args...)))
+		report := func(subfield, format string, args ...any) {
+			errs = append(errs, resourceError(field, list, k, subfield, fmt.Sprintf(format, args...)))
 		}
 		checkAllowed(&list[k], values, report)
 		filled, err := Fill(samples[k:k+1], values)
 		if err != nil {
 			replaceUnfillable(&samples[k], values, report)
-			filled, _ = Fill(samples[k:k+1], values) // nothing is left that can fail
+			filled, _ = Fill(samples[k:k+1], values) // the fields that failed have been replaced
 		}
-		if samples[k] = filled[0]; filled[0].HasURLUser() {
-			report("", "the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster machine config set")
+		samples[k] = filled[0]
+		if samples[k].HasURLUser() {
+			report("", "the URL contains credentials, which would be visible in stored blueprints; "+
+				"declare this download on the node instead, with muster machine config set")
 		}
 	}
 	invalid := checkDeclaration(resource.Declaration{Resources: samples})
@@ -325,15 +353,20 @@ func (m *Module) checkResources(field string, list []resource.Resource) (errs []
 	return resource.Combine(errs, invalid)
 }
 
-// resourceError returns an error in list[k], which is in the given field.
-func resourceError(field string, list []resource.Resource, k int, below, message string) resource.FieldError {
-	return resource.FieldError{Field: strictjson.Join(fmt.Sprintf("%s[%d]", field, k), below), Message: message, Ref: list[k].Ref()}
+// resourceError returns an error about list[k]. field is the path of the list, and subfield is a
+// path within the resource, or "" for the whole resource.
+func resourceError(field string, list []resource.Resource, k int, subfield, message string) resource.FieldError {
+	return resource.FieldError{
+		Field:   strictjson.Join(fmt.Sprintf("%s[%d]", field, k), subfield),
+		Message: message,
+		Ref:     list[k].Ref(),
+	}
 }
 
 var availableVariables = strings.Join(placementNames, ", ") + ", node.labels.KEY, values.NAME for each name in values, " +
 	"and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"
 
-// checkAllowed reports what a declaration can have, but a module cannot.
+// checkAllowed reports an error if r is valid in a node's declaration, but not in a module.
 func checkAllowed(r *resource.Resource, values Value, report reportFunc) {
 	switch name := variableInContent(r, values); {
 	case r.IsPoolMembership():
@@ -347,8 +380,8 @@ func checkAllowed(r *resource.Resource, values Value, report reportFunc) {
 	}
 }
 
-// replaceUnfillable reports each text in r whose variables cannot be filled in. It replaces them
-// with samples, so that the rest of r can be checked.
+// replaceUnfillable reports an error for each field of r whose variables cannot be filled in. It
+// replaces the text of those fields with sample values, so that the rest of r can be validated.
 func replaceUnfillable(r *resource.Resource, values Value, report reportFunc) {
 	r.EachText(func(field string, text *string) {
 		if _, err := fillText(*text, values, field == "template"); err != nil {
@@ -365,8 +398,9 @@ func replaceUnfillable(r *resource.Resource, values Value, report reportFunc) {
 // be invalid.
 var labelSamples = map[string]string{"url": "https://example.net/sample", "sha256": strings.Repeat("0", 64), "mode": "0644"}
 
-// withSampleLabels returns copies of the resources with labelSamples in the fields that
-// start with a label. Their real values are validated for each node.
+// withSampleLabels returns copies of the resources in which fields that start with a node label,
+// such as {{ node.labels.mirror }}, hold a value from labelSamples instead. A network gets sample
+// addresses. The real values are validated later, for each node.
 func (m *Module) withSampleLabels(list []resource.Resource) []resource.Resource {
 	out := make([]resource.Resource, len(list))
 	for i := range list {
@@ -376,18 +410,22 @@ func (m *Module) withSampleLabels(list []resource.Resource) []resource.Resource 
 		}
 		out[i].EachText(func(field string, text *string) {
 			rest, isVariable := strings.CutPrefix(*text, "{{")
-			if sample := labelSamples[field]; sample != "" && isVariable && strings.HasPrefix(strings.TrimSpace(rest), LabelPrefix) {
-				if _, err := fillText(*text, func(string) (string, bool) { return "", true }, false); err == nil {
-					*text = sample
-				}
+			startsWithLabel := isVariable && strings.HasPrefix(strings.TrimSpace(rest), LabelPrefix)
+			if labelSamples[field] == "" || !startsWithLabel {
+				return
+			}
+			// A text with a syntax error stays, so that the caller reports the error.
+			anyVariable := func(string) (string, bool) { return "", true }
+			if _, err := fillText(*text, anyVariable, false); err == nil {
+				*text = labelSamples[field]
 			}
 		})
 	}
 	return out
 }
 
-// variableInContent returns a known variable that appears in a file's content, where the author
-// probably meant to use template.
+// variableInContent returns a known template variable that appears in the verbatim content of a
+// file, or "". The author of such a file probably meant to write template instead of content.
 func variableInContent(r *resource.Resource, value Value) string {
 	if r.File == nil {
 		return ""
@@ -402,11 +440,12 @@ func variableInContent(r *resource.Resource, value Value) string {
 	return ""
 }
 
-// sampleValues returns the variables of a sample placement.
-func (m *Module) sampleValues(own, number string) Value {
+// sampleValues returns made-up values for the template variables that m may use. They describe a
+// placement with the given name and number, which is "1" or "2". The values of two numbers differ
+// wherever those of two real placements on one node would.
+func (m *Module) sampleValues(placementName, number string) Value {
 	return func(name string) (string, bool) {
-		of, what, isList := SplitListName(name)
-		named := strings.HasPrefix(name, "module.")
+		group, field, isList := SplitListName(name)
 		switch {
 		case name == DNSDomainVariable, name == DNSZoneVariable:
 			return "name", m.DNS != nil
@@ -417,33 +456,42 @@ func (m *Module) sampleValues(own, number string) Value {
 		case strings.HasPrefix(name, ValuePrefix):
 			v, ok := m.Values[strings.TrimPrefix(name, ValuePrefix)]
 			return v, ok
-		case isList && named && of != m.Name && !slices.Contains(m.After, of), isList && !named && of != Peers && of != Fleet && of != Admitted:
+		case isList && !m.mayListGroup(name, group):
 			return "", false
-		case isList && what == "endpoints":
+		case isList && field == "endpoints":
 			return "192.0.2.1:1", true
-		case isList && what == "addresses":
+		case isList && field == "addresses":
 			return "192.0.2.1", true
 		case isList:
 			return "name", true
 		case strings.HasPrefix(name, "node."), name == "placement.first", name == "placement.module", name == "placement.version":
 			return "1", slices.Contains(placementNames, name) // equal for two placements on one node
 		}
-		its := own
+		value := placementName
 		switch name {
 		case "placement.port":
 			if m.Ports == nil {
 				return "", false
 			}
-			its = strconv.Itoa(m.Ports.From + int(number[0]-'1'))
+			value = strconv.Itoa(m.Ports.From + int(number[0]-'1')) // the range's first or second port
 		case "placement.number":
-			its = number
+			value = number
 		case "disk.id", "transient.id":
-			its = "00000000-0000-4000-8000-00000000000" + number
+			value = "00000000-0000-4000-8000-00000000000" + number
 		case "disk.identity", "transient.identity":
-			its = "wwn " + number
+			value = "wwn " + number
 		}
-		return its, slices.Contains(placementNames, name)
+		return value, slices.Contains(placementNames, name)
 	}
+}
+
+// mayListGroup reports whether m may use a variable that lists a group of placements. group is the
+// variable's group, as SplitListName returns it.
+func (m *Module) mayListGroup(variable, group string) bool {
+	if strings.HasPrefix(variable, "module.") {
+		return group == m.Name || slices.Contains(m.After, group)
+	}
+	return group == Peers || group == Fleet || group == Admitted
 }
 
 // An Occupancy is a resource, path or port that a placement occupies on its node. Two
@@ -453,8 +501,8 @@ type Occupancy struct {
 	Want string // desired state; empty means exclusive
 }
 
-// sharedPortRange is the Want of each port in a range. Ranges may overlap, because the planner
-// assigns only ports that are free on the node.
+// sharedPortRange is the Occupancy.Want of each port in a module's Ports. The ranges of two modules
+// may overlap, because the planner assigns only ports that are free on the node.
 const sharedPortRange = "one for each placement"
 
 // Occupies returns the resources, paths and ports that any placement of m occupies.
@@ -474,8 +522,9 @@ func portOccupancy(port int, protocol, want string) Occupancy {
 	return Occupancy{fmt.Sprintf("port %d/%s", port, cmp.Or(protocol, "tcp")), want}
 }
 
-// pathOccupancy returns what a resource at a path occupies implicitly: the path cannot
-// be of another kind, and a file or link cannot have paths below it.
+// pathOccupancy returns the implicit occupancies of a resource at the given path, which may be "".
+// They make it conflict with a resource of another kind at the same path, and make a file or link
+// conflict with any resource below it.
 func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 	if at == "" {
 		return nil
@@ -514,49 +563,58 @@ func (m *Module) sampleOccupancy(name, number string) (all []Occupancy) {
 // AllowsTwoPerNode reports whether one node can run two placements of m: they do not conflict, and
 // they are not identical.
 func (m *Module) AllowsTwoPerNode() bool {
-	first, all := map[string]bool{}, true
-	for _, h := range m.sampleOccupancy(m.Name+"-1", "1") {
-		first[h.Name] = true
+	occupiedByFirst := map[string]bool{}
+	for _, o := range m.sampleOccupancy(m.Name+"-1", "1") {
+		occupiedByFirst[o.Name] = true
 	}
-	for _, h := range m.sampleOccupancy(m.Name+"-2", "2") {
-		all = all && first[h.Name]
-	}
-	return !all && m.selfConflict() == ""
+	secondDiffers := slices.ContainsFunc(m.sampleOccupancy(m.Name+"-2", "2"), func(o Occupancy) bool {
+		return !occupiedByFirst[o.Name]
+	})
+	return secondDiffers && m.selfConflict() == ""
 }
 
-// selfConflict returns an occupancy that two placements on one node would conflict over, or "".
+// selfConflict returns the name of a resource, path or port that two placements of m on one node
+// would conflict over, or "".
 func (m *Module) selfConflict() string {
 	if m.Ports != nil && m.Ports.From == m.Ports.To {
 		return fmt.Sprintf("port %d", m.Ports.From)
 	}
-	first := map[string]string{}
-	for _, h := range m.sampleOccupancy(m.Name+"-1", "1") {
-		first[h.Name] = h.Want
+	wantedByFirst := map[string]string{}
+	for _, o := range m.sampleOccupancy(m.Name+"-1", "1") {
+		wantedByFirst[o.Name] = o.Want
 	}
-	for _, h := range m.sampleOccupancy(m.Name+"-2", "2") {
-		if want, taken := first[h.Name]; taken && (want == "" || want != h.Want) {
-			return h.Name
+	for _, o := range m.sampleOccupancy(m.Name+"-2", "2") {
+		if want, taken := wantedByFirst[o.Name]; taken && (want == "" || want != o.Want) {
+			return o.Name
 		}
 	}
 	return ""
 }
 
-// SameResource reports whether two resources are identical, apart from what the control plane
-// adds to them.
+// SameResource reports whether two resources are identical, apart from Stopped and Exclusive, which
+// the control plane sets.
 func SameResource(a, b *resource.Resource) bool {
 	other := *b
 	other.Stopped, other.Exclusive = a.Stopped, a.Exclusive
-	x, errX := json.Marshal(a)
-	y, errY := json.Marshal(&other)
-	return errX == nil && errY == nil && bytes.Equal(x, y)
+	return equalAsJSON(a, &other)
 }
 
 // Equal reports whether two modules are identical.
 func (m *Module) Equal(o *Module) bool {
-	if m == o || m.Name == o.Name && m.Version == o.Version && len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0] {
-		return true // shallow copies of each other
+	if m == o {
+		return true
 	}
-	x, errX := json.Marshal(m)
-	y, errY := json.Marshal(o)
+	// A version is immutable, so two shallow copies of one are equal without being encoded.
+	sharesResources := len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0]
+	if sharesResources && m.Name == o.Name && m.Version == o.Version {
+		return true
+	}
+	return equalAsJSON(m, o)
+}
+
+// equalAsJSON reports whether a and b can be encoded as JSON, and have the same encoding.
+func equalAsJSON(a, b any) bool {
+	x, errX := json.Marshal(a)
+	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }

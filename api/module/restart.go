@@ -9,9 +9,9 @@ import (
 )
 
 // RestartInputs returns the template variables and the secrets whose change restarts a
-// placement of m: those used by a workload, a disk, the network or a resource named in
-// restart_on or reload_on. Variables that are fixed for a placement, such as placement.name, are
-// omitted. Both lists are sorted.
+// placement of m. These are the variables and secrets used by a workload, a disk, the network, or a
+// resource named in restart_on or reload_on. Variables that are fixed for a placement, such as
+// placement.name, are omitted. Both lists are sorted.
 func (m *Module) RestartInputs() (variables, secrets []string) {
 	sample := m.sampleValues("sample-1", "1")
 	var restarting []resource.Resource
@@ -22,37 +22,48 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 			triggers = append(triggers, filled[i].Triggers()...)
 		}
 		for i := range filled {
-			if r := &filled[i]; r.IsWorkload() || r.Disk != nil || r.Network != nil || slices.Contains(triggers, r.Ref()) {
+			r := &filled[i]
+			isDisruptive := r.IsWorkload() || r.Disk != nil || r.Network != nil
+			if isDisruptive || slices.Contains(triggers, r.Ref()) {
 				restarting = append(restarting, list[i])
 			}
 		}
 	}
 	part := Module{Resources: restarting}
-	return slices.DeleteFunc(part.Names(), func(name string) bool {
-		_, _, isList := SplitListName(name)
-		return !isList && !IsNodeVariable(name) && name != "node.address" && name != "node.hostname"
-	}), part.Secrets()
+	return slices.DeleteFunc(part.Names(), isFixedForPlacement), part.Secrets()
 }
 
-// RequiredLabels returns the node labels that m's templates use without a default.
+// isFixedForPlacement reports whether a template variable keeps its value while a placement runs.
+// Lists of placements, labels, values, and the node's address and host name can change.
+func isFixedForPlacement(variable string) bool {
+	if variable == "node.address" || variable == "node.hostname" {
+		return false
+	}
+	_, _, isList := SplitListName(variable)
+	return !isList && !IsNodeVariable(variable)
+}
+
+// RequiredLabels returns the keys of the node labels that m's templates use without a default.
 func (m *Module) RequiredLabels() (keys []string) {
 	for _, name := range m.Names() {
 		key, isLabel := strings.CutPrefix(name, LabelPrefix)
 		if !isLabel {
 			continue
 		}
-		without := func(other string) (string, bool) { return "x", other != name }
-		_, inResources := Fill(slices.Concat(m.ResourceLists()...), without)
-		if _, inCommands := m.commandArgs().Fill(without); inResources != nil || inCommands != nil {
+		// The label is required if rendering fails when only this label is missing.
+		withoutLabel := func(other string) (string, bool) { return "x", other != name }
+		if _, err := Fill(slices.Concat(m.ResourceLists()...), withoutLabel); err != nil {
+			keys = append(keys, key)
+		} else if _, err := m.commandArgs().Fill(withoutLabel); err != nil {
 			keys = append(keys, key)
 		}
 	}
 	return keys
 }
 
-// SameWorkload reports whether m and o run the same thing, and differ at most in where
-// it is placed and how it is changed. Switching between them restarts nothing, so a faulty
-// evacuate or ok_to_stop command cannot block its own correction.
+// SameWorkload reports whether m and o run the same workload, and differ at most in where the
+// workload is placed and how it is changed. Switching between such versions restarts nothing, so a
+// faulty evacuate or ok_to_stop command cannot block the version that corrects it.
 func (m *Module) SameWorkload(o *Module) bool {
 	workload := func(m *Module) *Module {
 		w := &Module{Requests: m.Requests, Ports: m.Ports, DNS: m.DNS, Overlay: m.Overlay, Resources: m.Resources}

@@ -73,14 +73,18 @@ func (m *Module) checkRollout(report reportFunc) {
 	if err := r.Batch.Validate(); err != nil {
 		report("rollout.batch", "%v", err)
 	}
-	for _, f := range []struct {
-		field, text string
-		least       time.Duration
-	}{{"rollout.min_healthy", r.MinHealthy, 0}, {"rollout.deadline", r.Deadline, time.Second}} {
-		if d, err := time.ParseDuration(f.text); f.text != "" && (err != nil || d < f.least) {
-			report(f.field, "%q must be a duration of at least %v, such as 30s or 5m", f.text, f.least)
+	checkDuration := func(field, text string, minimum time.Duration) {
+		if text != "" && !isDurationOfAtLeast(text, minimum) {
+			report(field, "%q must be a duration of at least %v, such as 30s or 5m", text, minimum)
 		}
 	}
+	checkDuration("rollout.min_healthy", r.MinHealthy, 0)
+	checkDuration("rollout.deadline", r.Deadline, time.Second)
+}
+
+func isDurationOfAtLeast(text string, minimum time.Duration) bool {
+	d, err := time.ParseDuration(text)
+	return err == nil && d >= minimum
 }
 
 // An Amount is a count, such as "3", or a percentage, such as "25%". In JSON and YAML,
@@ -89,7 +93,7 @@ type Amount string
 
 // UnmarshalJSON accepts a number or a string.
 func (a *Amount) UnmarshalJSON(b []byte) error {
-	if len(b) > 0 && (b[0] == '"' || b[0] == 'n') {
+	if len(b) > 0 && (b[0] == '"' || b[0] == 'n') { // a string, or null
 		return json.Unmarshal(b, (*string)(a))
 	}
 	*a = Amount(b)
@@ -99,14 +103,22 @@ func (a *Amount) UnmarshalJSON(b []byte) error {
 // Validate returns an error unless a is empty, a positive count, or a percentage from 1
 // to 100.
 func (a Amount) Validate() error {
+	if a == "" {
+		return nil
+	}
+	errInvalid := fmt.Errorf("%.20q must be a positive count or a percentage, such as 2 or 25%%", string(a))
 	digits, percent := strings.CutSuffix(string(a), "%")
-	if n, err := strconv.Atoi(digits); a != "" && (err != nil || n < 1 || percent && n > 100) {
-		return fmt.Errorf("%.20q must be a positive count or a percentage, such as 2 or 25%%", string(a))
+	n, err := strconv.Atoi(digits)
+	if err != nil {
+		return errInvalid
+	}
+	if n < 1 || (percent && n > 100) {
+		return errInvalid
 	}
 	return nil
 }
 
-// Of returns the count, or the percentage of total rounded down. It is at least 1.
+// Of returns the count, or the percentage of total rounded down. The result is at least 1.
 func (a Amount) Of(total int) int {
 	digits, percent := strings.CutSuffix(string(a), "%")
 	n, _ := strconv.Atoi(digits) // checked by Validate

@@ -12,11 +12,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// DirectoryFile is the name of the definition in a module that is a directory.
+// DirectoryFile is the name of the file that defines the module in a module directory.
 const DirectoryFile = "module.yaml"
 
 // A SourceReader reads a file of a module directory. dir is "." for the module's own
-// directory, or "../NAME" for one beside it. name is a clean relative path, and the reader
+// directory, or "../NAME" for a sibling directory. name is a clean relative path, and the reader
 // must not follow a symbolic link out of dir.
 type SourceReader func(dir, name string) ([]byte, error)
 
@@ -34,26 +34,29 @@ func (m *Module) inlineSources(read SourceReader) (errs []resource.FieldError) {
 				field = "file.template_source"
 			}
 			n, err := inlineSource(list[k].File, read)
-			if size += n; err == nil && size > MaxBytes {
-				err = fmt.Errorf("the module's files are larger than %d MiB; download large files with url and sha256", MaxBytes>>20)
-			}
 			if err != nil {
 				errs = append(errs, resourceError(ResourceListFields[i], list, k, field, err.Error()))
+				continue
 			}
+			size += n
 			if size > MaxBytes {
-				return errs
+				message := fmt.Sprintf("the module's files are larger than %d MiB; download large files with url and sha256", MaxBytes>>20)
+				return append(errs, resourceError(ResourceListFields[i], list, k, field, message))
 			}
 		}
 	}
 	return errs
 }
 
+// inlineSource replaces the Source or TemplateSource of f, if it has one, with the content of the
+// named file. It returns the size of that file in bytes.
 func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 	name := cmp.Or(f.Source, f.TemplateSource)
 	if name == "" {
 		return 0, nil
 	}
-	if f.Content+f.ContentBase64+f.Template+f.URL != "" || f.Source != "" && f.TemplateSource != "" {
+	hasBothSources := f.Source != "" && f.TemplateSource != ""
+	if hasBothSources || cmp.Or(f.Content, f.ContentBase64, f.Template, f.URL) != "" {
 		return 0, errors.New("the file already has other content")
 	}
 	text, err := readSource(name, read)
@@ -78,19 +81,21 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 // cannot upload the operator's own files.
 func readSource(name string, read SourceReader) ([]byte, error) {
 	errOutside := errors.New("the path must be below the module's directory, or be ../NAME/FILE in another module's")
-	if path.IsAbs(name) || path.Clean(name) != name || strings.ContainsAny(name, `\:`) || name == "." || name == ".." {
+	// On Windows, a backslash or a drive letter could lead out of the directory.
+	isCleanRelative := !path.IsAbs(name) && path.Clean(name) == name && !strings.ContainsAny(name, `\:`)
+	if !isCleanRelative || name == "." || name == ".." {
 		return nil, errOutside
 	}
-	rest, isBeside := strings.CutPrefix(name, "../")
-	if !isBeside {
+	rest, isInSibling := strings.CutPrefix(name, "../")
+	if !isInSibling {
 		return read(".", name)
 	}
-	other, name, found := strings.Cut(rest, "/")
-	if !found || other == ".." {
+	sibling, name, found := strings.Cut(rest, "/")
+	if !found || sibling == ".." {
 		return nil, errOutside
 	}
-	if _, err := read("../"+other, DirectoryFile); err != nil {
-		return nil, errOutside
+	if _, err := read("../"+sibling, DirectoryFile); err != nil {
+		return nil, errOutside // the sibling is not a module directory
 	}
-	return read("../"+other, name)
+	return read("../"+sibling, name)
 }

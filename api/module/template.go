@@ -11,20 +11,25 @@ import (
 )
 
 // placementNames lists the template variables that describe the placement itself.
-var placementNames = []string{"disk.id", "disk.identity", "node.address", "node.hostname", "node.id", "placement.first", "placement.id", "placement.module", "placement.name",
-	"placement.number", "placement.port", "placement.version", "transient.id", "transient.identity"}
+var placementNames = []string{
+	"disk.id", "disk.identity",
+	"node.address", "node.hostname", "node.id",
+	"placement.first", "placement.id", "placement.module", "placement.name",
+	"placement.number", "placement.port", "placement.version",
+	"transient.id", "transient.identity",
+}
 
-// listNames lists the variables that describe a group of placements. Names, addresses
-// and endpoints (address:port) are comma-separated; hosts are lines for a hosts file, and
-// placements are lines with all that identifies one.
+// listNames are the fields of a group of placements, as in {{ peers.addresses }}. Names, addresses
+// and endpoints (address:port) are comma-separated. hosts yields lines for a hosts file, and
+// placements yields a line for each placement with the fields that identify it.
 var listNames = []string{"addresses", "endpoints", "hosts", "names", "placements"}
 
 // Groups of placements that templates can refer to, in addition to named modules.
 const (
 	Peers = "peers" // the other placements of the same module
 	Fleet = "fleet" // every placement of every module
-	// Admitted holds the placements of the module, and of those that list it in after, until
-	// they have stopped or are lost.
+	// Admitted is the placements of the module itself and of the modules that list it in after.
+	// A placement stays in this group until it has stopped or is lost.
 	Admitted = "admitted"
 )
 
@@ -40,15 +45,15 @@ func IsNodeVariable(name string) bool {
 	return strings.HasPrefix(name, LabelPrefix) || strings.HasPrefix(name, ValuePrefix)
 }
 
-// lookUp evaluates a variable, or an expression such as: node.labels.rack | default "a".
-func lookUp(expression string, value Value) (string, error) {
-	name, filter, filtered := strings.Cut(expression, "|")
+// evaluate returns the value of a variable, or of an expression such as:
+// node.labels.rack | default "a".
+func evaluate(expression string, value Value) (string, error) {
+	name, filter, hasFilter := strings.Cut(expression, "|")
 	name = strings.TrimSpace(name)
 	v, ok := value(name)
-	if filtered {
-		quoted, isDefault := strings.CutPrefix(strings.TrimSpace(filter), "default ")
-		fallback, err := strconv.Unquote(strings.TrimSpace(quoted))
-		if err != nil || !isDefault || !IsNodeVariable(name) {
+	if hasFilter {
+		fallback, isDefault := parseDefault(filter)
+		if !isDefault || !IsNodeVariable(name) {
 			return "", fmt.Errorf(`{{ %s }}: only labels and values take a default, as in {{ node.labels.rack | default "a" }}`, expression)
 		}
 		if !ok {
@@ -61,11 +66,22 @@ func lookUp(expression string, value Value) (string, error) {
 	return v, nil
 }
 
+// parseDefault parses a filter of the form: default "TEXT".
+func parseDefault(filter string) (text string, ok bool) {
+	quoted, ok := strings.CutPrefix(strings.TrimSpace(filter), "default ")
+	if !ok {
+		return "", false
+	}
+	text, err := strconv.Unquote(strings.TrimSpace(quoted))
+	return text, err == nil
+}
+
 // A Value looks up a template variable, and reports whether it exists.
 type Value func(name string) (string, bool)
 
-// Fill returns copies of the resources with the module's template variables
-// substituted.
+// Fill returns copies of the resources with the module's template variables substituted. It also
+// completes unit names, and gives the placement's port to each container port without a host port.
+// It returns an error, which names the resource, for an unknown variable or invalid syntax.
 func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	out := make([]resource.Resource, len(all))
 	for i := range all {
@@ -113,25 +129,26 @@ func assignHostPorts(ports []resource.Port, value Value) {
 	}
 }
 
-// FillRef returns the Ref of r after substitution.
+// FillRef returns the Ref that r has after Fill, without copying r.
 func FillRef(r *resource.Resource, value Value) (resource.Ref, error) {
 	ref, err := fillText(string(r.Ref()), value, false)
 	return expandRef(resource.Ref(ref)), err
 }
 
-// fillText substitutes the variables that contain a dot. In a file template, it leaves the
-// others for the agent. The value of a shared set is only a header, after which the agent fills in the
-// entries. An empty one leaves the set out.
-func fillText(text string, value Value, template bool) (string, error) {
+// fillText substitutes the variables in text whose names contain a dot, such as {{ node.id }}.
+//
+// isFileTemplate says that text is the template of a file, which the agent renders a second time.
+// Only such a text may contain other tags: node facts and quoted literals, which stay unchanged.
+func fillText(text string, value Value, isFileTemplate bool) (string, error) {
 	if !strings.Contains(text, "{{") {
 		return text, nil
 	}
 	out := new(strings.Builder)
 	out.Grow(len(text))
 	for {
-		before, after, report := strings.Cut(text, "{{")
+		before, after, opened := strings.Cut(text, "{{")
 		out.WriteString(before)
-		if !report {
+		if !opened {
 			return out.String(), nil
 		}
 		inside, rest, closed := strings.Cut(after, "}}")
@@ -140,31 +157,38 @@ func fillText(text string, value Value, template bool) (string, error) {
 		case !closed:
 			return "", fmt.Errorf("{{%.20s is not closed", inside)
 		case strings.HasPrefix(name, `"`) || !strings.Contains(name, "."):
-			if !template {
+			if !isFileTemplate {
 				return "", fmt.Errorf("{{ %s }}: node facts can be used only in a file's template", name)
 			}
 			out.WriteString("{{" + inside + "}}")
 		default:
-			v, err := lookUp(name, value)
+			v, err := evaluate(name, value)
 			if err != nil {
 				return "", err
 			}
-			if template { // escape: the agent renders it again, and values can come from an untrusted machine
+			if isFileTemplate {
+				// A value can come from an untrusted machine. Escaping its braces keeps the agent
+				// from finding variables in it.
 				v = strings.ReplaceAll(v, "{", `{{ "{" }}`)
 			}
 			out.WriteString(v)
-			if resource.IsSharedSet(name) && !template {
-				return "", fmt.Errorf("{{ %s }} can be used only in a file's template", name)
-			} else if resource.IsSharedSet(name) && v != "" {
-				out.WriteString("{{ " + name + " }}")
+			if resource.IsSharedSet(name) {
+				if !isFileTemplate {
+					return "", fmt.Errorf("{{ %s }} can be used only in a file's template", name)
+				}
+				// The value of a shared set is only its header. The variable stays, for the agent
+				// to fill in the entries. An empty header means that the node gets no entries.
+				if v != "" {
+					out.WriteString("{{ " + name + " }}")
+				}
 			}
 		}
 		text = rest
 	}
 }
 
-// ResourceLists returns the module's resources, followed by those for both ends of a live move,
-// if any.
+// ResourceLists returns m.Resources, followed by HandOver.Leaving and HandOver.Arriving if the
+// module has resources for a live move.
 func (m *Module) ResourceLists() [][]resource.Resource {
 	if !m.HasMoveResources() {
 		return [][]resource.Resource{m.Resources}
@@ -178,7 +202,8 @@ func (m *Module) Secrets() []string {
 	return all.Secrets()
 }
 
-// Names returns the sorted dotted variables that the module uses.
+// Names returns the sorted names of the template variables, such as "node.id", that the control
+// plane substitutes in the module's resources and commands.
 func (m *Module) Names() []string {
 	names := map[string]bool{}
 	note := func(name string) (string, bool) {
@@ -192,7 +217,7 @@ func (m *Module) Names() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// SharedSets returns the shared sets that the module's files contain.
+// SharedSets returns the names of the shared sets, such as "dns.zone", that the module's files contain.
 func (m *Module) SharedSets() []string {
 	if m.DNS == nil && m.Overlay == nil {
 		return nil
@@ -201,8 +226,8 @@ func (m *Module) SharedSets() []string {
 }
 
 // SplitListName splits a group variable, such as "peers.addresses", into the group and the
-// field. is reports whether name is a group variable.
-func SplitListName(name string) (of, what string, is bool) {
+// field. The group of "module.db.names" is "db". ok is false if name is not a group variable.
+func SplitListName(name string) (group, field string, ok bool) {
 	if IsNodeVariable(name) {
 		return "", "", false
 	}

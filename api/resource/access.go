@@ -1,14 +1,13 @@
 package resource
 
 import (
-	"encoding/base64"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// An Access is one way into a machine that a module or the node's own declaration gives: an
-// account, one of its SSH keys, or its membership in a group.
+// An Access is a login right that a module or the node's own declaration grants on a machine. It is
+// an SSH key of the user if Key is set, a group membership if Group is set, and else the account.
 type Access struct {
 	Module string `json:"module,omitempty"` // empty for the node's own declaration
 	User   string `json:"user"`
@@ -16,7 +15,7 @@ type Access struct {
 	Group  string `json:"group,omitempty"`
 }
 
-// String names the access, for a report about its user.
+// String describes the access without naming its user, as in "the membership in sudo".
 func (a Access) String() string {
 	switch {
 	case a.Key != "":
@@ -27,30 +26,37 @@ func (a Access) String() string {
 	return "the account"
 }
 
-// A Revocation records that a change took an Access away, so that nothing older returns it.
+// A Revocation records that a change removed an Access. A later revert or rollback must not grant
+// that access again, although the older version that it restores still declares it.
 type Revocation struct {
 	Access
-	Version int64 `json:"version"` // the Part.Version that took it away
-	// OwnVersion is that of the node's own declaration at the time, whose values modules may use.
+	Version int64 `json:"version"` // the Part.Version that removed the access
+	// OwnVersion is the version of the node's own declaration when the access was removed. It matters
+	// because a module's accounts and keys can come from that declaration's values.
 	OwnVersion int64 `json:"own_version,omitempty"`
-	// Placement is set if the access ended because this placement was removed. Another may give it.
+	// Placement is the ID of the placement whose removal ended the access, if that was the cause.
+	// A different placement may then grant the access again.
 	Placement string `json:"placement,omitempty"`
 }
 
-// YieldsTo reports whether part p, which gives the access, results from a later decision than r.
-// ownVersion is that of p's declaration.
+// YieldsTo reports whether part p, which grants the revoked access, is not older than the revocation,
+// so that the revocation ends. ownVersion is the version of the OwnPart in p's declaration.
 func (r Revocation) YieldsTo(p *Part, ownVersion int64) bool {
 	if r.Placement != "" {
 		return p.ID != r.Placement || p.Version > r.Version
 	}
-	return p.Version > r.Version || p.Version == r.Version && ownVersion >= r.OwnVersion
+	if p.Version == r.Version {
+		return ownVersion >= r.OwnVersion
+	}
+	return p.Version > r.Version
 }
 
 // IsService reports whether u is an account for a program, which nobody logs in to. A rollback
-// restores it in full, because the older version of the program needs it.
+// restores such an account in full, because the older version of the program needs the account.
 func (u *User) IsService() bool { return u.System && len(u.SSHKeys) == 0 }
 
-// Access returns the access that r gives if the named module declares it.
+// Access returns the account, SSH keys and group memberships that r grants, attributed to the given
+// module. It returns nil unless r is a user that is declared to exist.
 func (r *Resource) Access(module string) []Access {
 	u := r.User
 	if u == nil || r.Absent {
@@ -84,17 +90,15 @@ func (r *Resource) ControlsAccess() bool {
 // keyIdentity returns the hash of a line of authorized_keys without its comment.
 func keyIdentity(line string) string {
 	words := strings.Fields(line)
-	for i := 1; i < len(words); i++ {
-		key, err := base64.StdEncoding.DecodeString(words[i])
-		if parts := splitSSHStrings(key); err == nil && len(parts) > 1 && parts[0] == words[i-1] {
-			words = words[:i+1]
-		}
+	if i := indexOfSSHKey(words); i >= 0 {
+		words = words[:i+1]
 	}
 	return Hash(strings.Join(words, " "))
 }
 
-// WithoutRevoked returns d without the access that was revoked, and what it left out. An account
-// that the other resources may need stays, without its revoked keys and groups.
+// WithoutRevoked returns a copy of d without the revoked accounts, SSH keys and group memberships,
+// and lists what it withheld. A revoked account that other resources may need stays, but loses its
+// revoked keys and groups. If nothing is withheld, the result is d itself.
 func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, withheld []Access) {
 	if len(revocations) == 0 {
 		return d, nil
@@ -103,44 +107,51 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 	for _, r := range revocations {
 		revoked[r.Access] = true
 	}
-	owners := map[*Resource][]*Contents{}
-	for _, c := range d.Split() {
-		for _, r := range c.All {
+	// Find the parts that declare each login account. No other resource is changed.
+	partsOfLogin := map[*Resource][]*Contents{}
+	for _, part := range d.Split() {
+		for _, r := range part.All {
 			if r.User != nil && !r.Absent && !r.User.IsService() {
-				owners[r] = append(owners[r], c)
+				partsOfLogin[r] = append(partsOfLogin[r], part)
 			}
 		}
 	}
 	out := *d
 	out.Resources = make([]Resource, 0, len(d.Resources))
 	for i := range d.Resources {
-		r, of := d.Resources[i], owners[&d.Resources[i]]
+		r, parts := d.Resources[i], partsOfLogin[&d.Resources[i]]
+		if len(parts) == 0 {
+			out.Resources = append(out.Resources, r)
+			continue
+		}
+		// withhold reports whether an access of this user is revoked for every part that declares
+		// the user. If so, it adds the access to withheld, under the alphabetically first module.
 		withhold := func(a Access) bool {
 			a.User = r.User.Name
-			first := of[0].Module
-			for _, c := range of { // one part that still gives it is enough
-				if a.Module, first = c.Module, min(first, c.Module); !revoked[a] {
+			firstModule := parts[0].Module
+			for _, part := range parts {
+				a.Module = part.Module
+				if !revoked[a] {
 					return false
 				}
+				firstModule = min(firstModule, part.Module)
 			}
-			a.Module = first
+			a.Module = firstModule
 			withheld = append(withheld, a)
 			return true
 		}
-		if len(of) > 0 {
-			if !d.needsAccount(r.User, of) && withhold(Access{}) {
-				continue
-			}
-			u := *r.User
-			u.SSHKeys = slices.DeleteFunc(slices.Clone(u.SSHKeys), func(line string) bool {
-				return withhold(Access{Key: keyIdentity(line)})
-			})
-			u.Groups = slices.DeleteFunc(slices.Clone(u.Groups), func(g string) bool { return withhold(Access{Group: g}) })
-			if u.Group != "" && withhold(Access{Group: u.Group}) {
-				u.Group = ""
-			}
-			r.User = &u
+		if !d.needsAccount(r.User, parts) && withhold(Access{}) {
+			continue // the whole account is left out
 		}
+		u := *r.User
+		u.SSHKeys = slices.DeleteFunc(slices.Clone(u.SSHKeys), func(line string) bool {
+			return withhold(Access{Key: keyIdentity(line)})
+		})
+		u.Groups = slices.DeleteFunc(slices.Clone(u.Groups), func(g string) bool { return withhold(Access{Group: g}) })
+		if u.Group != "" && withhold(Access{Group: u.Group}) {
+			u.Group = ""
+		}
+		r.User = &u
 		out.Resources = append(out.Resources, r)
 	}
 	if len(withheld) == 0 {
@@ -149,11 +160,15 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 	return &out, withheld
 }
 
-// needsAccount reports whether a workload of the given parts may run as u, or u owns a path.
-func (d *Declaration) needsAccount(u *User, of []*Contents) bool {
-	hasWorkload := slices.ContainsFunc(of, func(c *Contents) bool { return c.Has((*Resource).IsWorkload) })
-	return u.System || len(u.SSHKeys) == 0 && hasWorkload || slices.ContainsFunc(d.Resources, func(r Resource) bool {
-		return r.File != nil && r.File.Owner == u.Name || r.Directory != nil && r.Directory.Owner == u.Name ||
-			r.Archive != nil && r.Archive.Owner == u.Name
+// needsAccount reports whether other resources may depend on the account u, because a program may
+// run as u or a declared path belongs to u. parts are the parts that declare u.
+func (d *Declaration) needsAccount(u *User, parts []*Contents) bool {
+	hasWorkload := slices.ContainsFunc(parts, func(c *Contents) bool { return c.Has((*Resource).IsWorkload) })
+	mayRunProgram := u.System || (len(u.SSHKeys) == 0 && hasWorkload)
+	return mayRunProgram || slices.ContainsFunc(d.Resources, func(r Resource) bool {
+		ownsFile := r.File != nil && r.File.Owner == u.Name
+		ownsDirectory := r.Directory != nil && r.Directory.Owner == u.Name
+		ownsArchive := r.Archive != nil && r.Archive.Owner == u.Name
+		return ownsFile || ownsDirectory || ownsArchive
 	})
 }

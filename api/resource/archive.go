@@ -53,7 +53,8 @@ func (a *Archive) eachText(visit visitFunc) {
 func (a *Archive) validate(_ scope, report reportFunc) {
 	checkPath(a.Path, report)
 	if slices.Contains(systemDirectories, a.Path) {
-		report("path", "an archive replaces its whole directory, so it cannot be %s; use a directory of its own, such as /opt/NAME, and declare symlinks to its files", a.Path)
+		report("path", "an archive replaces its whole directory, so it cannot be %s; "+
+			"use a directory of its own, such as /opt/NAME, and declare symlinks to its files", a.Path)
 	}
 	checkAccess("", a.Owner, a.Group, report)
 	checkDownload(a.URL, a.SHA256, report)
@@ -65,6 +66,7 @@ func (a *Archive) validate(_ scope, report reportFunc) {
 // desiredState omits the URL, so that a change of mirror downloads nothing.
 func (a *Archive) desiredState(map[string]string) (State, error) {
 	s := pathState(KindArchive, "", a.Owner, a.Group, ChecksumHash(a.SHA256))
-	s[FieldStripComponents], s[FieldFiles] = strconv.Itoa(a.StripComponents), FilesIntact
+	s[FieldStripComponents] = strconv.Itoa(a.StripComponents)
+	s[FieldFiles] = FilesIntact
 	return s, nil
 }

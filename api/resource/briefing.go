@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -33,8 +34,15 @@ type BriefingLine struct {
 
 // Briefing summarizes the apply report r. A changed resource counts as ok.
 func (r Report) Briefing() Briefing {
-	b := Briefing{Generation: r.Generation, Trigger: r.Trigger, Finished: r.Finished, Version: r.Version, Outcome: briefingOutcome(r.Outcome), Lines: []BriefingLine{},
-		Sum: map[Outcome]int{OutcomeOK: 0, OutcomeKept: 0, OutcomeUnknown: 0, OutcomeFailed: 0}}
+	b := Briefing{
+		Generation: r.Generation,
+		Trigger:    r.Trigger,
+		Finished:   r.Finished,
+		Version:    r.Version,
+		Outcome:    briefingOutcome(r.Outcome),
+		Sum:        map[Outcome]int{OutcomeOK: 0, OutcomeKept: 0, OutcomeUnknown: 0, OutcomeFailed: 0},
+		Lines:      []BriefingLine{},
+	}
 	for _, l := range r.Lines {
 		line := BriefingLine{Ref: l.Ref, Outcome: briefingOutcome(l.Outcome), Action: l.Action, Reason: l.Reason}
 		if line.Outcome == OutcomeKept {
@@ -52,11 +60,7 @@ func (b Briefing) Text() string {
 	for _, l := range b.Lines {
 		t.WriteString(lineText(l.Outcome, l.Ref, l.Action, l.Reason))
 		for _, d := range l.Differences {
-			is := d.Is
-			if is == "" {
-				is = "-"
-			}
-			fmt.Fprintf(t, "           %s %s → %s\n", d.Field, is, d.Want)
+			fmt.Fprintf(t, "           %s %s → %s\n", d.Field, cmp.Or(d.Is, "-"), d.Want)
 		}
 	}
 	return t.String() + b.summaryLine()
@@ -78,45 +82,49 @@ const maxNoteLines = 10
 // are not ok, but omits reasons and differences, which may concern files that the user
 // cannot read.
 func (b Briefing) LoginNote() string {
-	t, named := "This machine is managed by muster-host; "+b.summaryLine(), 0
+	note := "This machine is managed by muster-host; " + b.summaryLine()
+	notOK := 0
 	for _, l := range b.Lines {
 		if l.Outcome == OutcomeOK {
 			continue
 		}
-		if named++; named <= maxNoteLines {
-			t += lineText(l.Outcome, l.Ref, "", "")
+		notOK++
+		if notOK <= maxNoteLines {
+			note += lineText(l.Outcome, l.Ref, "", "")
 		}
 	}
-	if named > maxNoteLines {
-		t += fmt.Sprintf("and %d more\n", named-maxNoteLines)
+	if notOK > maxNoteLines {
+		note += fmt.Sprintf("and %d more\n", notOK-maxNoteLines)
 	}
-	if named > 0 {
-		t += "Run `muster-host briefing` as root for details.\n"
+	if notOK > 0 {
+		note += "Run `muster-host briefing` as root for details.\n"
 	}
-	return t
+	return note
 }
 
 // maxSummaryLines is the number of resources that a log line lists.
 const maxSummaryLines = 5
 
-// Summary returns a one-line summary for the log, or "" if nothing changed or failed.
+// Summary returns a one-line summary for the log, or "" if every resource is ok or kept.
 func (r Report) Summary() string {
-	sum, words := r.CountOutcomes(), []string{}
+	sum := r.CountOutcomes()
+	var counts []string
 	for _, o := range []Outcome{OutcomeChanged, OutcomeFailed, OutcomeUnknown} {
 		if sum[o] > 0 {
-			words = append(words, fmt.Sprintf("%d %s", sum[o], o))
+			counts = append(counts, fmt.Sprintf("%d %s", sum[o], o))
 		}
 	}
-	if len(words) == 0 {
+	if len(counts) == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("applied generation %d (%s): %s of %d", r.Generation, r.Trigger, strings.Join(words, ", "), len(r.Lines))
-	named := 0
+	text := fmt.Sprintf("applied generation %d (%s): %s of %d", r.Generation, r.Trigger, strings.Join(counts, ", "), len(r.Lines))
+	listed := 0
 	for _, l := range r.Lines {
 		if l.Outcome == OutcomeOK || l.Outcome == OutcomeKept {
 			continue
 		}
-		if named++; named > maxSummaryLines {
+		listed++
+		if listed > maxSummaryLines {
 			return text + "; and more, see muster-host briefing"
 		}
 		text += "; " + strings.Join(strings.Fields(l.Text()), " ")
@@ -138,9 +146,10 @@ func lineText(o Outcome, ref Ref, action, reason string) string {
 	return text + "\n"
 }
 
+// briefingOutcome maps an outcome to one of the four that a Briefing uses.
 func briefingOutcome(o Outcome) Outcome {
-	if o = Worst(o); o == OutcomeChanged {
+	if o == OutcomeChanged {
 		return OutcomeOK
 	}
-	return o
+	return Worst(o) // turns an unrecognized outcome into OutcomeUnknown
 }

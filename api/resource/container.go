@@ -14,7 +14,7 @@ import (
 // KindContainer is the kind of a Container.
 const KindContainer Kind = "container"
 
-// StoreMount is the Store type of a writable mount. Its name is the source.
+// StoreMount is the Store.Type of a container's writable mount. The Store.Name is the mount's source.
 const StoreMount = "mount"
 
 var restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped"}
@@ -31,8 +31,8 @@ type Container struct {
 	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
 	User        string            `json:"user,omitempty"`    // USER or USER:GROUP inside the container; default: the image's
 	PID         string            `json:"pid,omitempty"`     // "host" shares the machine's process namespace
-	// Registry holds the credentials for pulling Image. The default is those that
-	// docker login or podman login saved for root.
+	// Registry holds the credentials for pulling Image. By default the agent uses the credentials
+	// that docker login or podman login saved for root.
 	Registry  *RegistryLogin `json:"registry,omitempty"`
 	RestartOn []Ref          `json:"restart_on,omitempty"`
 }
@@ -41,7 +41,7 @@ type Container struct {
 type RegistryLogin struct {
 	Username string `json:"username"`
 	// PasswordFile is the path of a file on the machine, usually a declared secret file.
-	// It is read at each pull, and a final newline is ignored.
+	// The agent reads the file at each pull, and ignores a final newline.
 	PasswordFile string `json:"password_file"`
 }
 
@@ -77,8 +77,11 @@ func (c *Container) triggers() (restart, reload []Ref) { return c.RestartOn, nil
 
 func (c *Container) cloneInto(r *Resource) {
 	clone := *c
-	clone.Command, clone.Mounts, clone.Ports = slices.Clone(c.Command), slices.Clone(c.Mounts), slices.Clone(c.Ports)
-	clone.Environment, clone.Registry = maps.Clone(c.Environment), clonePointer(c.Registry)
+	clone.Command = slices.Clone(c.Command)
+	clone.Environment = maps.Clone(c.Environment)
+	clone.Mounts = slices.Clone(c.Mounts)
+	clone.Ports = slices.Clone(c.Ports)
+	clone.Registry = clonePointer(c.Registry)
 	clone.RestartOn = slices.Clone(c.RestartOn)
 	r.Container = &clone
 }
@@ -125,24 +128,29 @@ func (c *Container) desiredState(map[string]string) (State, error) { return c.St
 // compare equal: unordered lists are sorted and names are normalized. The environment
 // may hold secrets and appears as a hash.
 func (c *Container) State(running bool) State {
-	restart, network := c.Restart, c.Network
-	if restart == "" {
-		restart = "always"
-	}
+	network := c.Network
 	if network == "default" || network == "bridge" {
 		network = "" // the default network of both Docker and Podman
 	}
 	mounts := slices.SortedFunc(slices.Values(c.Mounts), func(a, b Mount) int { return strings.Compare(a.Target, b.Target) })
 	for i := range mounts {
-		mounts[i].Disposable = false // the runtime does not know it
+		mounts[i].Disposable = false // only the planner uses this flag, so the runtime never reports it
 	}
 	return State{
-		FieldImage: imageName(c.Image), FieldCommand: formatList(c.Command), FieldEnvironment: environmentHash(c.Environment),
-		FieldMounts: formatList(mounts), FieldPorts: formatList(c.sortedPorts()), FieldNetwork: network,
-		FieldRestart: restart, FieldUser: c.User, FieldPID: c.PID, FieldRunning: YesNo(running),
+		FieldImage:       imageName(c.Image),
+		FieldCommand:     formatList(c.Command),
+		FieldEnvironment: environmentHash(c.Environment),
+		FieldMounts:      formatList(mounts),
+		FieldPorts:       formatList(c.sortedPorts()),
+		FieldNetwork:     network,
+		FieldRestart:     cmp.Or(c.Restart, "always"),
+		FieldUser:        c.User,
+		FieldPID:         c.PID,
+		FieldRunning:     YesNo(running),
 	}
 }
 
+// sortedPorts returns a sorted copy of the ports, with protocols and addresses in canonical form.
 func (c *Container) sortedPorts() []Port {
 	all := slices.Clone(c.Ports)
 	for i := range all {
@@ -150,7 +158,7 @@ func (c *Container) sortedPorts() []Port {
 			all[i].Protocol = "tcp"
 		}
 		if a, err := netip.ParseAddr(all[i].Address); a == netip.IPv4Unspecified() {
-			all[i].Address = "" // runtimes report the default in either way
+			all[i].Address = "" // runtimes report the default address as either "" or 0.0.0.0
 		} else if err == nil {
 			all[i].Address = a.String()
 		}
@@ -180,7 +188,7 @@ func (c *Container) validate(_ scope, report reportFunc) {
 		}
 	}
 	for i, p := range c.Ports {
-		if p.Host < 1 || p.Host > 65535 || p.Container < 1 || p.Container > 65535 {
+		if !isPort(p.Host) || !isPort(p.Container) {
 			report(fmt.Sprintf("ports[%d]", i), "host and container must be from 1 to 65535")
 		}
 		if !slices.Contains([]string{"", "tcp", "udp", "sctp"}, p.Protocol) {
@@ -204,6 +212,8 @@ func (c *Container) validate(_ scope, report reportFunc) {
 	}
 }
 
+func isPort(n int) bool { return 1 <= n && n <= 65535 }
+
 func isSpaceOrControl(r rune) bool { return r <= ' ' || r == 0x7f }
 
 func isCleanAbsolute(p string) bool {
@@ -213,13 +223,14 @@ func isCleanAbsolute(p string) bool {
 // imageName normalizes an image name: it drops the Docker Hub prefix, which runtimes
 // add in different ways, and adds the default tag.
 func imageName(name string) string {
-	for _, where := range []string{"docker.io/library/", "index.docker.io/library/", "docker.io/", "index.docker.io/"} {
-		if rest, is := strings.CutPrefix(name, where); is && rest != "" {
+	for _, prefix := range []string{"docker.io/library/", "index.docker.io/library/", "docker.io/", "index.docker.io/"} {
+		if rest, found := strings.CutPrefix(name, prefix); found && rest != "" {
 			name = rest
 			break
 		}
 	}
-	if last := name[strings.LastIndexByte(name, '/')+1:]; !strings.ContainsAny(last, ":@") {
+	lastElement := name[strings.LastIndexByte(name, '/')+1:]
+	if !strings.ContainsAny(lastElement, ":@") { // there is neither a tag nor a digest
 		name += ":latest"
 	}
 	return name
@@ -234,7 +245,7 @@ func environmentHash(env map[string]string) string {
 	return Hash(string(b))
 }
 
-// formatList returns all as JSON, or "" if it is empty.
+// formatList returns a list as JSON, or "" if the list is empty.
 func formatList[T any](all []T) string {
 	if len(all) == 0 {
 		return ""

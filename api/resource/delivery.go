@@ -6,8 +6,8 @@ import (
 	"reflect"
 )
 
-// ValidateForDelivery validates d as an agent would on delivery. It returns the first error and
-// the number of others.
+// ValidateForDelivery validates d as an agent would on delivery, including its size. If there are
+// several errors, the result describes the first and counts the others.
 func (d *Declaration) ValidateForDelivery() error { return d.validateForDelivery(MaxBytes) }
 
 func (d *Declaration) validateForDelivery(limit int) error {
@@ -30,16 +30,20 @@ func (d *Declaration) checkSize(limit int) error {
 	if maxEncodedSize(reflect.ValueOf(d)) < limit {
 		return nil
 	}
-	if text, err := json.Marshal(d); err != nil || len(text) <= limit {
+	text, err := json.Marshal(d)
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("declaration is larger than %d MiB", limit>>20)
+	if len(text) > limit {
+		return fmt.Errorf("declaration is larger than %d MiB", limit>>20)
+	}
+	return nil
 }
 
 // maxEncodedSize returns an upper bound on the size of v in JSON.
 func maxEncodedSize(v reflect.Value) int {
 	const escaped = 6 // worst-case JSON bytes per input byte
-	n := 48           // a field's name, a number, and punctuation
+	n := 48           // room for a field's name, a number, and punctuation
 	switch v.Kind() {
 	case reflect.String:
 		n += escaped * v.Len()

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Digests returns a hash of each resource, by Ref, and of each value, by value:NAME, and a key
-// evacuation:NAME for each placement that is evacuating. Secrets can be guessed from these hashes,
-// so treat them as secrets.
+// Digests returns hashes by which two declarations can be compared. The keys are the Ref of each
+// resource, "value:NAME" for each value, and "evacuation:NAME" for each placement that is
+// evacuating. The hashes allow testing guesses of secrets, so treat them as secrets.
 func (d Declaration) Digests() map[string]string {
 	all := make(map[string]string, len(d.Resources)+len(d.Values))
 	for i := range d.Resources {
@@ -20,9 +20,11 @@ func (d Declaration) Digests() map[string]string {
 		}
 		all[string(d.Resources[i].Ref())] = digest
 	}
+	// Evacuations are included so that a comparison finds one that a restored database no longer
+	// knows about. Nothing would ever cancel it otherwise.
 	for _, c := range d.Commands {
 		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskEvacuate }) {
-			all["evacuation:"+c.Name] = Hash(c.ID) // an evacuation that the database has lost would never be undone
+			all["evacuation:"+c.Name] = Hash(c.ID)
 		}
 	}
 	for name, value := range d.Values {
@@ -45,8 +47,8 @@ func RunningWorkloads(digests map[string]string) (refs []Ref) {
 	return refs
 }
 
-// CompareDigests returns the sorted keys that going from one result of Digests to another
-// removes, changes and adds.
+// CompareDigests compares two results of Digests. It returns the keys that only from has, the keys
+// whose hashes differ, and the keys that only to has. Each list is sorted.
 func CompareDigests(from, to map[string]string) (remove, change, add []string) {
 	for _, key := range slices.Sorted(maps.Keys(from)) {
 		if digest, kept := to[key]; !kept {

@@ -5,7 +5,8 @@ import "cmp"
 // KindDirectory is the kind of a Directory.
 const KindDirectory Kind = "directory"
 
-// A Directory is a directory. Its contents are not managed.
+// A Directory declares that a directory exists, with a mode and an owner. The agent does not manage
+// the directory's contents.
 type Directory struct {
 	Path  string `json:"path"`
 	Mode  string `json:"mode,omitempty"` // octal; default "0755"

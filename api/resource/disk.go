@@ -8,11 +8,11 @@ import (
 // KindDisk is the kind of a DataDisk.
 const KindDisk Kind = "disk"
 
-// StoreDisk is the Store type of a DataDisk. Its name is the ID.
+// StoreDisk is the Store.Type of a DataDisk. The Store.Name is the disk's ID.
 const StoreDisk = "disk"
 
-// BlueStore is the Filesystem of a disk that a Ceph OSD uses directly. The agent only labels it
-// with its ID, and provides the device as the file "block" in Path.
+// BlueStore is the Filesystem of a disk that a Ceph OSD uses directly. The agent only labels such a
+// disk with its ID, and provides the device as the file "block" in Path.
 const BlueStore = "bluestore"
 
 var filesystems = []string{"xfs", "ext4", "btrfs", BlueStore}
@@ -28,14 +28,14 @@ type DataDisk struct {
 	// Encrypted puts the file system in a LUKS2 volume whose key comes from the node's trust
 	// quorum. It cannot be changed once the disk is formatted.
 	Encrypted bool `json:"encrypted,omitempty"`
-	// Disposable is as in Mount.
+	// Disposable tells the planner that a module can do without the disk's contents.
 	Disposable bool `json:"disposable,omitempty"`
 }
 
 func (*DataDisk) traits() traits {
 	return traits{
 		kind: KindDisk, class: classMount, keyField: "path",
-		// The file system ID proves ownership.
+		// The file system's ID proves that the disk is muster's, so it is unmounted whatever its origin.
 		removal:       removals{created: RemovalUnmount, adopted: RemovalUnmount, found: RemovalUnmount},
 		whyNotAdopted: "disks cannot be adopted; a disk is recognized by its file system ID",
 	}
@@ -71,8 +71,11 @@ func (k *DataDisk) validate(_ scope, report reportFunc) {
 	}
 }
 
+// checkIdentity validates the identity of a disk, such as "serial S3Z9NB0K".
 func checkIdentity(identity, field string, report reportFunc) {
-	if kind, which, _ := strings.Cut(identity, " "); kind != "wwn" && kind != "serial" || which == "" || len(identity) > 300 {
+	kind, value, _ := strings.Cut(identity, " ")
+	isKnownKind := kind == "wwn" || kind == "serial"
+	if !isKnownKind || value == "" || len(identity) > 300 {
 		report(field, "%q must be \"wwn …\" or \"serial …\", as shown by muster machine inventory", identity)
 	}
 }

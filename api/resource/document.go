@@ -27,10 +27,11 @@ type FieldError struct {
 	// Line is counted from 1. It is 0 if it is not known.
 	Line int
 
-	meant string // the path of the valid field that was suggested for an unknown one
+	suggestedField string // for an unknown field, the path of the valid field that Message suggests
 }
 
-// Error returns the field and the message. Without a line, it also names the resource.
+// Error returns the field and the message. If the line is unknown, the result also names the
+// resource, as in "resources[2] (file:/etc/motd): file.mode: ...".
 func (e FieldError) Error() string {
 	switch {
 	case e.Field == "":
@@ -52,7 +53,7 @@ func (e FieldError) Position(source string) string {
 
 // A DocumentError lists up to MaxErrors errors of a document, in the order of their lines.
 type DocumentError struct {
-	Source string
+	Source string // names the document, usually by its file name
 	Errors []FieldError
 }
 
@@ -68,8 +69,9 @@ func (e *DocumentError) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Locate finds the lines of errs in text, which is one YAML or JSON document. It reads text again,
-// so that a valid document costs nothing. Text of a single line gets no line numbers.
+// Locate returns errs with their line numbers in text, which is one YAML or JSON document named
+// source. It parses text a second time, so that decoding a valid document need not track lines.
+// The errors get no line numbers if text is a single line.
 func Locate(source string, text []byte, errs []FieldError) *DocumentError {
 	var root *yaml.Node
 	if len(text) <= MaxBytes && bytes.Contains(bytes.TrimSpace(text), []byte("\n")) {
@@ -83,7 +85,8 @@ func Locate(source string, text []byte, errs []FieldError) *DocumentError {
 	return &DocumentError{source, LocateInNode(root, errs)}
 }
 
-// LocateInNode is like Locate, for a document that has been read. root may be nil.
+// LocateInNode is like Locate, for a document that has already been parsed. It returns at most
+// MaxErrors errors, sorted by line. If root is nil, it adds no line numbers.
 func LocateInNode(root *yaml.Node, errs []FieldError) []FieldError {
 	errs = slices.Clone(errs[:min(len(errs), MaxErrors)])
 	for i, e := range errs {
@@ -102,15 +105,18 @@ func lineOf(n *yaml.Node, path string) int {
 		var next *yaml.Node
 		switch n.Kind {
 		case yaml.SequenceNode:
-			digits, rest, _ := strings.Cut(strings.TrimPrefix(path, "["), "]")
-			if i, err := strconv.Atoi(digits); err == nil && i >= 0 && i < len(n.Content) {
-				next, line, path = n.Content[i], n.Content[i].Line, rest
+			index, rest, _ := strings.Cut(strings.TrimPrefix(path, "["), "]")
+			if i, err := strconv.Atoi(index); err == nil && i >= 0 && i < len(n.Content) {
+				next = n.Content[i]
+				line, path = next.Line, rest
 			}
 		case yaml.MappingNode:
-			for i := 0; i < len(n.Content) && next == nil; i += 2 {
+			for i := 0; i < len(n.Content); i += 2 { // the content alternates between keys and values
 				// Keys such as label names may contain dots, so the path cannot be split first.
-				if key := n.Content[i].Value; isWithin(path, key) {
-					next, line, path = n.Content[i+1], n.Content[i].Line, path[len(key):]
+				if key := n.Content[i]; isWithin(path, key.Value) {
+					next = n.Content[i+1]
+					line, path = key.Line, path[len(key.Value):]
+					break
 				}
 			}
 		}
@@ -122,17 +128,21 @@ func lineOf(n *yaml.Node, path string) int {
 	return line
 }
 
-// isWithin reports whether field is parent, or is below it.
+// isWithin reports whether the path field equals the path parent, or leads to something inside it.
 func isWithin(field, parent string) bool {
 	rest, found := strings.CutPrefix(field, parent)
-	return found && (rest == "" || rest[0] == '.' || rest[0] == '[')
+	if !found {
+		return false
+	}
+	return rest == "" || rest[0] == '.' || rest[0] == '['
 }
 
 var yamlErrorLine = regexp.MustCompile(`(?s)line (\d+): (.*)`)
 
-// ReadError describes an error from reading YAML or JSON, such as that of ToJSON.
+// ReadError converts an error from reading YAML or JSON, such as one from ToJSON, to a FieldError.
+// It takes the line number from the YAML parser's message, if that has one.
 func ReadError(err error) FieldError {
-	if e, is := errors.AsType[*strictjson.Error](err); is {
+	if e, ok := errors.AsType[*strictjson.Error](err); ok {
 		return describeFlaw(e)
 	}
 	if m := yamlErrorLine.FindStringSubmatch(err.Error()); m != nil {
@@ -142,8 +152,9 @@ func ReadError(err error) FieldError {
 	return FieldError{Message: strings.TrimPrefix(err.Error(), "yaml: ")}
 }
 
-// Decode stores as much of a JSON text as fits in what into points to, and returns what did not
-// fit. If the text is not well-formed, complete is false and that is the only error.
+// Decode decodes a JSON text into the value that into points to. It continues after unknown fields
+// and values of the wrong type, and returns an error for each, up to MaxErrors. If the text is not
+// well-formed JSON, complete is false and errs holds only the syntax error.
 func Decode(text []byte, into any) (errs []FieldError, complete bool) {
 	in := strictjson.NewReader(text, strictjson.Options{})
 	flaws := in.Decode(into)
@@ -153,9 +164,13 @@ func Decode(text []byte, into any) (errs []FieldError, complete bool) {
 	return appendFlaws(nil, "", "", flaws), true
 }
 
-// appendFlaws adds the flaws of the value at parent, until there are MaxErrors.
+// appendFlaws appends the decoder's errors to errs, until errs has MaxErrors. parent is the path of
+// the decoded value, and ref identifies its resource. Both may be empty.
 func appendFlaws(errs []FieldError, parent string, ref Ref, flaws strictjson.Errors) []FieldError {
-	for _, flaw := range flaws[:min(len(flaws), max(MaxErrors-len(errs), 0))] {
+	for _, flaw := range flaws {
+		if len(errs) >= MaxErrors {
+			break
+		}
 		flaw.Field = strictjson.Join(parent, flaw.Field)
 		e := describeFlaw(flaw)
 		e.Ref = ref
@@ -164,15 +179,16 @@ func appendFlaws(errs []FieldError, parent string, ref Ref, flaws strictjson.Err
 	return errs
 }
 
+// describeFlaw converts a decoder's error to a FieldError, with a hint at the valid fields if possible.
 func describeFlaw(flaw *strictjson.Error) FieldError {
 	e := FieldError{Field: flaw.Field, Message: flaw.Message, Line: flaw.Line}
-	if why := whyUnsupported(flaw); why != "" {
-		e.Message = why
+	if reason := unsupportedReason(flaw); reason != "" {
+		e.Message = reason
 		return e
 	}
 	switch flaw.Flaw {
 	case strictjson.Syntax:
-		e.Field = "" // where the reader stopped, which need not be the cause
+		e.Field = "" // the field is only where the reader stopped, and need not be the cause
 	case strictjson.WrongType:
 		if len(flaw.Valid) > 0 {
 			e.Message += "; valid fields are " + strings.Join(flaw.Valid, ", ")
@@ -181,13 +197,13 @@ func describeFlaw(flaw *strictjson.Error) FieldError {
 		known := slices.Concat(flaw.Valid, strings.Fields(unsupportedKeys[flaw.In]))
 		if name := nearestField(flaw.Name, known); name != "" {
 			e.Message = fmt.Sprintf("unknown field; did you mean %q?", name)
-			e.meant = strings.TrimSuffix(flaw.Field, flaw.Name) + name
+			e.suggestedField = strings.TrimSuffix(flaw.Field, flaw.Name) + name
 		}
 	}
 	return e
 }
 
-// foreignFields maps the names in Compose, Kubernetes and Ansible to those in muster.
+// foreignFields maps field names from Compose, Kubernetes and Ansible to their equivalents in muster.
 var foreignFields = map[string]string{
 	"args": "command", "cmd": "command", "entrypoint": "command", "env": "environment", "volumes": "mounts",
 	"volumemounts": "mounts", "container_name": "name", "depends_on": "after", "healthcheck": "health",
@@ -212,16 +228,18 @@ func nearestField(name string, valid []string) string {
 	return ""
 }
 
-// Combine returns the errors from decoding a document, followed by those from validating what was
-// decoded. It leaves out the latter if they may only be a consequence, as "image is required" is of
-// a misspelled "imgae".
+// Combine returns the errors from decoding a document, followed by the errors from validating the
+// decoded value. It leaves out a validation error that a decoding error may have caused. For
+// example, a misspelled "imgae" also causes an error about the missing "image".
 func Combine(decoding, validation []FieldError) []FieldError {
 	all := slices.Clip(decoding)
 	for _, v := range validation {
-		causes := func(d FieldError) bool {
-			return isWithin(d.Field, v.Field) || isWithin(v.Field, d.Field) || d.meant != "" && isWithin(v.Field, d.meant)
+		mayBeCause := func(d FieldError) bool {
+			fieldsOverlap := isWithin(d.Field, v.Field) || isWithin(v.Field, d.Field)
+			isMisspelling := d.suggestedField != "" && isWithin(v.Field, d.suggestedField)
+			return fieldsOverlap || isMisspelling
 		}
-		if len(all) < MaxErrors && !slices.ContainsFunc(decoding, causes) {
+		if len(all) < MaxErrors && !slices.ContainsFunc(decoding, mayBeCause) {
 			all = append(all, v)
 		}
 	}

@@ -10,13 +10,13 @@ func ChecksumHash(checksum string) string { return "sha256:" + strings.ToLower(c
 
 const maxURLBytes = 8 << 10
 
-// checkDownload never quotes the URL, which may contain credentials.
+// checkDownload validates the URL and the SHA-256 checksum of a download. Its errors never quote
+// the URL, which may contain credentials.
 func checkDownload(address, checksum string, report reportFunc) {
-	u, err := url.Parse(address)
 	switch {
 	case address == "":
 		report("url", "is required")
-	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+	case !isHTTPURL(address):
 		report("url", "must be an http or https URL, with any special characters in a password percent-encoded")
 	case len(address) > maxURLBytes:
 		report("url", "is longer than %d bytes", maxURLBytes)
@@ -27,6 +27,15 @@ func checkDownload(address, checksum string, report reportFunc) {
 	case !isHash(ChecksumHash(checksum)):
 		report("sha256", "%q must be 64 hexadecimal digits", checksum)
 	}
+}
+
+// isHTTPURL reports whether address is an http or https URL with a host.
+func isHTTPURL(address string) bool {
+	u, err := url.Parse(address)
+	if err != nil {
+		return false
+	}
+	return (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != ""
 }
 
 // DownloadURL returns the URL of a downloaded file or an archive, or "".
@@ -54,7 +63,8 @@ func PublicURL(address string) string {
 	return address
 }
 
-// visitSecretURL visits a URL if it may hold credentials.
+// visitSecretURL calls visit for a URL that has a user name, password, query or fragment, because
+// those may hold credentials.
 func visitSecretURL(visit visitFunc, address *string) {
 	if PublicURL(*address) != *address {
 		visit(urlField, address)
@@ -64,9 +74,11 @@ func visitSecretURL(visit visitFunc, address *string) {
 // HasURLUser reports whether one of r's URLs contains a user name or password.
 func (r *Resource) HasURLUser() (found bool) {
 	r.mapSecrets(func(field, text string) string {
-		if field == urlField {
-			u, err := url.Parse(text)
-			found = found || err == nil && u.User != nil
+		if field != urlField {
+			return text
+		}
+		if u, err := url.Parse(text); err == nil && u.User != nil {
+			found = true
 		}
 		return text
 	})

@@ -25,7 +25,7 @@ type File struct {
 	URL    string `json:"url,omitempty"`
 	SHA256 string `json:"sha256,omitempty"`
 	// Source is a file to copy, relative to the declaration. Only local declarations,
-	// bundles and module directories can use it.
+	// setup bundles and module directories can use it.
 	Source string `json:"source,omitempty"`
 	// TemplateSource is a file that holds the template. Only module directories can use it.
 	TemplateSource string `json:"template_source,omitempty"`
@@ -89,8 +89,12 @@ func (f *File) validate(in scope, report reportFunc) {
 	checkPath(f.Path, report)
 	checkAccess(f.Mode, f.Owner, f.Group, report)
 	f.checkContent(report)
-	if len(f.Validate) > 0 && (f.Validate[0] == "" || !slices.ContainsFunc(f.Validate[1:], func(arg string) bool { return strings.Contains(arg, "%s") })) {
-		report("validate", "%s", `must be a program and its arguments, as a list, with "%s" for the file to check`)
+	if len(f.Validate) > 0 {
+		program, args := f.Validate[0], f.Validate[1:]
+		namesFile := slices.ContainsFunc(args, func(arg string) bool { return strings.Contains(arg, "%s") })
+		if program == "" || !namesFile {
+			report("validate", "%s", `must be a program and its arguments, as a list, with "%s" for the file to check`)
+		}
 	}
 	if err := checkTemplate(f.Template, in.values); err != nil {
 		report("template", "%v", err)
@@ -98,24 +102,34 @@ func (f *File) validate(in scope, report reportFunc) {
 	if !f.Secret && len(secretsIn(f.Template, in.values)) > 0 {
 		report("secret", "the template uses a secret; set \"secret\": true")
 	}
-	if !f.Secret && usesGrant(f.Template) {
+	if !f.Secret && f.UsesGrant("") {
 		report("secret", "the template uses a database credential (grant); set \"secret\": true")
 	}
 }
 
+// checkContent verifies that f gets its content from at most one field, and validates that field.
 func (f *File) checkContent(report reportFunc) {
-	first := ""
-	for _, source := range [][2]string{{"content", f.Content}, {"content_base64", f.ContentBase64}, {"template", f.Template}, {"source", f.Source}, {"url", f.URL}} {
-		switch field := source[0]; {
-		case source[1] == "":
-		case first == "":
-			first = field
+	firstSet := ""
+	for _, source := range []struct{ field, text string }{
+		{"content", f.Content},
+		{"content_base64", f.ContentBase64},
+		{"template", f.Template},
+		{"source", f.Source},
+		{"url", f.URL},
+	} {
+		switch {
+		case source.text == "":
+		case firstSet == "":
+			firstSet = source.field
 		default:
-			report(field, "%s and %s are mutually exclusive", first, field)
+			report(source.field, "%s and %s are mutually exclusive", firstSet, source.field)
 		}
 	}
-	if f.Source != "" && (path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, "..")) {
-		report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
+	if f.Source != "" {
+		isCleanRelative := !path.IsAbs(f.Source) && path.Clean(f.Source) == f.Source
+		if !isCleanRelative || f.Source == "." || strings.HasPrefix(f.Source, "..") {
+			report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
+		}
 	}
 	if f.TemplateSource != "" {
 		report("template_source", "works only in a module's directory; use template")
@@ -123,8 +137,9 @@ func (f *File) checkContent(report reportFunc) {
 	if f.URL != "" || f.SHA256 != "" {
 		checkDownload(f.URL, f.SHA256, report)
 	}
-	// A redacted declaration has a hash here, which CheckNotRedacted explains.
-	if _, err := decodeBase64(f.ContentBase64); err != nil && !(f.Secret && isHash(f.ContentBase64)) {
+	// Redaction replaces secret content with a hash, for which CheckNotRedacted has a better error.
+	isRedacted := f.Secret && isHash(f.ContentBase64)
+	if _, err := decodeBase64(f.ContentBase64); err != nil && !isRedacted {
 		report("content_base64", "%v", err)
 	}
 }

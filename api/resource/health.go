@@ -17,12 +17,13 @@ type Check struct {
 }
 
 // A Workload lists the services and containers that one placement keeps running. If the
-// placement has no Check, their state is its health.
+// placement has no Check, their state decides whether the placement is healthy.
 type Workload struct {
 	ID        string `json:"id"` // placement ID
 	Resources []Ref  `json:"resources"`
-	// Restart is the generation in which an operator's restart was last ordered. The agent restarts each
-	// resource once for it, except those that another placement needs too.
+	// Restart is the generation in which an operator's request to restart the placement was last
+	// declared. When it increases, the agent restarts each of Resources once, except for the
+	// resources that another placement also keeps running.
 	Restart int64 `json:"restart,omitempty"`
 }
 
@@ -49,33 +50,43 @@ func (d *Declaration) WorkloadOf(placementID string) []Ref {
 
 // KeepsRunning reports whether r is a workload that is declared as running.
 func (r *Resource) KeepsRunning() bool {
-	return !r.Stopped && (r.Container != nil || r.VM != nil || r.Service != nil && orTrue(r.Service.Running))
+	if r.Stopped {
+		return false
+	}
+	isRunningService := r.Service != nil && orTrue(r.Service.Running)
+	return isRunningService || r.Container != nil || r.VM != nil
 }
 
 // MaxChecks is the maximum number of health checks in a declaration.
 const MaxChecks = 1000
 
-func (d *Declaration) checkHealthChecks(report reportFunc) {
+// isPlacementID reports whether id has a valid length for the ID of a placement.
+func isPlacementID(id string) bool { return id != "" && len(id) <= 64 }
+
+// checkPlacementEntries validates the lists of d that have an entry for each placement: Checks,
+// Workloads, Commands and ClockChecks.
+func (d *Declaration) checkPlacementEntries(report reportFunc) {
 	if len(d.Checks) > MaxChecks {
 		report("checks", "more than %d entries", MaxChecks)
 	}
 	seen := map[string]bool{}
 	for i, c := range d.Checks {
-		in := func(field, format string, args ...any) {
+		reportInCheck := func(field, format string, args ...any) {
 			report(fmt.Sprintf("checks[%d].%s", i, field), format, args...)
 		}
 		switch {
-		case c.ID == "" || len(c.ID) > 64:
-			in("id", "must be a placement ID of at most 64 bytes")
+		case !isPlacementID(c.ID):
+			reportInCheck("id", "must be a placement ID of at most 64 bytes")
 		case seen[c.ID]:
-			in("id", "is a duplicate")
+			reportInCheck("id", "is a duplicate")
 		}
 		seen[c.ID] = true
-		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
+		ValidateProbe(c.Port, c.Path, c.CaughtUp, reportInCheck)
 	}
 	d.checkWorkloads(report)
 	d.checkCommands(report)
-	if len(d.ClockChecks) > MaxChecks || slices.ContainsFunc(d.ClockChecks, func(id string) bool { return id == "" || len(id) > 64 }) {
+	hasInvalidID := slices.ContainsFunc(d.ClockChecks, func(id string) bool { return !isPlacementID(id) })
+	if len(d.ClockChecks) > MaxChecks || hasInvalidID {
 		report("clock_checks", "must be at most %d placement IDs of at most 64 bytes", MaxChecks)
 	}
 }
@@ -86,21 +97,24 @@ func (d *Declaration) checkWorkloads(report reportFunc) {
 	}
 	seen := map[string]bool{}
 	for i, w := range d.Workloads {
-		if w.ID == "" || len(w.ID) > 64 || seen[w.ID] {
+		if !isPlacementID(w.ID) || seen[w.ID] {
 			report(fmt.Sprintf("workloads[%d].id", i), "must be a unique placement ID of at most 64 bytes")
 		}
 		seen[w.ID] = true
 	}
 }
 
-// ValidateProbe validates the port and paths of a health check, and calls found for each
-// error.
+// ValidateProbe validates the port and the two optional HTTP paths of a health check. It calls
+// report for each error, with the field "port", "path" or "caught_up".
 func ValidateProbe(port int, path, caughtUp string, report func(field, format string, args ...any)) {
-	if port < 1 || port > 65535 {
+	if !isPort(port) {
 		report("port", "%d must be from 1 to 65535", port)
 	}
 	for _, p := range []struct{ field, path string }{{"path", path}, {"caught_up", caughtUp}} {
-		if p.path != "" && (p.path[0] != '/' || len(p.path) > 1024 || strings.ContainsFunc(p.path, func(r rune) bool { return r <= ' ' || r == 0x7f })) {
+		if p.path == "" {
+			continue
+		}
+		if p.path[0] != '/' || len(p.path) > 1024 || strings.ContainsFunc(p.path, isSpaceOrControl) {
 			report(p.field, "%q must be a path that begins with /", p.path)
 		}
 	}

@@ -9,24 +9,25 @@ import (
 // A Kind is a type of resource, as named in JSON.
 type Kind string
 
-// A spec is the value of one of the kind fields of a Resource. Its methods are all that declarations
-// and modules need to know about the kind.
+// A spec is the kind-specific part of a Resource, such as a *File or a *Service. Declarations and
+// modules handle every kind through this interface.
 type spec interface {
-	// traits returns what is true of the kind. It must accept a nil receiver.
+	// traits returns the fixed properties of the kind. It must accept a nil receiver.
 	traits() traits
 	// key returns the path or name that identifies the resource among those of its kind.
 	key() string
 	// validate reports each invalid field, by its name within the kind.
 	validate(in scope, report reportFunc)
-	// desiredState returns what the driver must read back. names has the variables of templates.
+	// desiredState returns the state that the agent must find on the machine after an apply. names
+	// maps the variables of file templates to their values.
 	desiredState(names map[string]string) (State, error)
 	// cloneInto sets the kind's field of r to a deep copy.
 	cloneInto(r *Resource)
 	// eachText visits the fields in which a module may use variables.
 	eachText(visit visitFunc)
-	// eachSecret visits the fields that may hold a secret. Redaction hides no others.
+	// eachSecret visits the fields that may hold a secret. Redaction hides only these fields.
 	eachSecret(visit visitFunc)
-	// stores returns where the resource keeps data. The planner protects no other data.
+	// stores returns where the resource keeps data. The planner protects only the data in these stores.
 	stores() []Store
 }
 
@@ -43,7 +44,7 @@ type traits struct {
 	// removal is what happens to a resource that is no longer declared.
 	removal     removals
 	canBeAbsent bool
-	// whyNotAdopted is the error for "adopt": true, or "" if that is allowed.
+	// whyNotAdopted is the error message for "adopt": true. It is empty if the kind can be adopted.
 	whyNotAdopted string
 }
 
@@ -60,19 +61,19 @@ const (
 	classPoolMembership // only the control plane declares it
 )
 
-// removals gives the Removal for each Origin. An empty one means RemovalForget.
+// removals gives the Removal for each Origin. An empty field means RemovalForget.
 type removals struct{ created, adopted, found Removal }
 
-// A scope is what validation needs to know beyond the spec.
+// A scope is the context in which a spec is validated.
 type scope struct {
-	values map[string]string // of the declaration
-	absent bool              // of the resource
+	values map[string]string // the declaration's Values
+	absent bool              // the resource's Absent
 }
 
-// A visitFunc may modify the text of a field.
+// A visitFunc receives the name of a field and a pointer to its text, which it may modify.
 type visitFunc = func(field string, text *string)
 
-// visitEach visits the elements of a list.
+// visitEach calls visit for each element of a list, and stores the element back into the list.
 func visitEach[T ~string](visit visitFunc, field string, list []T) {
 	for i := range list {
 		text := string(list[i])
@@ -92,25 +93,27 @@ func clonePointer[T any](p *T) *T {
 // A Store is a place where a resource keeps data.
 type Store struct {
 	Type string // StoreMount, StoreGuestDisk or StoreDisk
-	// Name identifies the place among those of its type. In a module it may contain variables.
+	// Name distinguishes stores of the same type. In a module, the name may contain template variables.
 	Name string
 	// Disposable means that a module can do without the contents.
 	Disposable bool
 }
 
-// Kinds lists every resource kind. Kinds[i] is that of field i of Resource.
+// Kinds lists every resource kind, in the order of the kind fields of Resource.
 var Kinds []Kind
 
 var kindTraits = map[Kind]*traits{}
 
+// init derives Kinds and kindTraits from the leading fields of Resource, whose types implement spec.
 func init() {
 	for f := range reflect.TypeFor[Resource]().Fields() {
 		s, isKind := reflect.Zero(f.Type).Interface().(spec)
-		if !isKind { // the options follow the kinds
-			break
+		if !isKind {
+			break // the remaining fields are options, such as Absent
 		}
 		t := s.traits()
-		Kinds, kindTraits[t.kind] = append(Kinds, t.kind), &t
+		Kinds = append(Kinds, t.kind)
+		kindTraits[t.kind] = &t
 	}
 }
 
@@ -124,7 +127,7 @@ func (r *Resource) countKinds() (n int) {
 	return n
 }
 
-// unknownTraits are those of a kind from a newer version.
+// unknownTraits are the traits assumed for a kind that only a newer version of muster knows.
 var unknownTraits = traits{keyField: "name"}
 
 func (k Kind) traits() *traits { return cmp.Or(kindTraits[k], &unknownTraits) }
@@ -143,7 +146,7 @@ func (k Kind) IsAccount() bool { return k.is(classAccount) }
 // IsPath reports whether k is a file, directory, symbolic link or archive.
 func (k Kind) IsPath() bool { return k.is(classLeaf, classTree) }
 
-// IsLeaf reports whether k is a file or a symbolic link. No path can be declared below one.
+// IsLeaf reports whether k is a file or a symbolic link. No path can be declared below either.
 func (k Kind) IsLeaf() bool { return k.is(classLeaf) }
 
 // HoldsPaths reports whether other paths can be declared inside a resource of kind k.

@@ -5,20 +5,31 @@ import (
 	"slices"
 )
 
-// HasLog reports whether r is a service, container or virtual machine with a valid name. Such a
-// name is neither a pattern nor a path.
+// HasLog reports whether r is a service, container or virtual machine with a valid name. A valid
+// name is safe to use when looking up logs, because it is neither a pattern nor a path.
 func (r Ref) HasLog() bool {
-	return r.Kind() == KindService && unitName.matches(r.Key()) || r.Kind() == KindContainer && containerName.matches(r.Key()) ||
-		r.Kind() == KindVM && vmName.matches(r.Key())
+	switch r.Kind() {
+	case KindService:
+		return unitName.matches(r.Key())
+	case KindContainer:
+		return containerName.matches(r.Key())
+	case KindVM:
+		return vmName.matches(r.Key())
+	}
+	return false
 }
 
 // SecretTexts returns the texts in a delivered declaration that must not be shown: the
-// contents of secret files, and the values that they use. Of a grant, only the parts that
-// have its password or secret key are secret.
+// contents of secret files, and the values that those files use. Among the values of a grant (a
+// node's account at a provider), only those that contain the password or secret key are secret.
 func (d *Declaration) SecretTexts() (texts []string) {
-	secret := d.secretValues()
+	usedInSecretFiles := d.secretValues()
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {
-		if _, part := splitGrantValue(name); slices.Contains(secretGrantParts, part) || part == "" && slices.Contains(secret, name) {
+		isSecret := slices.Contains(usedInSecretFiles, name)
+		if _, part := splitGrantValue(name); part != "" {
+			isSecret = slices.Contains(secretGrantParts, part)
+		}
+		if isSecret {
 			texts = append(texts, d.Values[name])
 		}
 	}

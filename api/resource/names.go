@@ -15,8 +15,8 @@ const (
 	hexDigits = digits + "abcdef"
 )
 
-// A namePattern describes a valid name: the characters allowed first, those also allowed
-// later, and the length limits.
+// A namePattern describes a valid name. The name starts with a character from first, and continues
+// with characters from first or rest. minLength must be at least 1.
 type namePattern struct {
 	first, rest          string
 	minLength, maxLength int
@@ -36,8 +36,10 @@ var (
 )
 
 func (s namePattern) matches(word string) bool {
-	return len(word) >= s.minLength && len(word) <= s.maxLength &&
-		strings.Contains(s.first, word[:1]) && consistsOf(word, s.first+s.rest)
+	if len(word) < s.minLength || len(word) > s.maxLength {
+		return false
+	}
+	return strings.Contains(s.first, word[:1]) && consistsOf(word, s.first+s.rest)
 }
 
 // consistsOf reports whether word consists of the given ASCII characters.
@@ -46,11 +48,18 @@ func consistsOf(word, characters string) bool { return strings.Trim(word, charac
 // isAccount reports whether word is a user or group name or ID.
 func isAccount(word string) bool { return isAccountName(word) || accountNumber.matches(word) }
 
-// isAccountName reports whether the most lenient useradd(8), Debian's, accepts word. A
-// stricter one gives its own reason on the node.
+// isAccountName reports whether Debian's useradd(8), which is the most lenient, accepts word. If a
+// node's useradd is stricter, the apply fails with the error from that program.
 func isAccountName(word string) bool {
-	return len(word) <= 255 && !consistsOf(word, digits) && word != "." && word != ".." && !strings.Contains("-+~", word[:1]) &&
-		!strings.ContainsFunc(word, func(r rune) bool { return strings.ContainsRune(":,/", r) || unicode.IsSpace(r) || unicode.IsControl(r) })
+	if word == "" || len(word) > 255 || consistsOf(word, digits) {
+		return false
+	}
+	if word == "." || word == ".." || strings.Contains("-+~", word[:1]) {
+		return false
+	}
+	return !strings.ContainsFunc(word, func(r rune) bool {
+		return strings.ContainsRune(":,/", r) || unicode.IsSpace(r) || unicode.IsControl(r)
+	})
 }
 
 // isUUID reports whether word is a lowercase UUID.
@@ -62,12 +71,12 @@ func isUUID(word string) bool {
 
 // isHash reports whether text has the format of Hash.
 func isHash(text string) bool {
-	sum, is := strings.CutPrefix(text, "sha256:")
-	return is && len(sum) == 64 && consistsOf(sum, hexDigits)
+	sum, found := strings.CutPrefix(text, "sha256:")
+	return found && len(sum) == 64 && consistsOf(sum, hexDigits)
 }
 
-// The parts of a credential (grant) that templates can use. None ends in another, so a
-// variable's name splits in only one way.
+// The parts of a credential (grant) that templates can use, as in {{ grant_PROVIDER_PART }}. No part
+// ends in an underscore followed by another part, so such a name can be split in only one way.
 var (
 	grantParts = []string{
 		"user", "password", "host", "port", "database", "hosts", "vhost", "url",
@@ -78,9 +87,9 @@ var (
 
 // splitGrantValue splits grant_PROVIDER_PART. It returns empty strings for other names.
 func splitGrantValue(name string) (provider, part string) {
-	if rest, is := strings.CutPrefix(name, "grant_"); is {
+	if rest, found := strings.CutPrefix(name, "grant_"); found {
 		for _, part := range grantParts {
-			if provider, is := strings.CutSuffix(rest, "_"+part); is && providerName.matches(provider) {
+			if provider, found := strings.CutSuffix(rest, "_"+part); found && providerName.matches(provider) {
 				return provider, part
 			}
 		}

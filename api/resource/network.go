@@ -23,8 +23,9 @@ const NetworkRef Ref = "network:host"
 const NetworkConfirm = 2 * time.Minute
 
 // A Network configures a machine's interfaces. It is a subset of netplan version 2, which is
-// also cloud-init's network-config, and means what netplan makes of it for systemd-networkd.
-// docs/reference/declarations.md lists the differences. The key of each map is the interface's ID.
+// also cloud-init's network-config. Each field has the effect that it has with netplan's renderer
+// for systemd-networkd, except as docs/reference/declarations.md describes. The key of each map is
+// the interface's ID.
 type Network struct {
 	Version   Number              `json:"version,omitempty"`  // 2
 	Renderer  string              `json:"renderer,omitempty"` // networkd or NetworkManager; it has no effect
@@ -88,16 +89,24 @@ type DHCPOptions struct {
 	RouteMetric Number
 }
 
+// options returns o with netplan's defaults filled in.
 func (o DHCPOverrides) options() DHCPOptions {
-	on := func(f *Flag) bool { return f == nil || bool(*f) }
+	isOn := func(f *Flag) bool { return f == nil || bool(*f) }
 	return DHCPOptions{
-		UseDNS: on(o.UseDNS), UseNTP: on(o.UseNTP), UseMTU: on(o.UseMTU), UseRoutes: on(o.UseRoutes),
-		UseHostname: on(o.UseHostname), SendHostname: on(o.SendHostname),
-		UseDomains: o.UseDomains, Hostname: o.Hostname, RouteMetric: *cmp.Or(o.RouteMetric, new(Number(100))),
+		UseDNS:       isOn(o.UseDNS),
+		UseNTP:       isOn(o.UseNTP),
+		UseMTU:       isOn(o.UseMTU),
+		UseRoutes:    isOn(o.UseRoutes),
+		UseHostname:  isOn(o.UseHostname),
+		SendHostname: isOn(o.SendHostname),
+		UseDomains:   o.UseDomains,
+		Hostname:     o.Hostname,
+		RouteMetric:  *cmp.Or(o.RouteMetric, new(Number(100))),
 	}
 }
 
-// DHCP returns the options of the DHCP clients that are turned on. As in netplan, both have the same.
+// DHCP returns the options of the interface's DHCP client. If both DHCPv4 and DHCPv6 are on,
+// validation requires their options to be equal, as netplan does.
 func (s *LinkSettings) DHCP() DHCPOptions {
 	if s.DHCP4 {
 		return s.DHCP4Overrides.options()
@@ -121,17 +130,17 @@ type Ethernet struct {
 	LinkSettings
 }
 
-// A NICMatch selects the NICs that have all of its properties.
+// A NICMatch selects the NICs that match all of its non-empty fields.
 type NICMatch struct {
 	Name       string `json:"name,omitempty"`       // may contain * and ?
 	MACAddress string `json:"macaddress,omitempty"` // the permanent address
 	Driver     string `json:"driver,omitempty"`     // may contain * and ?
 }
 
-// Loopback is the one ethernet that is not a NIC.
+// Loopback is the name of the loopback interface, which netplan configures as an ethernet.
 const Loopback = "lo"
 
-// MatchOf returns what selects the NICs of an ethernet.
+// MatchOf returns the match of the ethernet with the given ID. By default, the ID is the NIC's name.
 func (n *Network) MatchOf(id string) NICMatch {
 	return *cmp.Or(n.Ethernets[id].Match, &NICMatch{Name: id})
 }
@@ -152,7 +161,8 @@ const (
 	BondActiveBackup = "active-backup"
 )
 
-// BondParameters are the options of the kernel's bonding driver, which ignores those of other modes.
+// BondParameters are the options of the kernel's bonding driver. The driver ignores options that do
+// not apply to the bond's mode.
 type BondParameters struct {
 	Mode                  string        `json:"mode,omitempty"` // see EffectiveMode
 	MIIMonitorInterval    *Milliseconds `json:"mii-monitor-interval,omitempty"`
@@ -190,7 +200,7 @@ type Bridge struct {
 
 // BridgeParameters configure the spanning tree protocol.
 type BridgeParameters struct {
-	STP          *Flag    `json:"stp,omitempty"` // as in netplan, on by default only if a bridge has parameters
+	STP          *Flag    `json:"stp,omitempty"` // as in netplan, the default is on only if the bridge has parameters
 	ForwardDelay *Seconds `json:"forward-delay,omitempty"`
 }
 
@@ -215,7 +225,6 @@ func (l Link) Path() string { return l.Type + "s." + l.ID }
 
 // Links returns the interfaces, sorted by type and then by ID.
 func (n *Network) Links() (all []Link) {
-	masters := map[string]string{}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		all = append(all, Link{ID: id, Type: LinkEthernet, LinkSettings: n.Ethernets[id].LinkSettings})
 	}
@@ -231,6 +240,8 @@ func (n *Network) Links() (all []Link) {
 		b := n.Bridges[id]
 		all = append(all, Link{ID: id, Type: LinkBridge, Lower: b.Interfaces, LinkSettings: b.LinkSettings})
 	}
+	// If several bonds or bridges list an interface, the first is its master. Validation reports the others.
+	masters := map[string]string{}
 	for _, l := range all {
 		for _, id := range l.Lower {
 			if l.Type != LinkVLAN && masters[id] == "" {
@@ -247,7 +258,8 @@ func (n *Network) Links() (all []Link) {
 func (*Network) traits() traits {
 	return traits{
 		kind: KindNetwork, keyField: "name",
-		removal:       removals{created: RemovalRemove, found: RemovalRemove}, // only the agent writes its files
+		// Only the agent writes the network's configuration files, so it also removes files that it found.
+		removal:       removals{created: RemovalRemove, found: RemovalRemove},
 		whyNotAdopted: "a network cannot be adopted; it overrides the machine's own configuration until it is removed",
 	}
 }
@@ -267,19 +279,19 @@ func (n *Network) Clone() *Network {
 }
 
 func (n *Network) encode() []byte {
-	text, _ := json.Marshal(n) // strings, numbers and booleans only
+	text, _ := json.Marshal(n) // cannot fail for strings, numbers and booleans
 	return text
 }
 
-// WithDefaults returns a copy in canonical form, in which every default is explicit on which muster,
-// netplan and cloud-init do not agree. Without link monitoring, for example, a bond would never fail over.
+// WithDefaults returns a copy of n in canonical form. It spells out every default on which muster,
+// netplan and cloud-init disagree, so that all three configure the same network.
 func (n *Network) WithDefaults() *Network {
 	c := n.Clone()
 	c.Version, c.Renderer = 2, ""
 	updateEach(c.Bonds, func(b *Bond) {
 		p := &b.Parameters
 		if p.MIIMonitorInterval == nil && p.ARPInterval == 0 {
-			p.MIIMonitorInterval = new(Milliseconds(100))
+			p.MIIMonitorInterval = new(Milliseconds(100)) // without link monitoring, a bond never fails over
 		}
 		p.GratuitousARP, p.GratuitiousARP = cmp.Or(p.GratuitousARP, p.GratuitiousARP), 0
 	})
@@ -287,7 +299,8 @@ func (n *Network) WithDefaults() *Network {
 		b.Parameters = cmp.Or(b.Parameters, &BridgeParameters{STP: new(Flag(false))})
 		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(Flag(true)))
 	})
-	updateEach(c.VLANs, func(v *VLAN) { // the kernel would follow its link's MTU only downward
+	// A VLAN gets the MTU of its link. The kernel lowers a VLAN's MTU with the link's, but never raises it.
+	updateEach(c.VLANs, func(v *VLAN) {
 		if !v.UsesLeaseMTU() {
 			v.MTU = cmp.Or(v.MTU, c.Ethernets[v.Link].MTU, c.Bonds[v.Link].MTU, c.Bridges[v.Link].MTU)
 		}
@@ -296,21 +309,24 @@ func (n *Network) WithDefaults() *Network {
 	return c
 }
 
+// setDefaults puts the settings of one interface into the canonical form of Network.WithDefaults.
 func (s *LinkSettings) setDefaults() {
-	s.Routes, s.Gateway4, s.Gateway6 = s.AllRoutes(), "", ""
+	s.Routes = s.AllRoutes()
+	s.Gateway4, s.Gateway6 = "", "" // AllRoutes has turned them into routes
 	for i := range s.RoutingPolicy {
 		r := &s.RoutingPolicy[i]
 		r.From, r.To = canonicalPrefix(r.From), canonicalPrefix(r.To)
 	}
-	if s.DHCP4 { // the machine keeps the lease that its firmware got
+	if s.DHCP4 { // identified by its MAC address, the machine gets the same lease as its firmware did
 		s.DHCPIdentifier = cmp.Or(s.DHCPIdentifier, "mac")
 	}
-	if s.DHCP4 && s.DHCP6 { // netplan wants them spelled the same, too
+	if s.DHCP4 && s.DHCP6 { // netplan requires both sets of overrides to be written identically
 		s.DHCP6Overrides = s.DHCP4Overrides
 	}
 	if ns := s.Nameservers; ns != nil { // netplan puts IPv4 first
 		ipv4 := slices.DeleteFunc(slices.Clone(ns.Addresses), isIPv6)
-		ns.Addresses = append(ipv4, slices.DeleteFunc(ns.Addresses, func(a string) bool { return !isIPv6(a) })...)
+		ipv6 := slices.DeleteFunc(ns.Addresses, func(a string) bool { return !isIPv6(a) })
+		ns.Addresses = append(ipv4, ipv6...)
 	}
 	s.MACAddress = strings.ToLower(s.MACAddress)
 }
@@ -323,6 +339,7 @@ func (n *Network) eachSettings(change func(*LinkSettings)) {
 	updateEach(n.Bridges, func(b *Bridge) { change(&b.LinkSettings) })
 }
 
+// updateEach lets change modify each value of a map, in the order of the keys.
 func updateEach[T any](all map[string]T, change func(*T)) {
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		v := all[id]
@@ -363,9 +380,9 @@ func (n *Network) eachText(visit visitFunc) {
 	})
 }
 
-// The properties of an interface. Its fields in a State are named by LinkField.
+// The properties of an interface. LinkField turns a property into the name of a field in a State.
 const (
-	LinkState       = "link" // LinkUp, or why it is not
+	LinkState       = "link" // LinkUp, or the reason why the link is not up
 	LinkMTU         = "mtu"
 	LinkAddresses   = "addresses"
 	LinkRoutes      = "routes"
@@ -381,7 +398,8 @@ const (
 	LinkUp = "up"
 )
 
-// LeaseRoutes describes the routes that an interface takes from DHCPv4, if its lease has any.
+// LeaseRoutes returns the value of the property LinkLeaseRoutes. used says whether the interface
+// installs the routes of its DHCPv4 lease, and metric is the metric that those routes get.
 func LeaseRoutes(used bool, metric Number) string {
 	if !used {
 		return "ignored"
@@ -422,8 +440,10 @@ func (n *Network) State() State {
 		if !inBond { // a bond sets its members' addresses
 			set(LinkMAC, l.MACAddress)
 		}
-		// A bond exists to survive the loss of a member's link, and a bridge without ports has none.
-		if !inBond && (l.Type != LinkBridge || len(l.Lower) > 0) {
+		// A bond's member may be down, because the bond exists to survive that. A bridge without
+		// ports never has a carrier.
+		isEmptyBridge := l.Type == LinkBridge && len(l.Lower) == 0
+		if !inBond && !isEmptyBridge {
 			set(LinkState, LinkUp)
 		}
 		if l.MTU != 0 {
@@ -438,7 +458,8 @@ func (n *Network) State() State {
 			set(LinkTag, fmt.Sprintf("%d on %s", n.VLANs[l.ID].ID, l.Lower[0]))
 		case LinkBond:
 			mode := n.Bonds[l.ID].Parameters.EffectiveMode()
-			if set(LinkMode, mode); mode == BondLACP {
+			set(LinkMode, mode)
+			if mode == BondLACP {
 				set(LinkPartner, Yes)
 			}
 		}
@@ -459,11 +480,9 @@ func (d *Declaration) Network() *Network {
 
 // ChangesNetwork reports whether d adds, changes or removes the network of before, which may be nil.
 func (d *Declaration) ChangesNetwork(before *Declaration) bool {
-	was, is := before.Network(), d.Network()
-	if was == nil || is == nil {
-		return was != is
+	old, current := before.Network(), d.Network()
+	if old == nil || current == nil {
+		return old != current
 	}
-	old, _ := json.Marshal(was.WithDefaults()) // the type holds nothing that cannot be encoded
-	now, _ := json.Marshal(is.WithDefaults())
-	return string(old) != string(now)
+	return !slices.Equal(old.WithDefaults().encode(), current.WithDefaults().encode())
 }

@@ -14,7 +14,7 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// unsupportedLinkKeys are the unsupportedKeys of every type of interface.
+// unsupportedLinkKeys are the netplan keys that muster supports on no type of interface.
 const unsupportedLinkKeys = `activation-mode critical hairpin ignore-carrier ipv6-address-generation ipv6-address-token
 	ipv6-mtu neigh-suppress networkmanager openvswitch optional-addresses port-mac-learning ra-overrides renderer `
 
@@ -34,13 +34,14 @@ var unsupportedKeys = map[reflect.Type]string{
 	reflect.TypeFor[BridgeParameters](): `ageing-time aging-time hello-time max-age path-cost port-priority priority`,
 }
 
-// unsupportedForm matches the flaws of the two values for which netplan has a second form: an
-// address with options, and a list of drivers.
+// unsupportedForm matches the path and the JSON type of the two values for which netplan has a
+// second form that muster lacks: an address with options, and a list of drivers.
 var unsupportedForm = regexp.MustCompile(
 	`(^|\.)(ethernets|bonds|vlans|bridges)\..+\.(addresses\[\d+\]: object|match\.driver: array)$`)
 
-// whyUnsupported returns a message if the flaw is valid netplan, and "" otherwise.
-func whyUnsupported(flaw *strictjson.Error) string {
+// unsupportedReason returns an error message if the decoder rejected something that is valid
+// netplan. It returns "" for any other decoding error.
+func unsupportedReason(flaw *strictjson.Error) string {
 	switch {
 	case flaw.Flaw == strictjson.UnknownField && slices.Contains(strings.Fields(unsupportedKeys[flaw.In]), flaw.Name):
 		return "this netplan key is not supported in a network resource"
@@ -54,62 +55,59 @@ func whyUnsupported(flaw *strictjson.Error) string {
 	return ""
 }
 
-// A NetworkFile is a netplan file for cloud-init. It can use more of netplan than a network resource,
-// because netplan itself will read it.
+// A NetworkFile is a netplan file for cloud-init. It can use more features of netplan than a network
+// resource can, because netplan itself reads the file, not the agent.
 type NetworkFile struct {
 	// Network is the part that muster understands.
 	*Network
-	// Unchecked lists the keys that Network lacks. Their values are passed on as they are.
+	// Unchecked lists the netplan keys that Network lacks. Netplan copies their values unchanged.
 	Unchecked []FieldError
 	// Unsupported lists the values in Network that netplan accepts and a network resource does not.
 	Unsupported []FieldError
 
-	original map[string]any  // with the key "network"
-	passed   map[string]bool // the paths of Unchecked in original
+	original    map[string]any  // the whole file, always below the top-level key "network"
+	isUnchecked map[string]bool // the paths in original of the keys that Unchecked lists
 }
 
-// maxUnchecked bounds the work of ParseNetwork.
+// maxUnchecked is the maximum number of unchecked keys in a file. It bounds the work of ParseNetwork.
 const maxUnchecked = 2000
 
 // ParseNetwork decodes and validates a netplan file or cloud-init's network-config, with or
 // without the top-level key "network". The error is a *DocumentError.
 func ParseNetwork(source string, text []byte) (*NetworkFile, error) {
-	f := &NetworkFile{passed: map[string]bool{}}
-	body, err := ToJSON(text)
-	if err == nil {
-		err = strictjson.Unmarshal(body, new(map[string]json.RawMessage))
-	}
-	if errors.Is(err, ErrNotObject) {
-		err = errors.New("not a network configuration in netplan version 2 form")
-	}
+	original, err := readNetworkObject(text)
 	if err != nil {
 		return nil, Locate(source, text, []FieldError{ReadError(err)})
 	}
-	in := json.NewDecoder(bytes.NewReader(body))
-	in.UseNumber()
-	_ = in.Decode(&f.original) // it was just read as an object
-	_, wrapped := f.original["network"]
-	if !wrapped {
-		f.original = map[string]any{"network": f.original}
+
+	// A file without the top-level key gets one here. Its errors must not mention that key.
+	_, hasNetworkKey := original["network"]
+	if !hasNetworkKey {
+		original = map[string]any{"network": original}
 	}
 	locate := func(errs []FieldError) *DocumentError {
-		for i := 0; i < len(errs) && !wrapped; i++ {
-			errs[i].Field = strings.TrimPrefix(errs[i].Field, "network.")
+		if !hasNetworkKey {
+			for i := range errs {
+				errs[i].Field = strings.TrimPrefix(errs[i].Field, "network.")
+			}
 		}
 		return Locate(source, text, errs)
 	}
+
+	f := &NetworkFile{original: original, isUnchecked: map[string]bool{}}
 	errs := f.decode()
 	if f.Version == 1 {
-		errs = nil // the version explains its unknown fields
+		errs = nil // version 1 has other fields, and the check below reports the version itself
 	}
 	var invalid []FieldError
-	into := func(list *[]FieldError) reportFunc {
+	appendTo := func(list *[]FieldError) reportFunc {
 		return func(field, format string, args ...any) {
 			*list = append(*list, FieldError{Field: "network." + field, Message: fmt.Sprintf(format, args...)})
 		}
 	}
-	f.check(checker{into(&invalid), into(&f.Unsupported)}, f.otherInterfaces())
-	if errs = append(Combine(errs, invalid), f.secrets()...); len(errs) > 0 {
+	f.check(checker{appendTo(&invalid), appendTo(&f.Unsupported)}, f.otherInterfaces())
+	errs = append(Combine(errs, invalid), f.checkNoSecrets()...)
+	if len(errs) > 0 {
 		return nil, locate(errs)
 	}
 	if len(f.Unchecked)+len(f.Unsupported) > 0 {
@@ -118,110 +116,135 @@ func ParseNetwork(source string, text []byte) (*NetworkFile, error) {
 	return f, nil
 }
 
-// decode sets the Network, and returns the flaws that netplan would refuse too. The decoder lists
-// only so many, so it starts again without the unsupported keys until it finds no more.
+// readNetworkObject decodes a YAML or JSON object into maps and slices. Numbers keep their text.
+func readNetworkObject(text []byte) (object map[string]any, err error) {
+	body, err := ToJSON(text)
+	if errors.Is(err, ErrNotObject) {
+		return nil, errors.New("not a network configuration in netplan version 2 form")
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := strictjson.Unmarshal(body, new(map[string]json.RawMessage)); err != nil {
+		return nil, err
+	}
+	in := json.NewDecoder(bytes.NewReader(body))
+	in.UseNumber()
+	_ = in.Decode(&object) // strictjson has just accepted the text as an object
+	return object, nil
+}
+
+// decode sets f.Network and f.Unchecked, and returns the decoding errors that netplan would report
+// too. The decoder limits the number of its errors, so decode repeats the decoding without the
+// unchecked keys that it has found, until it finds no new ones.
 func (f *NetworkFile) decode() (errs []FieldError) {
 	for {
 		var file struct {
 			Network Network `json:"network"`
 		}
-		text, _ := json.Marshal(f.without(f.original, "")) // it came from JSON
-		flaws, before := strictjson.NewReader(text, strictjson.Options{}).Decode(&file), len(f.passed)
+		text, _ := json.Marshal(f.withoutUnchecked(f.original, "")) // cannot fail for a value decoded from JSON
+		flaws := strictjson.NewReader(text, strictjson.Options{}).Decode(&file)
 		f.Network = &file.Network
+		countBefore := len(f.isUnchecked)
 		for _, flaw := range flaws {
-			if whyUnsupported(flaw) != "" && !f.passed[flaw.Field] && len(f.passed) < maxUnchecked {
-				f.passed[flaw.Field], f.Unchecked = true, append(f.Unchecked, describeFlaw(flaw))
+			if unsupportedReason(flaw) != "" && !f.isUnchecked[flaw.Field] && len(f.isUnchecked) < maxUnchecked {
+				f.isUnchecked[flaw.Field] = true
+				f.Unchecked = append(f.Unchecked, describeFlaw(flaw))
 			}
 		}
-		if len(f.passed) == before {
+		if len(f.isUnchecked) == countBefore {
 			return appendFlaws(nil, "", "", flaws)
 		}
 	}
 }
 
-// without returns a copy of the value at path without the keys that are passed on. An unsupportedForm
-// is replaced by its plain form.
-func (f *NetworkFile) without(value any, path string) any {
+// withoutUnchecked returns a copy of value, which is at the given path in the file, without the
+// unchecked keys. An address with options and a list of drivers are reduced to one string instead,
+// which Network can decode.
+func (f *NetworkFile) withoutUnchecked(value any, path string) any {
 	switch value := value.(type) {
 	case map[string]any:
-		if f.passed[path] && len(value) > 0 {
-			return slices.Min(slices.Collect(maps.Keys(value))) // the address
+		if f.isUnchecked[path] && len(value) > 0 {
+			// An address with options is an object whose key is the address.
+			return slices.Min(slices.Collect(maps.Keys(value)))
 		}
 		kept := map[string]any{}
 		for key, child := range value {
-			if at := strictjson.Join(path, key); !f.passed[at] || key == "driver" {
-				kept[key] = f.without(child, at)
+			if childPath := strictjson.Join(path, key); !f.isUnchecked[childPath] || key == "driver" {
+				kept[key] = f.withoutUnchecked(child, childPath)
 			}
 		}
 		return kept
 	case []any:
-		if f.passed[path] && len(value) > 0 {
-			return value[0] // a driver
+		if f.isUnchecked[path] && len(value) > 0 {
+			return value[0] // the first of a list of drivers
 		}
 		kept := make([]any, len(value))
 		for i, child := range value {
-			kept[i] = f.without(child, fmt.Sprintf("%s[%d]", path, i))
+			kept[i] = f.withoutUnchecked(child, fmt.Sprintf("%s[%d]", path, i))
 		}
 		return kept
 	}
 	return value
 }
 
-// restore undoes without: it returns into with the parts of original that are passed on.
-func (f *NetworkFile) restore(into, original any, path string) any {
-	if f.passed[path] {
+// restoreUnchecked undoes withoutUnchecked. It copies the unchecked parts of original to into, and
+// returns the result. Both values are at the given path in the file.
+func (f *NetworkFile) restoreUnchecked(into, original any, path string) any {
+	if f.isUnchecked[path] {
 		return original
 	}
 	switch into := into.(type) {
 	case map[string]any:
 		from, _ := original.(map[string]any)
 		for key, child := range from {
-			at := strictjson.Join(path, key)
+			childPath := strictjson.Join(path, key)
 			if into[key] == nil {
 				key = strings.ToLower(key) // the decoder accepts fields in any case
 			}
-			if into[key] != nil || f.passed[at] {
-				into[key] = f.restore(into[key], child, at)
+			if into[key] != nil || f.isUnchecked[childPath] {
+				into[key] = f.restoreUnchecked(into[key], child, childPath)
 			}
 		}
 	case []any:
 		from, _ := original.([]any)
 		for i := range min(len(from), len(into)) {
-			into[i] = f.restore(into[i], from[i], fmt.Sprintf("%s[%d]", path, i))
+			into[i] = f.restoreUnchecked(into[i], from[i], fmt.Sprintf("%s[%d]", path, i))
 		}
 	}
 	return into
 }
 
-// eachPassed calls visit for everything in or below the keys that are passed on. The key of a list's
-// items is that of the list.
-func (f *NetworkFile) eachPassed(visit func(path, key string, value any)) {
-	var walk func(path, key string, value any, passed bool)
-	walk = func(path, key string, value any, passed bool) {
-		if passed = passed || f.passed[path]; passed {
+// eachUnchecked calls visit for the value of each unchecked key, and for every value nested in it.
+// For an element of a list, key is the key of the list.
+func (f *NetworkFile) eachUnchecked(visit func(path, key string, value any)) {
+	var walk func(path, key string, value any, inUnchecked bool)
+	walk = func(path, key string, value any, inUnchecked bool) {
+		inUnchecked = inUnchecked || f.isUnchecked[path]
+		if inUnchecked {
 			visit(path, key, value)
 		}
 		switch value := value.(type) {
 		case map[string]any:
 			for _, key := range slices.Sorted(maps.Keys(value)) {
-				walk(strictjson.Join(path, key), key, value[key], passed)
+				walk(strictjson.Join(path, key), key, value[key], inUnchecked)
 			}
 		case []any:
 			for i, child := range value {
-				walk(fmt.Sprintf("%s[%d]", path, i), key, child, passed)
+				walk(fmt.Sprintf("%s[%d]", path, i), key, child, inUnchecked)
 			}
 		}
 	}
 	walk("", "", f.original, false)
 }
 
-// otherInterfaces returns the IDs of the tunnels, Open vSwitch ports and so on, which a bridge or
-// a VLAN may be built on.
+// otherInterfaces returns the IDs of the interfaces in the unchecked parts of the file, such as
+// tunnels and Open vSwitch ports. A bridge or a VLAN may be built on them.
 func (f *NetworkFile) otherInterfaces() (ids []string) {
-	f.eachPassed(func(path, key string, value any) {
-		if section, is := value.(map[string]any); is && path == "network."+key {
+	f.eachUnchecked(func(path, key string, value any) {
+		if section, ok := value.(map[string]any); ok && path == "network."+key {
 			ids = slices.AppendSeq(ids, maps.Keys(section))
-		} else if port, is := value.(string); is && key == "ports" {
+		} else if port, ok := value.(string); ok && key == "ports" {
 			ids = append(ids, port)
 		}
 	})
@@ -233,11 +256,13 @@ var (
 	wireGuardKey = regexp.MustCompile(`^[A-Za-z0-9+/]{43}=$`)
 )
 
-// secrets returns an error for each password and private key, because the file is part of a plan.
-func (f *NetworkFile) secrets() (errs []FieldError) {
-	f.eachPassed(func(path, key string, value any) {
+// checkNoSecrets returns an error for each password and private key in the file. The file becomes
+// part of a setup plan, where it is neither encrypted nor hidden.
+func (f *NetworkFile) checkNoSecrets() (errs []FieldError) {
+	f.eachUnchecked(func(path, key string, value any) {
 		text, _ := value.(string)
-		if secretKey.MatchString(key) || key != "public" && wireGuardKey.MatchString(text) {
+		isPrivateKey := key != "public" && wireGuardKey.MatchString(text)
+		if secretKey.MatchString(key) || isPrivateKey {
 			errs = append(errs, FieldError{Field: path, Message: "is a secret, and this file is neither encrypted " +
 				"nor hidden; write that part to /etc/netplan with the user data instead"})
 		}
@@ -246,10 +271,11 @@ func (f *NetworkFile) secrets() (errs []FieldError) {
 }
 
 // Netplan returns the content of a netplan file, or of cloud-init's network-config, in which
-// muster's defaults are explicit. It is JSON, which both read as YAML.
+// muster's defaults are explicit. The content is JSON, which netplan and cloud-init accept as YAML.
 func (f *NetworkFile) Netplan() []byte {
 	var network any
 	_ = json.Unmarshal(f.WithDefaults().encode(), &network) // what was just encoded always decodes
-	text, _ := json.MarshalIndent(f.restore(map[string]any{"network": network}, f.original, ""), "", "  ")
+	file := f.restoreUnchecked(map[string]any{"network": network}, f.original, "")
+	text, _ := json.MarshalIndent(file, "", "  ")
 	return append(text, '\n')
 }

@@ -27,10 +27,10 @@ const (
 	ScopeHost   = "host"
 )
 
-// MainTable is the routing table of a route or rule that names none.
+// MainTable is the number of the kernel's main routing table, the default for routes and rules.
 const MainTable = 254
 
-// IsIPv6 reports the IP version of a route from AllRoutes.
+// IsIPv6 reports whether r is an IPv6 route. r must come from AllRoutes, which resolves "default".
 func (r Route) IsIPv6() bool { return isIPv6(r.To) }
 
 // EffectiveScope returns Scope or its default, which depends on whether the route has a gateway.
@@ -49,8 +49,8 @@ func (r Route) EffectiveMetric() Number {
 	return r.Metric
 }
 
-// AllRoutes returns the routes, followed by those of Gateway4 and Gateway6, with their addresses
-// in canonical form and every destination as a prefix.
+// AllRoutes returns Routes, followed by a default route each for Gateway4 and Gateway6. Addresses
+// are in canonical form, and every destination is a prefix.
 func (s *LinkSettings) AllRoutes() []Route {
 	all := slices.Clone(s.Routes)
 	for _, gateway := range []string{s.Gateway4, s.Gateway6} {
@@ -64,12 +64,14 @@ func (s *LinkSettings) AllRoutes() []Route {
 	return all
 }
 
-// canonical leaves alone what is not valid.
+// canonical returns r with its addresses in canonical form and its destination as a prefix. Invalid
+// fields stay unchanged, so that validation can quote them.
 func (r Route) canonical() Route {
-	switch other := cmp.Or(r.Via, r.From); {
-	case r.To != "default" || other == "":
+	// The gateway or the source address decides the IP version of a default route.
+	switch address := cmp.Or(r.Via, r.From); {
+	case r.To != "default" || address == "":
 		r.To = canonicalPrefix(r.To)
-	case isIPv6(other):
+	case isIPv6(address):
 		r.To = "::/0"
 	default:
 		r.To = "0.0.0.0/0"
@@ -78,8 +80,8 @@ func (r Route) canonical() Route {
 		r.From = from.String()
 	}
 	switch via, err := netip.ParseAddr(r.Via); {
-	case err != nil:
-	case via.IsUnspecified() && via.Is6() == r.IsIPv6(): // how cloud providers write "no gateway"
+	case err != nil: // there is no gateway, or it is invalid
+	case via.IsUnspecified() && via.Is6() == r.IsIPv6(): // cloud providers write 0.0.0.0 or :: for no gateway
 		r.Via, r.Scope = "", cmp.Or(r.Scope, ScopeLink)
 	default:
 		r.Via = via.String()
@@ -89,22 +91,22 @@ func (r Route) canonical() Route {
 
 // String returns the route as the arguments of ip-route(8).
 func (r Route) String() string {
-	return r.To + word("via", r.Via) + word("src", r.From) + word("scope", r.Scope) +
-		word("metric", r.Metric) + word("table", r.Table) + word("mtu", r.MTU)
+	return r.To + ipArgument("via", r.Via) + ipArgument("src", r.From) + ipArgument("scope", r.Scope) +
+		ipArgument("metric", r.Metric) + ipArgument("table", r.Table) + ipArgument("mtu", r.MTU)
 }
 
-// A RoutingRule selects the routing table for packets that have all of its properties.
+// A RoutingRule selects the routing table for the packets that match all of its non-empty fields.
 type RoutingRule struct {
 	From  string `json:"from,omitempty"` // a prefix or an address
 	To    string `json:"to,omitempty"`
 	Table Number `json:"table,omitempty"`
-	// Priority orders the rules, lowest first. Without it, the rule precedes those that exist.
+	// Priority orders the rules, lowest first. A rule without a priority precedes the existing rules.
 	Priority      *Number `json:"priority,omitempty"`
 	Mark          Number  `json:"mark,omitempty"`
 	TypeOfService Number  `json:"type-of-service,omitempty"`
 }
 
-// IsIPv6 reports the rule's IP version.
+// IsIPv6 reports whether r is an IPv6 rule.
 func (r RoutingRule) IsIPv6() bool { return isIPv6(r.From + r.To) }
 
 // String returns the rule as the arguments of ip-rule(8). NetworkManager reads the same form.
@@ -112,15 +114,15 @@ func (r RoutingRule) String() (text string) {
 	if r.Priority != nil {
 		text = fmt.Sprint("priority ", *r.Priority)
 	}
-	text += word("from", r.From) + word("to", r.To) + word("fwmark", r.Mark)
+	text += ipArgument("from", r.From) + ipArgument("to", r.To) + ipArgument("fwmark", r.Mark)
 	if r.TypeOfService != 0 {
 		text += fmt.Sprintf(" tos %#x", int(r.TypeOfService))
 	}
-	return strings.TrimSpace(text + word("table", cmp.Or(r.Table, MainTable)))
+	return strings.TrimSpace(text + ipArgument("table", cmp.Or(r.Table, MainTable)))
 }
 
-// word returns " NAME VALUE", or nothing for the zero value.
-func word[T string | Number](name string, value T) string {
+// ipArgument returns " NAME VALUE" for a command line of ip(8), or "" if value is the zero value.
+func ipArgument[T string | Number](name string, value T) string {
 	var zero T
 	if value == zero {
 		return ""
@@ -130,16 +132,23 @@ func word[T string | Number](name string, value T) string {
 
 func isIPv6(address string) bool { return strings.Contains(address, ":") }
 
-// parseNetworkOrHost accepts what netplan does: an address stands for itself alone, and the bits
-// after a prefix are ignored. The result is not valid for anything else.
+// parseAddress parses an IP address without a zone.
+func parseAddress(text string) (a netip.Addr, ok bool) {
+	a, err := netip.ParseAddr(text)
+	return a, err == nil && a.Zone() == ""
+}
+
+// parseNetworkOrHost parses a prefix or an address, as netplan does. An address becomes a /32 or
+// /128, and the host bits of a prefix are cleared. For any other text, the result is not valid.
 func parseNetworkOrHost(text string) netip.Prefix {
-	if a, err := netip.ParseAddr(text); err == nil && a.Zone() == "" {
+	if a, ok := parseAddress(text); ok {
 		return netip.PrefixFrom(a, a.BitLen())
 	}
 	p, _ := netip.ParsePrefix(text)
 	return p.Masked()
 }
 
+// canonicalPrefix formats a prefix or an address as a canonical prefix. Other text stays unchanged.
 func canonicalPrefix(text string) string {
 	if p := parseNetworkOrHost(text); p.IsValid() {
 		return p.String()

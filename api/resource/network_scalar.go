@@ -1,7 +1,9 @@
 package resource
 
 import (
+	"cmp"
 	"encoding/json"
+	"strconv"
 	"strings"
 	"time"
 
@@ -29,8 +31,8 @@ type Number int
 
 // UnmarshalJSON implements json.Unmarshaler.
 func (n *Number) UnmarshalJSON(text []byte) error {
-	if digits := strings.Trim(string(text), `"`); digits != "" && strings.Trim(digits, "0123456789") == "" {
-		text = []byte(strings.TrimLeft(digits[:len(digits)-1], "0") + digits[len(digits)-1:])
+	if number := strings.Trim(string(text), `"`); number != "" && consistsOf(number, digits) {
+		text = []byte(cmp.Or(strings.TrimLeft(number, "0"), "0")) // JSON allows no leading zeros
 	}
 	return json.Unmarshal(text, (*int)(n))
 }
@@ -51,27 +53,32 @@ func (s *Seconds) UnmarshalJSON(text []byte) error {
 	return unmarshalInterval(text, time.Second, "seconds", (*Number)(s))
 }
 
+// unmarshalInterval decodes a number of units, or a duration such as "1s" that is a multiple of unit.
 func unmarshalInterval(text []byte, unit time.Duration, unitName string, into *Number) error {
 	if into.UnmarshalJSON(text) == nil {
 		return nil
 	}
+	errInvalid := &strictjson.Error{Flaw: strictjson.WrongType, Message: "must be a whole number of " + unitName}
 	d, err := time.ParseDuration(strings.Trim(string(text), `"`))
-	if err != nil || d%unit != 0 {
-		return &strictjson.Error{Flaw: strictjson.WrongType, Message: "must be a whole number of " + unitName}
+	if err != nil {
+		return errInvalid
+	}
+	if d%unit != 0 {
+		return errInvalid
 	}
 	*into = Number(d / unit)
 	return nil
 }
 
-// A DomainUse says what becomes of the domain name in a lease: "true" makes it a search domain,
-// "route" only sends its queries to the lease's name servers, and "false" ignores it.
+// A DomainUse says how the domain name in a DHCP lease is used. "true" makes it a search domain,
+// "route" only sends queries for that domain to the lease's name servers, and "false" ignores it.
 type DomainUse string
 
 // UnmarshalJSON accepts a Flag or a string.
 func (u *DomainUse) UnmarshalJSON(text []byte) error {
 	var f *Flag
 	if json.Unmarshal(text, &f) == nil && f != nil {
-		*u = map[Flag]DomainUse{true: "true", false: "false"}[*f]
+		*u = DomainUse(strconv.FormatBool(bool(*f)))
 		return nil
 	}
 	return json.Unmarshal(text, (*string)(u))

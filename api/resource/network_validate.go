@@ -15,7 +15,7 @@ import (
 // maxLinks is the maximum number of interfaces in a network.
 const maxLinks = 512
 
-// Validate returns all errors in n, joined.
+// Validate returns every validation error in n, joined with errors.Join, or nil.
 func (n *Network) Validate() error {
 	var errs []error
 	n.validate(scope{}, func(field, format string, args ...any) {
@@ -26,11 +26,11 @@ func (n *Network) Validate() error {
 
 func (n *Network) validate(_ scope, report reportFunc) { n.check(checker{report, report}, nil) }
 
-// A checker receives the errors in a network.
+// A checker receives the validation errors of a network, in two classes.
 type checker struct {
-	// invalid is for what netplan refuses, or what cannot work.
+	// invalid reports a setting that netplan refuses, or that cannot work.
 	invalid reportFunc
-	// unsupported is for what works with netplan, but the agent cannot apply or verify.
+	// unsupported reports a setting that works with netplan, but that the agent cannot apply or verify.
 	unsupported reportFunc
 }
 
@@ -42,11 +42,13 @@ func (c checker) in(path string) checker {
 	return checker{below(c.invalid), below(c.unsupported)}
 }
 
-// A claimFunc reports an error in the field if another field has claimed the same thing.
+// A claimFunc reserves something that must be unique in the network, such as "the name eth0", for
+// the current interface. If it is already reserved, the function reports an error in the field.
 type claimFunc func(report reportFunc, field, what string)
 
-// check validates n. others are the IDs of the file's interfaces that n lacks.
-func (n *Network) check(c checker, others []string) {
+// check validates n. otherIDs are further interfaces that those of n may be built on, such as the
+// tunnels of a NetworkFile.
+func (n *Network) check(c checker, otherIDs []string) {
 	if n.Version != 0 && n.Version != 2 {
 		c.invalid("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
 		return
@@ -57,20 +59,23 @@ func (n *Network) check(c checker, others []string) {
 		c.invalid("ethernets", "a network must have from 1 to %d interfaces, but has %d", maxLinks, len(links))
 		return
 	}
-	byID, claimed := map[string]Link{}, map[string]string{}
-	for _, id := range others {
+
+	byID := map[string]Link{}
+	for _, id := range otherIDs {
 		byID[id] = Link{ID: id, Type: "interface"}
 	}
 	for _, l := range links {
 		byID[l.ID] = l
 	}
+
+	claimedBy := map[string]string{} // which interface has each name, address, VLAN tag and NIC
 	for _, l := range links {
 		c := c.in(l.Path())
 		claim := func(report reportFunc, field, what string) {
-			if other, taken := claimed[what]; taken {
+			if other, taken := claimedBy[what]; taken {
 				report(field, "%s already has %s", other, what)
 			}
-			claimed[what] = l.Type + " " + l.ID
+			claimedBy[what] = l.Type + " " + l.ID
 		}
 		claim(c.invalid, "", "the name "+l.ID)
 		l.validateSettings(c, claim)
@@ -100,7 +105,11 @@ func (n *Network) check(c checker, others []string) {
 }
 
 // lowerTypes lists what each type of interface can be built on.
-var lowerTypes = map[string][]string{LinkBond: {LinkEthernet}, LinkVLAN: {LinkEthernet, LinkBond, LinkBridge}, LinkBridge: {LinkEthernet, LinkBond, LinkVLAN}}
+var lowerTypes = map[string][]string{
+	LinkBond:   {LinkEthernet},
+	LinkVLAN:   {LinkEthernet, LinkBond, LinkBridge},
+	LinkBridge: {LinkEthernet, LinkBond, LinkVLAN},
+}
 
 // checkLower validates the interfaces that l is built on.
 func (l Link) checkLower(byID map[string]Link, c checker) {
@@ -109,7 +118,10 @@ func (l Link) checkLower(byID map[string]Link, c checker) {
 		field = "link"
 	}
 	for i, id := range l.Lower {
-		switch lower, declared := byID[id]; {
+		lower, declared := byID[id]
+		hasOtherMaster := l.Type != LinkVLAN && lower.Master != l.ID
+		isVLANOnBondMember := l.Type == LinkVLAN && byID[lower.Master].Type == LinkBond
+		switch {
 		case !declared:
 			c.invalid(field, "%q is not declared; add it, for example under ethernets", id)
 		case slices.Index(l.Lower, id) < i:
@@ -118,11 +130,11 @@ func (l Link) checkLower(byID map[string]Link, c checker) {
 			c.invalid(field, "%s is itself built on %s", id, l.ID)
 		case !slices.Contains(lowerTypes[l.Type], lower.Type):
 			c.unsupported(field, "a %s on the %s %s is not supported", l.Type, lower.Type, id)
-		case l.Type != LinkVLAN && lower.Master != l.ID, l.Type == LinkVLAN && byID[lower.Master].Type == LinkBond:
+		case hasOtherMaster || isVLANOnBondMember:
 			c.invalid(field, "%s is a member of %s; use that instead", id, lower.Master)
 		case l.Type == LinkVLAN && lower.MTU != 0 && l.MTU > lower.MTU:
 			c.invalid("mtu", "%d is more than the MTU of %s; set that too", l.MTU, id)
-		case l.Type != LinkBond && l.MTU > max(lower.MTU, 1500):
+		case l.Type != LinkBond && l.MTU > max(lower.MTU, 1500): // Ethernet's default MTU
 			c.unsupported("mtu", "%d is more than the MTU of %s; set that too", l.MTU, id)
 		case l.Type == LinkBond && lower.MTU != 0 && lower.MTU != l.MTU:
 			c.unsupported("mtu", "must be %d like that of its member %s, because a bond sets its members' MTU", lower.MTU, id)
@@ -130,6 +142,8 @@ func (l Link) checkLower(byID map[string]Link, c checker) {
 	}
 }
 
+// isBuiltOn reports whether the interface upper is built on lower, directly or through others. seen
+// collects the interfaces that have been visited, so that a cycle ends the search.
 func isBuiltOn(byID map[string]Link, upper, lower string, seen map[string]bool) bool {
 	if seen[upper] {
 		return false
@@ -138,22 +152,24 @@ func isBuiltOn(byID map[string]Link, upper, lower string, seen map[string]bool) 
 	return slices.ContainsFunc(byID[upper].Lower, func(id string) bool { return id == lower || isBuiltOn(byID, id, lower, seen) })
 }
 
+// validateSettings validates the LinkSettings of l, which every type of interface has.
 func (l Link) validateSettings(c checker, claim claimFunc) {
 	if l.MTU != 0 {
 		checkRange(l.MTU, 576, 65535, "mtu", c.invalid)
 	}
 	checkMAC(l.MACAddress, "macaddress", c)
 	ns := cmp.Or(l.Nameservers, new(Nameservers))
-	count := len(l.Addresses) + len(l.AllRoutes()) + len(l.RoutingPolicy) + len(ns.Addresses) + len(ns.Search)
-	if l.Master != "" && (count > 0 || bool(l.DHCP4 || l.DHCP6)) {
+	staticSettings := len(l.Addresses) + len(l.AllRoutes()) + len(l.RoutingPolicy) + len(ns.Addresses) + len(ns.Search)
+	if l.Master != "" && (staticSettings > 0 || l.usesDHCP()) {
 		c.unsupported("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; "+
 			"move them to %[1]s", l.Master)
 	}
 	l.validateAutomatic(c)
 	for i, a := range l.Addresses {
 		field := fmt.Sprintf("addresses[%d]", i)
-		switch p, err := netip.ParsePrefix(a); {
-		case err != nil || p.Bits() == 0 || !isHostAddress(p.Addr()):
+		p, _ := netip.ParsePrefix(a) // invalid text yields the zero prefix, which has no host address
+		switch {
+		case !isHostAddress(p.Addr()) || p.Bits() == 0:
 			c.invalid(field, "%q must be a unicast address with a prefix length, such as 192.0.2.10/24 or 2001:db8::10/64", a)
 		case p.Addr().Is6() && l.MTU != 0 && l.MTU < 1280:
 			c.invalid("mtu", "IPv6 needs at least 1280")
@@ -174,16 +190,19 @@ func (l Link) validateSettings(c checker, claim claimFunc) {
 		r.validateFields(c.in(fmt.Sprintf("routing-policy[%d]", i)).invalid)
 	}
 	for _, s := range ns.Addresses {
-		if a, err := netip.ParseAddr(s); err != nil || a.Zone() != "" {
+		if _, ok := parseAddress(s); !ok {
 			c.invalid("nameservers.addresses", "%q is not an IP address", s)
 		}
 	}
 	for _, s := range ns.Search {
-		if !isDomainName(strings.TrimPrefix(s, "~")) { // with a tilde, it only selects these name servers
+		// A leading tilde marks a routing domain, whose queries go to this interface's name servers.
+		if !isDomainName(strings.TrimPrefix(s, "~")) {
 			c.invalid("nameservers.search", "%q is not a domain name", s)
 		}
 	}
 }
+
+func (s *LinkSettings) usesDHCP() bool { return bool(s.DHCP4 || s.DHCP6) }
 
 // validateAutomatic validates the settings of DHCP, router advertisements and link-local addresses.
 func (s *LinkSettings) validateAutomatic(c checker) {
@@ -193,10 +212,11 @@ func (s *LinkSettings) validateAutomatic(c checker) {
 	if s.DHCP4 && s.DHCP6 && s.DHCP4Overrides.options() != s.DHCP6Overrides.options() {
 		c.invalid("dhcp6-overrides", "must equal dhcp4-overrides, as netplan requires when dhcp4 and dhcp6 are both on")
 	}
-	for _, version := range s.LinkLocal {
+	for _, version := range s.LinkLocal { // checkChoice would accept an empty entry as unset
 		checkChoice(cmp.Or(version, "nothing"), "link-local", c.invalid, "ipv4", "ipv6")
 	}
-	if !s.HasIPv6LinkLocal() && bool(s.DHCP6 || s.AcceptRA != nil && *s.AcceptRA) {
+	needsIPv6LinkLocal := bool(s.DHCP6 || (s.AcceptRA != nil && *s.AcceptRA))
+	if needsIPv6LinkLocal && !s.HasIPv6LinkLocal() {
 		c.unsupported("link-local", "must include ipv6, or dhcp6 and accept-ra have no effect")
 	}
 }
@@ -212,20 +232,20 @@ func (o DHCPOverrides) validateFields(report reportFunc) {
 // validateFields validates a route in canonical form.
 func (r Route) validateFields(report reportFunc) {
 	to := parseNetworkOrHost(r.To)
-	fits := func(address string) bool {
+	isEmptyOrSameVersion := func(address string) bool {
 		a, _ := netip.ParseAddr(address)
-		return address == "" || isHostAddress(a) && a.Is4() == to.Addr().Is4()
+		return address == "" || (isHostAddress(a) && a.Is4() == to.Addr().Is4())
 	}
 	switch {
-	case r.To == "default":
+	case r.To == "default": // canonical has found no address from which to take the IP version
 		report("via", "a default route needs a gateway; for one without, write 0.0.0.0/0 or ::/0")
 	case !to.IsValid():
 		report("to", "%q must be default, an address or a network, such as 192.0.2.0/24", r.To)
 	case r.Via == "" && (r.Scope == ScopeGlobal || bool(r.OnLink)):
 		report("via", "the route to %s needs a gateway, because it has on-link or the scope global", r.To)
-	case !fits(r.Via):
+	case !isEmptyOrSameVersion(r.Via):
 		report("via", "%q must be an address of the same IP version as %s", r.Via, r.To)
-	case !fits(r.From):
+	case !isEmptyOrSameVersion(r.From):
 		report("from", "%q must be one of the machine's addresses, without a prefix length, and of the same IP "+
 			"version as %s; to route by source, use routing-policy", r.From, r.To)
 	}
@@ -256,7 +276,8 @@ func (r RoutingRule) validateFields(report reportFunc) {
 }
 
 func (l Link) checkLoopback(c checker) {
-	if l.Master != "" || l.MTU != 0 || l.MACAddress != "" || bool(l.DHCP4 || l.DHCP6) {
+	hasHardwareSettings := l.MTU != 0 || l.MACAddress != ""
+	if l.Master != "" || hasHardwareSettings || l.usesDHCP() {
 		c.unsupported("", "the loopback interface cannot have DHCP, mtu or macaddress, or be a member")
 	}
 	if !isPlainWord(l.ID, "") {
@@ -267,12 +288,14 @@ func (l Link) checkLoopback(c checker) {
 func (e Ethernet) validateFields(id string, c checker, claim claimFunc) {
 	m := e.Match
 	if m == nil {
-		if checkLinkName(id, "", c.invalid); e.SetName != "" {
+		checkLinkName(id, "", c.invalid)
+		if e.SetName != "" {
 			c.invalid("set-name", "needs match.macaddress")
 		}
 		return
 	}
-	if id == "" || len(id) > 64 || !isPlainWord(id, "") { // it is part of file names, but no interface's name
+	// With a match, the ID need not be a valid interface name, but it becomes part of file names.
+	if id == "" || len(id) > 64 || !isPlainWord(id, "") {
 		c.invalid("", "an ID may have at most 64 letters, digits, dots, hyphens and underscores")
 	}
 	if e.SetName != "" {
@@ -286,12 +309,14 @@ func (e Ethernet) validateFields(id string, c checker, claim claimFunc) {
 	if *m == (NICMatch{}) {
 		c.unsupported("match", "must have name, macaddress or driver")
 	}
-	if checkMAC(m.MACAddress, "match.macaddress", c); m.MACAddress != "" {
+	checkMAC(m.MACAddress, "match.macaddress", c)
+	if m.MACAddress != "" {
 		claim(c.unsupported, "match.macaddress", "the NIC "+strings.ToLower(m.MACAddress))
 	}
 	for _, pattern := range []string{m.Name, m.Driver} {
 		report := c.invalid
-		if isPlainWord(pattern, "*?[]! ") { // systemd-networkd's lists and negations
+		// systemd-networkd also accepts lists and negations, so those are only unsupported.
+		if isPlainWord(pattern, "*?[]! ") {
 			report = c.unsupported
 		}
 		if len(pattern) > 127 || !isPlainWord(pattern, "*?[]") {
@@ -315,9 +340,10 @@ func (b Bond) validateFields(c checker) {
 	if p.Primary != "" && !slices.Contains(b.Interfaces, p.Primary) {
 		report("primary", "must be one of the bond's interfaces")
 	}
-	mii := *cmp.Or(p.MIIMonitorInterval, new(Milliseconds))
-	cannotARP := slices.Contains([]string{BondLACP, "balance-tlb", "balance-alb"}, p.Mode)
-	if p.ARPInterval != 0 && (mii != 0 || len(p.ARPIPTargets) == 0 || cannotARP) {
+	miiInterval := *cmp.Or(p.MIIMonitorInterval, new(Milliseconds))
+	modeAllowsARP := !slices.Contains([]string{BondLACP, "balance-tlb", "balance-alb"}, p.Mode)
+	canMonitorByARP := modeAllowsARP && miiInterval == 0 && len(p.ARPIPTargets) > 0
+	if p.ARPInterval != 0 && !canMonitorByARP {
 		c.unsupported("arp-interval", "needs arp-ip-targets, and excludes mii-monitor-interval and the modes %s, "+
 			"balance-tlb and balance-alb", BondLACP)
 	}
@@ -332,7 +358,7 @@ func (b Bond) validateFields(c checker) {
 	checkChoice(p.ADSelect, "ad-select", report, "stable", "bandwidth", "count")
 	checkChoice(p.TransmitHashPolicy, "transmit-hash-policy", report,
 		"layer2", "layer2+3", "layer3+4", "encap2+3", "encap3+4")
-	checkRange(mii, 0, 60_000, "mii-monitor-interval", report)
+	checkRange(miiInterval, 0, 60_000, "mii-monitor-interval", report)
 	checkRange(p.ARPInterval, 0, 60_000, "arp-interval", report)
 	checkRange(p.UpDelay, 0, 600_000, "up-delay", report)
 	checkRange(p.DownDelay, 0, 600_000, "down-delay", report)
@@ -342,22 +368,25 @@ func (b Bond) validateFields(c checker) {
 
 func isDomainName(s string) bool { return s != "" && len(s) <= 253 && isPlainWord(s, "") }
 
+// isHostAddress reports whether a is a unicast address that can be assigned to an interface.
 func isHostAddress(a netip.Addr) bool {
-	return (a.IsGlobalUnicast() || a.IsLinkLocalUnicast() || a.IsLoopback()) && a.Zone() == "" && !a.Is4In6()
+	isUnicast := a.IsGlobalUnicast() || a.IsLinkLocalUnicast() || a.IsLoopback()
+	return isUnicast && a.Zone() == "" && !a.Is4In6()
 }
 
 // isPlainWord reports whether s has only letters, digits, dots, hyphens, underscores and the
 // characters in extra. Such a word is safe in a configuration file.
-func isPlainWord(s, extra string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune(".-_"+extra, r)
-	})
-}
+func isPlainWord(s, extra string) bool { return consistsOf(s, letters+digits+".-_"+extra) }
 
-// IsLinkName reports whether an interface can have this name.
+// linkName is the pattern of an interface's name. The kernel allows 15 bytes.
+var linkName = namePattern{letters + digits + "_", ".-", 1, 15}
+
+// IsLinkName reports whether an interface can have this name. The name has at most 15 letters,
+// digits, dots, hyphens and underscores, starts with neither a dot nor a hyphen, and is neither a
+// number nor a name that Linux reserves.
 func IsLinkName(name string) bool {
-	return len(name) <= 15 && isPlainWord(name, "") && strings.Trim(name, "0123456789") != "" &&
-		name[0] != '-' && name[0] != '.' && !slices.Contains([]string{Loopback, "all", "default"}, name)
+	isReserved := slices.Contains([]string{Loopback, "all", "default"}, name)
+	return linkName.matches(name) && !consistsOf(name, digits) && !isReserved
 }
 
 func checkLinkName(name, field string, report reportFunc) {
@@ -369,18 +398,30 @@ func checkLinkName(name, field string, report reportFunc) {
 // macPolicies are the words that netplan accepts in place of an interface's own address.
 var macPolicies = []string{"permanent", "random", "stable", "stable-ssid", "preserve"}
 
+// isHardwareAddress reports whether text consists of the given number of octets, each written as
+// two lowercase hexadecimal digits and separated by colons.
+func isHardwareAddress(text string, octets int) bool {
+	parts := strings.Split(text, ":")
+	isInvalid := func(part string) bool { return len(part) != 2 || !consistsOf(part, hexDigits) }
+	return len(parts) == octets && !slices.ContainsFunc(parts, isInvalid)
+}
+
+// isUnicastMAC reports whether mac is a lowercase Ethernet address whose first octet is even. An odd
+// first octet marks a multicast address.
+func isUnicastMAC(mac string) bool {
+	return isHardwareAddress(mac, 6) && consistsOf(mac[1:2], "02468ace")
+}
+
+// checkMAC validates an optional MAC address in either case.
 func checkMAC(mac, field string, c checker) {
-	parts := strings.Split(strings.ToLower(mac), ":")
-	isHex := !slices.ContainsFunc(parts, func(p string) bool {
-		return len(p) != 2 || strings.Trim(p, "0123456789abcdef") != ""
-	})
-	switch {
+	const infiniBandOctets = 20
+	switch lower := strings.ToLower(mac); {
 	case mac == "":
-	case isHex && len(parts) == 20:
+	case isHardwareAddress(lower, infiniBandOctets):
 		c.unsupported(field, "InfiniBand is not supported")
 	case field == "macaddress" && slices.Contains(macPolicies, mac):
 		c.unsupported(field, "%q is not supported; write the address, or leave the key out", mac)
-	case !isHex || len(parts) != 6 || strings.ContainsAny(parts[0][1:], "13579bdf"):
+	case !isUnicastMAC(lower):
 		c.invalid(field, "%q must be a unicast MAC address, such as 52:54:00:12:34:56", mac)
 	}
 }
@@ -391,6 +432,7 @@ func checkRange[T ~int](value, least, most T, field string, report reportFunc) {
 	}
 }
 
+// checkChoice reports an error unless value is empty or one of the choices.
 func checkChoice(value, field string, report reportFunc, choices ...string) {
 	if value != "" && !slices.Contains(choices, value) {
 		report(field, "must be %s, not %q", strings.Join(choices, " or "), value)

@@ -32,10 +32,11 @@ type Owned struct {
 	// Pending marks a write-ahead entry: the agent was about to change the resource and
 	// has not recorded the result.
 	Pending bool `json:"begun,omitempty"`
-	// NotCreated marks a pending entry whose resource was read as absent, and on which no attempt
-	// has had an effect since. The agent owns nothing yet.
+	// NotCreated marks a pending entry whose resource was absent, and that no attempt to create it
+	// has changed since. There is nothing on the machine for the agent to remove.
 	NotCreated bool `json:"not_created,omitempty"`
-	// GivenUp means that an operator has told the agent not to wait for its removal or stop.
+	// GivenUp means that an operator has told the agent to stop waiting for the resource to be
+	// removed or stopped.
 	GivenUp bool `json:"given_up,omitempty"`
 	// Applied is the state last applied. Found is the state before the agent's first
 	// change.
@@ -44,10 +45,11 @@ type Owned struct {
 	// Original is the path of an adopted file's backup, relative to the agent's state
 	// directory.
 	Original string `json:"original,omitempty"`
-	// OriginalLost means that this backup was lost with the agent's state, so a removal cannot restore it.
+	// OriginalLost means that the backup of an adopted file was lost with the agent's state, so the
+	// file cannot be restored when it is no longer declared.
 	OriginalLost bool `json:"original_lost,omitempty"`
-	// WasAutomatic means that the agent took the mark "automatically installed" from a package that it did not
-	// install. The package gets it back when it is no longer declared.
+	// WasAutomatic means that the agent removed the mark "automatically installed" from a package that
+	// was already installed. The agent restores the mark when the package is no longer declared.
 	WasAutomatic bool `json:"was_automatic,omitempty"`
 	// Conflict marks an adopted resource that differs from its declaration and awaits a
 	// resolution.
@@ -56,8 +58,8 @@ type Owned struct {
 	// version.
 	Resolved Resolution `json:"resolved,omitempty"`
 	// Overruled means that a conflict was resolved with "keep" on the machine although
-	// the declaration specified "take". The declared resolution applies again only
-	// after a declaration without it.
+	// the declaration specified "take". The agent ignores that "take" until it has received a
+	// declaration that does not specify "take" for the resource.
 	Overruled bool `json:"overruled,omitempty"`
 	// Halted means that the agent stopped the resource, because a disk it depends on is
 	// missing or the machine was expunged.
@@ -66,8 +68,8 @@ type Owned struct {
 	Stopped bool `json:"stopped,omitempty"`
 	// Exclusive is copied from the declaration, for use once the workload is no longer declared.
 	Exclusive bool `json:"exclusive,omitempty"`
-	// RevertCount counts how often the agent has reverted the same outside change. Drift is
-	// the hash of the state it found, and RevertedAt the time of the last revert.
+	// RevertCount counts how often the agent has reverted the same outside change. Drift is the hash
+	// of the state that this change produces, and RevertedAt is the time of the last revert.
 	RevertCount int        `json:"undone,omitempty"`
 	Drift       string     `json:"drift,omitempty"`
 	RevertedAt  *time.Time `json:"undone_at,omitempty"`
@@ -80,11 +82,11 @@ type Owned struct {
 	RestartOn []Ref `json:"restart_on,omitempty"`
 	ReloadOn  []Ref `json:"reload_on,omitempty"`
 	Position  int   `json:"position,omitempty"`
-	// RestartDigest and ReloadDigest identify the state of those resources when the
-	// service or container last loaded them.
+	// RestartDigest and ReloadDigest identify the state of the resources in RestartOn and ReloadOn
+	// when the service or container last loaded them.
 	RestartDigest string `json:"triggers,omitempty"`
 	ReloadDigest  string `json:"reload_digest,omitempty"`
-	// Restarted is the newest Workload.Restart that has been dealt with.
+	// Restarted is the newest Workload.Restart that the agent has handled for this resource.
 	Restarted int64 `json:"restarted,omitempty"`
 	// OutdatedInstance identifies the run of an unmanaged service or container that has not
 	// loaded its changed configuration.
@@ -127,12 +129,13 @@ func (o Owned) OriginText() string {
 // agent never changed are left alone.
 func (o Owned) Removal() Removal {
 	if o.OriginalLost && o.Ref.Kind().IsPath() {
-		return RemovalForget
+		return RemovalForget // there is no backup to restore
 	}
 	if o.Exclusive && o.Origin == OriginAdopted && o.Ref.Kind() == KindService {
-		return RemovalStop
+		return RemovalStop // restoring it could leave it running after another node has taken over
 	}
-	switch r := o.Ref.Kind().traits().removal; o.Origin {
+	r := o.Ref.Kind().traits().removal
+	switch o.Origin {
 	case OriginCreated:
 		return cmp.Or(r.created, RemovalForget)
 	case OriginAdopted:

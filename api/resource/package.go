@@ -16,10 +16,10 @@ type Package struct {
 	Name string `json:"name"`
 	// Version is exact, or a minimum such as ">=1.0-2", which never causes a downgrade. The default is any version.
 	Version string `json:"version,omitempty"`
-	// Replaces names the packages that may be removed if they conflict with this
-	// one. No other package is ever removed. Only apt supports it.
+	// Replaces names the packages that may be removed if they conflict with this package. No other
+	// package is ever removed. Only apt supports this field.
 	Replaces []string `json:"replaces,omitempty"`
-	// SkipRecommended leaves out the packages that this one only recommends.
+	// SkipRecommended leaves out the packages that this package only recommends.
 	SkipRecommended bool `json:"skip_recommended,omitempty"`
 }
 
@@ -47,7 +47,7 @@ func (p *Package) validate(_ scope, report reportFunc) {
 	checkName(p.Name, packageName, "name", "a package", report)
 	switch version, isMinimum := CutMinimum(p.Version); {
 	case p.Version == "":
-	case !versionText.matches(version) || !strings.ContainsAny(version, digits): // such as "latest"
+	case !versionText.matches(version) || !strings.ContainsAny(version, digits): // rejects words such as "latest"
 		report("version", `invalid version %q; write an exact one such as 1.0-2, a minimum such as ">=1.0-2", or none`, p.Version)
 	case isMinimum && p.Name == AgentPackage.Key():
 		report("version", "the agent's package needs an exact version, or none")

@@ -9,7 +9,8 @@ import (
 )
 
 // CompareVersions returns -1, 0 or +1 as package version a is older than, equal to or newer than b.
-// It follows Debian's rules if manager is "apt", and otherwise RPM's, which accept any text.
+// It follows Debian's rules if manager is "apt" and both versions are valid under those rules.
+// Otherwise it follows RPM's rules, which accept any text.
 func CompareVersions(manager, a, b string) int {
 	if manager == "apt" {
 		x, errA := deb.NewVersion(a)
@@ -22,7 +23,7 @@ func CompareVersions(manager, a, b string) int {
 }
 
 // IsBelow reports whether version is older than a bound that a person wrote. Advisories often omit
-// the epoch, so a bound without one takes that of version: 1:3.0.7 is below 3.0.8.
+// the epoch, so the epoch of version is ignored if the bound has none: 1:3.0.7 is below 3.0.8.
 func IsBelow(manager, version, bound string) bool {
 	if _, rest, hasEpoch := strings.Cut(version, ":"); hasEpoch && !strings.Contains(bound, ":") {
 		version = rest
@@ -30,16 +31,21 @@ func IsBelow(manager, version, bound string) bool {
 	return CompareVersions(manager, version, bound) < 0
 }
 
-// CutMinimum returns a Package.Version without the operator of a minimum, and whether it had that.
+// CutMinimum removes a leading ">=" from a Package.Version, and reports whether it found one.
 func CutMinimum(declared string) (version string, isMinimum bool) {
-	if version, isMinimum = strings.CutPrefix(declared, ">="); isMinimum {
+	version, isMinimum = strings.CutPrefix(declared, ">=")
+	if isMinimum {
 		version = strings.TrimLeft(version, " ")
 	}
 	return version, isMinimum
 }
 
-// MeetsVersion reports whether an installed version satisfies a Package.Version.
+// MeetsVersion reports whether an installed version satisfies a declared Package.Version. manager
+// selects the rules of comparison, as for CompareVersions.
 func MeetsVersion(manager, installed, declared string) bool {
+	if declared == "" || installed == declared {
+		return true
+	}
 	minimum, isMinimum := CutMinimum(declared)
-	return declared == "" || installed == declared || isMinimum && installed != "" && !IsBelow(manager, installed, minimum)
+	return isMinimum && installed != "" && !IsBelow(manager, installed, minimum)
 }

@@ -11,18 +11,21 @@ import (
 )
 
 const (
-	// MaxBytes is the maximum size of a declaration.
+	// MaxBytes is the maximum size of a declaration's text.
 	MaxBytes = 32 << 20
 	// MaxResources is the maximum number of resources in a declaration.
 	MaxResources = 20_000
-	maxConfirm   = time.Hour
+	// maxConfirm is the longest Confirm of a declaration.
+	maxConfirm = time.Hour
 )
 
 // Parse decodes and validates a declaration written in JSON or YAML. It rejects unknown
-// fields. The error is a *DocumentError.
+// fields. source names the text in errors, and is usually a file name. The error is a
+// *DocumentError.
 func Parse(source string, text []byte) (Declaration, error) { return parse(source, text, false) }
 
-// ParseRemote is like Parse, but also refuses what the control plane may not deliver.
+// ParseRemote is like Parse, but also rejects the resources that the control plane may not deliver:
+// actions, and files with a source.
 func ParseRemote(source string, text []byte) (Declaration, error) {
 	return parse(source, text, true)
 }
@@ -36,12 +39,14 @@ func parse(source string, text []byte, remote bool) (Declaration, error) {
 	if remote {
 		invalid = append(invalid, d.checkRemote()...)
 	}
-	if errs = Combine(errs, invalid); len(errs) > 0 {
+	errs = Combine(errs, invalid)
+	if len(errs) > 0 {
 		return Declaration{}, Locate(source, text, errs)
 	}
 	return d, nil
 }
 
+// decode decodes a declaration that a person wrote in JSON or YAML. Its results are as for decodeJSON.
 func decode(text []byte) (d Declaration, errs []FieldError, err error) {
 	if len(text) > MaxBytes {
 		return d, nil, fmt.Errorf("declaration is larger than %d MiB", MaxBytes>>20)
@@ -58,42 +63,55 @@ func decode(text []byte) (d Declaration, errs []FieldError, err error) {
 // declarationFields are the fields of a declaration that operators write.
 var declarationFields = []string{"checks", "confirm", "generation", "resources", "values"}
 
-// decodeJSON decodes resources one at a time, so that errors can name their position
-// and a large declaration is not in memory twice. If newer is set, it tolerates fields
-// and kinds from newer versions of muster. errs lists the fields that were skipped; err means
-// that decoding could not continue.
-func decodeJSON(text []byte, newer bool) (d Declaration, errs []FieldError, err error) {
+// decodeJSON decodes a declaration. It decodes the resources one at a time, so that errors can name
+// their position and a large declaration is not in memory twice.
+//
+// fromProgram means that another muster program wrote the text. That program may be newer, so
+// unknown fields and kinds are then tolerated.
+//
+// errs lists the fields that were skipped. err means that decoding could not continue.
+func decodeJSON(text []byte, fromProgram bool) (d Declaration, errs []FieldError, err error) {
 	fields := map[string]any{
-		"generation": &d.Generation, "confirm": &d.Confirm, "values": &d.Values,
-		"checks": &d.Checks, "workloads": &d.Workloads, "clock_checks": &d.ClockChecks,
+		"generation":   &d.Generation,
+		"confirm":      &d.Confirm,
+		"values":       &d.Values,
+		"checks":       &d.Checks,
+		"workloads":    &d.Workloads,
+		"clock_checks": &d.ClockChecks,
 	}
-	if newer { // never valid in a file
-		fields["parts"], fields["revocations"], fields["secret_versions"] = &d.Parts, &d.Revocations, &d.SecretVersions
-		fields["exclusive"], fields["commands"] = &d.Exclusive, &d.Commands
+	if fromProgram { // only the control plane sets these fields, so they are invalid in a file
+		fields["parts"] = &d.Parts
+		fields["revocations"] = &d.Revocations
+		fields["secret_versions"] = &d.SecretVersions
+		fields["exclusive"] = &d.Exclusive
+		fields["commands"] = &d.Commands
 	}
-	in, hasValues := strictjson.NewReader(text, strictjson.Options{}), false
+	in := strictjson.NewReader(text, strictjson.Options{})
 	if in.Peek() != '{' {
 		return d, nil, ErrNotObject
 	}
+	hasValues := false
 	in.Members(func(field string) (err error) {
-		switch hasValues = hasValues || field == "values"; {
+		hasValues = hasValues || field == "values"
+		switch {
 		case field == "resources":
-			errs, err = d.decodeResources(in, newer, errs)
+			errs, err = d.decodeResources(in, fromProgram, errs)
 		case fields[field] != nil:
 			errs = appendFlaws(errs, "", "", in.Decode(fields[field]))
-		case newer:
-			in.Value()
+		case fromProgram:
+			in.Value() // skip the unknown field
 		default:
 			in.Value()
 			errs = appendFlaws(errs, "", "", strictjson.Errors{unknownDeclarationField(field)})
 		}
 		return err
 	})
-	switch err := in.Close(); {
-	case err != nil:
+	if err := in.Close(); err != nil {
 		return d, nil, err
+	}
+	switch {
 	case d.Resources != nil:
-	case hasValues:
+	case hasValues: // a declaration may consist of values alone
 		d.Resources = []Resource{}
 	default:
 		errs = Combine(errs, []FieldError{{Field: "resources", Message: `is required; to declare none, use "resources":[]`}})
@@ -101,6 +119,7 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []FieldError, err 
 	return d, errs, nil
 }
 
+// unknownDeclarationField returns the error for an unknown field at the top level of a declaration.
 func unknownDeclarationField(name string) *strictjson.Error {
 	name = fmt.Sprintf("%.200s", name)
 	e := &strictjson.Error{Flaw: strictjson.UnknownField, Field: name, Name: name, Valid: declarationFields}
@@ -111,32 +130,36 @@ func unknownDeclarationField(name string) *strictjson.Error {
 	return e
 }
 
-// decodeResources adds the errors of individual resources to errs or, if newer is
-// set, keeps those resources as unknown.
-func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool, errs []FieldError) ([]FieldError, error) {
+// decodeResources reads the list of resources into d, and returns errs with the errors of individual
+// resources appended. If fromProgram is set, the text may come from a newer version of muster, and
+// a resource with an unknown field or a value of another type becomes an UnknownResource instead.
+func (d *Declaration) decodeResources(in *strictjson.Reader, fromProgram bool, errs []FieldError) ([]FieldError, error) {
 	d.Resources = []Resource{} // distinguish an empty list from a missing one
 	if in.Peek() != '[' {
 		in.Value()
 		return append(errs, FieldError{Field: "resources", Message: "must be a list"}), nil
 	}
 	err := in.Elements(func() error {
-		i, from := len(d.Resources), in.Offset()
+		i, start := len(d.Resources), in.Offset()
 		if i == MaxResources {
 			return fmt.Errorf("resources: more than %d entries", MaxResources)
 		}
 		d.Resources = append(d.Resources, Resource{})
-		switch flaws := in.Decode(&d.Resources[i]); {
-		case len(flaws) == 0 || in.Err() != nil:
-		case !newer:
+		flaws := in.Decode(&d.Resources[i])
+		switch {
+		case len(flaws) == 0:
+		case in.Err() != nil: // the reader has stopped, and Elements returns its error
+		case !fromProgram:
 			errs = appendFlaws(errs, resourcePath(i), d.Resources[i].Ref(), flaws)
 		default:
 			for _, e := range flaws {
-				if e.Flaw != strictjson.UnknownField && e.Flaw != strictjson.WrongType { // no version writes this
+				// A newer version cannot be the cause of other errors, such as a repeated field.
+				if e.Flaw != strictjson.UnknownField && e.Flaw != strictjson.WrongType {
 					e.Field = strictjson.Join(resourcePath(i), e.Field)
 					return e
 				}
 			}
-			d.Resources[i] = newUnknownResource(bytes.Clone(in.Since(from)), i+1, flaws[0])
+			d.Resources[i] = newUnknownResource(bytes.Clone(in.Since(start)), i+1, flaws[0])
 		}
 		return nil
 	})
@@ -145,7 +168,7 @@ func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool, errs []
 
 func resourcePath(i int) string { return fmt.Sprintf("resources[%d]", i) }
 
-// errorIn returns an error in a field of resource i, or in all of it if field is empty.
+// errorIn returns an error about a field of resource i, or about the whole resource if field is "".
 func (d *Declaration) errorIn(i int, field, message string) FieldError {
 	return FieldError{Field: strictjson.Join(resourcePath(i), field), Message: message, Ref: d.Resources[i].Ref()}
 }

@@ -1,13 +1,14 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"strconv"
 	"strings"
 )
 
-// This file has what the kinds that are paths share.
+// This file has the code that files, directories, symbolic links and archives share.
 
 // forbiddenPaths lists the paths that declarations cannot manage: the kernel's file systems
 // and the agent's own state.
@@ -15,9 +16,13 @@ var forbiddenPaths = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
-// CanAdopt reports whether a path of kind k can adopt one whose FieldType is found.
+// CanAdopt reports whether a resource of kind k can adopt what exists at its path. found is the
+// FieldType of the existing path. Files and links can adopt each other, and an archive a directory.
 func (k Kind) CanAdopt(found string) bool {
-	return Kind(found) == k || k.IsLeaf() && Kind(found).IsLeaf() || k == KindArchive && Kind(found) == KindDirectory
+	existing := Kind(found)
+	areLeaves := k.IsLeaf() && existing.IsLeaf()
+	isArchiveOverDirectory := k == KindArchive && existing == KindDirectory
+	return existing == k || areLeaves || isArchiveOverDirectory
 }
 
 func checkPath(p string, report reportFunc) {
@@ -41,6 +46,7 @@ func checkPath(p string, report reportFunc) {
 	}
 }
 
+// checkAccess validates the permission bits, owner and group of a path. Each may be empty.
 func checkAccess(mode, owner, group string, report reportFunc) {
 	if mode != "" {
 		if _, err := ParseMode(mode); err != nil {
@@ -54,14 +60,16 @@ func checkAccess(mode, owner, group string, report reportFunc) {
 	}
 }
 
+// pathState returns the desired state of a path. An empty mode or content hash is left out, and so
+// not compared. An empty owner or group means root.
 func pathState(kind Kind, mode, owner, group, content string) State {
 	s := State{FieldType: string(kind)}
 	if mode != "" {
 		perm, _ := ParseMode(mode) // validated when parsed
 		s[FieldMode] = FormatMode(perm)
 	}
-	s[accountField(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
-	s[accountField(group, FieldGroup, FieldGroupID)] = orRoot(group)
+	s[accountField(owner, FieldOwner, FieldOwnerID)] = cmp.Or(owner, "root")
+	s[accountField(group, FieldGroup, FieldGroupID)] = cmp.Or(group, "root")
 	if content != "" {
 		s[FieldContent] = content
 	}
@@ -77,20 +85,14 @@ func accountField(name, byName, byNumber string) string {
 	return byName
 }
 
-func orRoot(name string) string {
-	if name == "" {
-		return "root"
-	}
-	return name
-}
-
-// ParseMode parses permission bits in octal, such as "0644".
+// ParseMode parses permission bits in octal, such as "0644". It returns an error for fewer than
+// three digits, and for a value above 07777.
 func ParseMode(s string) (uint32, error) {
-	n, err := strconv.ParseUint(s, 8, 32)
-	if err != nil || n > 0o7777 || len(s) < 3 {
-		return 0, fmt.Errorf("invalid mode %q; use octal, such as \"0644\"", s)
+	const modeBits = 12
+	if n, err := strconv.ParseUint(s, 8, modeBits); err == nil && len(s) >= 3 {
+		return uint32(n), nil
 	}
-	return uint32(n), nil
+	return 0, fmt.Errorf("invalid mode %q; use octal, such as \"0644\"", s)
 }
 
 // FormatMode formats permission bits as four octal digits.

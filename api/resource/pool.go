@@ -8,11 +8,11 @@ const (
 
 const whyMembersAreNotAdopted = "pool members cannot be adopted; the agent already manages them"
 
-// A PoolMember is a disk that replaces another in the machine's pool. The agent adds it
-// only if it is blank, and leaves it in the pool when it is no longer declared.
+// A PoolMember is a disk that replaces another disk in the machine's pool. The agent adds the new
+// disk only if it is blank, and leaves it in the pool when the resource is no longer declared.
 type PoolMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	Replaces string `json:"instead_of"`
+	Identity string `json:"identity"`   // of the new disk, in the form of DataDisk.Identity
+	Replaces string `json:"instead_of"` // the identity of the old disk
 }
 
 func (*PoolMember) traits() traits {
@@ -37,13 +37,13 @@ func (*PoolMember) desiredState(map[string]string) (State, error) {
 	return State{FieldType: string(KindPoolMember)}, nil
 }
 
-// A FormerMember is a disk to remove from the machine's pool. The agent removes it only
-// if all data stays readable, and does not erase it. When it is no longer declared, the
-// disk rejoins the pool if its slot still exists.
+// A FormerMember is a disk to remove from the machine's pool. The agent removes the disk only if
+// all data stays readable, and does not erase the disk. When the resource is no longer declared,
+// the disk rejoins the pool if its slot still exists.
 type FormerMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	// UnlessReplaced is the disk that this one was meant to replace. If the
-	// replacement has completed, this disk stays.
+	Identity string `json:"identity"` // in the form of DataDisk.Identity
+	// UnlessReplaced is the identity of the disk that this disk was meant to replace. If that
+	// replacement has already completed, this disk stays in the pool.
 	UnlessReplaced string `json:"unless_instead_of,omitempty"`
 }
 

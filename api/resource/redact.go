@@ -13,10 +13,10 @@ import (
 type Redaction int
 
 const (
-	// AsHidden replaces it with Hidden, for read-only callers.
+	// AsHidden replaces a secret with Hidden, for read-only callers.
 	AsHidden Redaction = iota
-	// AsHash replaces it with its hash, so that two declarations can still be compared. A hash
-	// also lets its reader test guesses.
+	// AsHash replaces a secret with its hash, so that two declarations can still be compared.
+	// Anyone who sees the hash can use it to test guesses of the secret.
 	AsHash
 )
 
@@ -26,13 +26,14 @@ const Hidden = "(hidden)"
 // HiddenAdvice is the error for input that contains Hidden.
 const HiddenAdvice = Hidden + " is a placeholder from the output for a read-only caller; replace it with the real value"
 
-// Fields of eachSecret that are redacted in their own way.
+// The field names from eachSecret that redact treats specially.
 const (
 	urlField      = "url"
 	checksumField = "file.sha256"
 )
 
-// mapSecrets returns a copy of r in which replace has replaced each possible secret that is not empty.
+// mapSecrets calls replace for each non-empty field of r that may hold a secret. It returns a copy
+// of r with the results in those fields.
 func (r Resource) mapSecrets(replace func(field, text string) string) Resource {
 	r = r.Clone()
 	r.spec().eachSecret(func(field string, text *string) {
@@ -43,11 +44,12 @@ func (r Resource) mapSecrets(replace func(field, text string) string) Resource {
 	return r
 }
 
-// redact returns the placeholder for the text of a field. Redacting that again changes nothing.
-// A URL keeps its public part, and gets the placeholder as its fragment.
+// redact returns the placeholder for the text of a field. Redacting a placeholder returns it
+// unchanged. A URL keeps its public part, and gets the placeholder as its fragment.
 func (as Redaction) redact(field, text string) string {
+	needsNoHash := text == "" || field == checksumField || isHashPlaceholder(field, text)
 	switch {
-	case as == AsHash && (text == "" || field == checksumField || isHashPlaceholder(field, text)):
+	case as == AsHash && needsNoHash:
 		return text
 	case field == urlField:
 		return PublicURL(text) + "#" + as.redact("", text)
@@ -57,6 +59,8 @@ func (as Redaction) redact(field, text string) string {
 	return Hidden
 }
 
+// isHashPlaceholder reports whether the text of a field looks like the result of redacting it with
+// AsHash. That never replaces a file's checksum.
 func isHashPlaceholder(field, text string) bool {
 	if field == urlField {
 		_, text, _ = strings.Cut(text, "#")
@@ -65,8 +69,8 @@ func isHashPlaceholder(field, text string) bool {
 }
 
 // Redacted returns a copy of d for display, without possible secrets. Unknown resources are
-// reduced to their name. AsHash covers the values that secret templates use. AsHidden covers all
-// values, because a module may use any of them in a secret.
+// reduced to their Ref. AsHash replaces only the values that the templates of secret files use.
+// AsHidden replaces all values, because a module may use any value in a secret file.
 func (d Declaration) Redacted(as Redaction) Declaration {
 	secret := d.secretValues()
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
@@ -89,12 +93,13 @@ func (d Declaration) Redacted(as Redaction) Declaration {
 // onlyVariables matches a template without literal text.
 var onlyVariables = regexp.MustCompile(`^(\s|\{\{ *[a-z][\w.-]* *\}\})*$`)
 
-// Redacted applies AsHidden to a copy of a module's resource, but keeps a text that consists only
-// of variables. It calls onSecret with each possible secret, so that the caller can hide the
-// values of its variables.
+// Redacted returns a copy of a module's resource with its possible secrets replaced as by AsHidden.
+// A text that consists only of template variables stays. Redacted calls onSecret with the text of
+// each possible secret, so that the caller can hide the values of the variables in that text.
 func (r Resource) Redacted(onSecret func(text string)) Resource {
 	return r.mapSecrets(func(field, text string) string {
-		if onSecret(text); onlyVariables.MatchString(text) {
+		onSecret(text)
+		if onlyVariables.MatchString(text) {
 			return text
 		}
 		return AsHidden.redact(field, text)
@@ -115,32 +120,37 @@ func (r Resource) HasHiddenSecrets() (found bool) {
 func (d Declaration) Unredacted(original *Declaration) Declaration {
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
 	for i, r := range d.Resources {
-		var secrets map[string]string // of the original, by field
+		var secrets map[string]string // the original resource's secrets by field, loaded on first use
 		d.Resources[i] = r.mapSecrets(func(field, text string) string {
 			if secrets == nil {
 				secrets = map[string]string{}
-				if was := original.Find(r.Ref()); was != nil {
-					was.mapSecrets(func(field, text string) string { secrets[field] = text; return text })
+				if old := original.Find(r.Ref()); old != nil {
+					old.mapSecrets(func(field, text string) string {
+						secrets[field] = text
+						return text
+					})
 				}
 			}
 			return restoreText(field, text, secrets[field])
 		})
 	}
-	for _, name := range d.secretValues() { // any other value would be shown from then on
+	// Only values that a secret file still uses are restored. Any other value is not redacted in
+	// later output, so restoring it would reveal the secret.
+	for _, name := range d.secretValues() {
 		d.Values[name] = restoreText("", d.Values[name], original.Values[name])
 	}
 	return d
 }
 
-// restoreText returns was if text is its hash, and otherwise text.
-func restoreText(field, text, was string) string {
-	if text == AsHash.redact(field, was) {
-		return was
+// restoreText returns original if text is the placeholder for original, and otherwise text.
+func restoreText(field, text, original string) string {
+	if text == AsHash.redact(field, original) {
+		return original
 	}
 	return text
 }
 
-// secretValues returns the names of the values that secret templates use.
+// secretValues returns the sorted names of the values that the templates of secret files use.
 func (d *Declaration) secretValues() []string {
 	names := map[string]bool{}
 	for i := range d.Resources {
@@ -148,13 +158,10 @@ func (d *Declaration) secretValues() []string {
 		if !r.IsSecret() {
 			continue
 		}
-		// Templates were validated when parsed. One that is already a hash uses no
-		// values.
-		_ = eachTag(r.File.Template, func(string) {}, func(name string) error {
-			if _, is := d.Values[name]; is {
+		eachVariable(r.File.Template, func(name string) {
+			if _, found := d.Values[name]; found {
 				names[name] = true
 			}
-			return nil
 		})
 	}
 	return slices.Sorted(maps.Keys(names))
@@ -169,18 +176,18 @@ func (d *Declaration) CheckNotRedacted() error {
 		if r.HasHiddenSecrets() {
 			return d.errorIn(i, "", HiddenAdvice)
 		}
-		var hashed string
+		var hashedField string // the first field that holds a hash in place of a secret
 		r.mapSecrets(func(field, text string) string {
-			if hashed == "" && isHashPlaceholder(field, text) {
-				hashed = field
+			if hashedField == "" && isHashPlaceholder(field, text) {
+				hashedField = field
 			}
 			return text
 		})
-		if hashed == urlField {
-			hashed = fmt.Sprintf("the end of %s.url", r.Kind())
+		if hashedField == urlField {
+			hashedField = fmt.Sprintf("the end of %s.url", r.Kind())
 		}
-		if hashed != "" {
-			return d.errorIn(i, "", hashed+" "+advice)
+		if hashedField != "" {
+			return d.errorIn(i, "", hashedField+" "+advice)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {

@@ -7,19 +7,22 @@ import (
 	"strings"
 )
 
-// DifferenceFormat describes a field, its value and its declared value. stateHash must match its wording.
+// DifferenceFormat is the format in which an agent describes a Difference in a reason. Its arguments
+// are the field, the actual value and the declared value. HideStateHashes depends on this wording.
 const DifferenceFormat = "%s is %s and should be %s"
 
-// A hash after "@" identifies an image.
 var (
-	anyHash   = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)
+	// anyHash matches a hash, except after "@", where it is the digest of a container image.
+	anyHash = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)
+	// stateHash matches the hashes in a text that was written with DifferenceFormat.
 	stateHash = regexp.MustCompile(`((?:content|environment) is |and should be )sha256:[0-9a-f]{64}`)
 )
 
 func hideHashes(text string) string { return anyHash.ReplaceAllString(text, "${1}"+Hidden) }
 
-// HideStateHashes removes the hashes from the differences that an agent describes in a
-// reason. Reasons are repeated in rollouts, explanations and the audit log.
+// HideStateHashes replaces the hashes of contents and environments in an agent's reason with Hidden.
+// Such hashes allow guessing secrets, and reasons are copied to rollouts, explanations and the
+// audit log.
 func HideStateHashes(reason string) string {
 	if !strings.Contains(reason, "sha256:") {
 		return reason
@@ -43,8 +46,8 @@ func (r Report) WithHiddenHashes() Report {
 	return r
 }
 
-// WithHiddenHashes returns a copy of o without the hashes of contents and environments, or
-// those derived from them.
+// WithHiddenHashes returns a copy of o without the hashes of contents and environments, and without
+// the digests that are derived from those hashes.
 func (o Owned) WithHiddenHashes() Owned {
 	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
 	for _, state := range []State{o.Applied, o.Found} {

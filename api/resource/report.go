@@ -49,22 +49,22 @@ type Line struct {
 	// Crashed marks a failed service or container that stopped by itself. That is not a
 	// failure of the apply, so it blocks and reverts nothing.
 	Crashed bool `json:"crashed,omitempty"`
-	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend
-	// on it. Their outcome is unknown.
+	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend on
+	// that disk. Their outcome is OutcomeUnknown.
 	Locked bool `json:"locked,omitempty"`
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`
 	// RecurringDrift means that the same drift came back after the agent reverted it.
 	RecurringDrift bool `json:"fought,omitempty"`
-	// Withheld marks a user that lacks access which its declaration names, because a later
-	// change revoked it.
+	// Withheld marks a user whose declared account, SSH key or group membership the agent has left
+	// out, because a later change revoked that access.
 	Withheld bool `json:"withheld,omitempty"`
 	// CanGiveUp marks a resource that the agent could not remove, or whose stop it cannot confirm.
-	// It tries again until an operator gives the resource up with ResolveForget.
+	// The agent keeps trying until an operator gives the resource up with ResolveForget.
 	CanGiveUp bool `json:"can_give_up,omitempty"`
 	// Deferred marks a resource that a retiring agent removes only after this report, because
-	// the machine may lose its connection with it.
+	// the removal may cut the machine off from the control plane.
 	Deferred bool `json:"deferred,omitempty"`
 	// Log holds the last log lines of a failed service or container. The control plane
 	// returns it only with a node's newest report, and only to callers that may read logs.
@@ -84,16 +84,16 @@ func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == Outc
 func RetryCommand(node string) string { return "machine config report " + node + " --now" }
 
 // GiveUpCommand returns the command, without "muster", that gives up a resource whose line has CanGiveUp.
-// The node chooses ref, so it is quoted for a shell if necessary.
+// ref comes from an untrusted node, so it is quoted for a shell if necessary.
 func GiveUpCommand(node string, ref Ref) string {
 	word := string(ref)
-	if !plainWord.MatchString(word) {
+	if !shellSafeWord.MatchString(word) {
 		word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 	}
 	return "machine config resolve " + node + " " + word + " " + string(ResolveForget)
 }
 
-var plainWord = regexp.MustCompile(`^\w[\w:/.@+-]*$`)
+var shellSafeWord = regexp.MustCompile(`^\w[\w:/.@+-]*$`)
 
 // DeclarationRef is the Ref of the report line that explains why a declaration was not
 // applied, or was applied only in part.
@@ -122,16 +122,16 @@ type Report struct {
 	// Reverts lists the parts of Generation that are not in effect. They stay listed until the
 	// control plane changes them again.
 	Reverts []Revert `json:"reverts,omitempty"`
-	// AgentRollback is set for as long as the agent runs in place of an update that failed.
+	// AgentRollback is set while the previous version of the agent runs because an update failed.
 	AgentRollback *AgentRollback `json:"agent_rollback,omitempty"`
 	// Restarting is set if another version of the agent is installed and has not started yet.
 	Restarting bool `json:"restarting,omitempty"`
 }
 
-// An AgentRollback describes an update of the agent that was replaced by the last version
-// that had connected.
+// An AgentRollback describes a failed update of the agent. The node went back to the last version
+// of the agent that had connected to the control plane.
 type AgentRollback struct {
-	Version string    `json:"version,omitempty"` // of the failed package; empty if no package installed it
+	Version string    `json:"version,omitempty"` // of the failed update; empty if that did not come from a package
 	Reason  string    `json:"reason"`
 	At      time.Time `json:"at"` // by the node's clock
 }
@@ -162,8 +162,9 @@ func (r Report) Merge(next Report) Report {
 		if l.Action == "" {
 			continue
 		}
-		if at := next.lineFor(l.Ref); at.Outcome == OutcomeOK && at.Action == "" {
-			*at, next.Outcome = l, Worst(next.Outcome, l.Outcome)
+		if later := next.lineFor(l.Ref); later.Outcome == OutcomeOK && later.Action == "" {
+			*later = l
+			next.Outcome = Worst(next.Outcome, l.Outcome)
 		}
 	}
 	return next
@@ -171,7 +172,8 @@ func (r Report) Merge(next Report) Report {
 
 // Fail marks a resource as failed, replacing its line.
 func (r *Report) Fail(ref Ref, reason string) {
-	*r.lineFor(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
+	*r.lineFor(ref) = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}
+	r.Outcome = OutcomeFailed
 }
 
 // Note adds a reason to the line of a resource, and returns that line.
@@ -181,7 +183,7 @@ func (r *Report) Note(ref Ref, reason string) *Line {
 	return l
 }
 
-// AddReason adds to the reason of l.
+// AddReason appends reason to l.Reason, after a semicolon if l already has a reason.
 func (l *Line) AddReason(reason string) {
 	if l.Reason != "" {
 		reason = l.Reason + "; " + reason
@@ -193,7 +195,8 @@ func (l *Line) AddReason(reason string) {
 func (r *Report) lineFor(ref Ref) *Line {
 	i := slices.IndexFunc(r.Lines, func(l Line) bool { return l.Ref == ref })
 	if i < 0 {
-		i, r.Lines = len(r.Lines), append(r.Lines, Line{Ref: ref, Outcome: OutcomeOK})
+		i = len(r.Lines)
+		r.Lines = append(r.Lines, Line{Ref: ref, Outcome: OutcomeOK})
 	}
 	return &r.Lines[i]
 }

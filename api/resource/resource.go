@@ -48,10 +48,10 @@ type Declaration struct {
 	// Generation increases with each declaration of a node. It is zero in a local file.
 	Generation int64 `json:"generation,omitempty"`
 	// Confirm is a duration such as "2m". If the agent cannot reach the control plane
-	// within it after the apply, the agent reverts the changes.
+	// within that time after the apply, the agent reverts the changes.
 	Confirm string `json:"confirm,omitempty"`
-	// Parts says which placement each resource belongs to, and Revocations which access a version
-	// took away before it was rolled back. Only the control plane sets them.
+	// Parts says which placement each resource belongs to. Revocations lists the access that a
+	// module's version removed before it was rolled back. Only the control plane sets these fields.
 	Parts       []Part       `json:"parts,omitempty"`
 	Revocations []Revocation `json:"revocations,omitempty"`
 	// Values are template variables, in addition to the node's facts.
@@ -64,19 +64,20 @@ type Declaration struct {
 	// ClockChecks lists the placements that are healthy only while the node's clock is
 	// synchronized.
 	ClockChecks []string `json:"clock_checks,omitempty"`
-	// Exclusive lists the placements whose workloads start after a boot only once the control
-	// plane has accepted the node's credential.
+	// Exclusive lists the placements that may have been replaced while the node was down. After a
+	// boot, their workloads start only once the control plane has accepted the node's credential.
 	Exclusive []string `json:"exclusive,omitempty"`
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
 	// it.
 	Commands []PlacementCommands `json:"commands,omitempty"`
-	// MayStart lists those of Exclusive that an apply may start. The agent fills it in; it is
-	// neither sent nor saved.
+	// MayStart lists the placements in Exclusive that an apply may start. The agent fills this field
+	// in, and it is neither sent nor saved.
 	MayStart []string `json:"-"`
-	// GiveUp lists the resources that an operator has given up. The agent fills it in, like MayStart.
+	// GiveUp lists the resources that an operator has told the agent to stop trying to remove or
+	// stop. The agent fills this field in, and it is neither sent nor saved.
 	GiveUp []Ref `json:"-"`
-	// SecretVersions selects, for each secret file, the versions of the secrets that its
-	// template uses; the default is the newest. Only the control plane sets and reads it.
+	// SecretVersions maps a secret file and the name of a secret in its template to the version to
+	// use. The default is the newest version. Only the control plane sets and reads this field.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`
 }
 
@@ -99,14 +100,14 @@ type Resource struct {
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
 
-	// Absent declares that the resource must not exist. Deleting one that the agent did
+	// Absent declares that the resource must not exist. Deleting a resource that the agent did
 	// not create is a conflict like any other change, and needs Adopt and Resolve.
 	Absent bool `json:"absent,omitempty"`
 	// Adopt takes ownership of an existing resource. Without it, an existing file,
 	// directory, running service or container is left unchanged.
 	Adopt bool `json:"adopt,omitempty"`
 	// Resolve settles a conflict between an adopted resource and its declaration. Until
-	// it is set, the machine's version stays.
+	// Resolve is set, the machine's version stays.
 	Resolve Resolution `json:"resolve,omitempty"`
 	// After lists earlier resources that must succeed before this one is applied. A
 	// path implicitly depends on its declared parent directories.
@@ -129,7 +130,8 @@ type Resolution string
 const (
 	ResolveTake Resolution = "take" // overwrite the machine's version
 	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
-	// ResolveForget gives up a resource that the agent cannot remove or stop. A declaration cannot have it.
+	// ResolveForget gives up a resource that the agent cannot remove or stop. It is valid only as an
+	// operator's command, not in a declaration.
 	ResolveForget Resolution = "forget"
 )
 
@@ -209,7 +211,7 @@ func (r Resource) Clone() Resource {
 }
 
 // EachText lets visit modify each field in which a module may use variables. field is its name
-// in JSON, without its parents. Clone r first if anything else refers to its parts.
+// in JSON, without its parents. The changes are made in place, so clone a shared resource first.
 func (r *Resource) EachText(visit func(field string, text *string)) {
 	r.spec().eachText(visit)
 	visitEach(visit, "after", r.After)
@@ -220,7 +222,7 @@ func (r *Resource) Stores() []Store { return r.spec().stores() }
 
 // RestartOn returns the resources whose change restarts r.
 func (r *Resource) RestartOn() (refs []Ref) {
-	if w, is := r.spec().(restartable); is {
+	if w, ok := r.spec().(restartable); ok {
 		refs, _ = w.triggers()
 	}
 	return refs
@@ -228,7 +230,7 @@ func (r *Resource) RestartOn() (refs []Ref) {
 
 // ReloadOn returns the resources whose change reloads r.
 func (r *Resource) ReloadOn() (refs []Ref) {
-	if w, is := r.spec().(restartable); is {
+	if w, ok := r.spec().(restartable); ok {
 		_, refs = w.triggers()
 	}
 	return refs
@@ -294,7 +296,7 @@ func (d *Declaration) checkRemote() (errs []FieldError) {
 }
 
 func (r *Resource) isLocalOnly() bool {
-	return r.Kind() == KindAction || r.File != nil && r.File.Source != ""
+	return r.Kind() == KindAction || (r.File != nil && r.File.Source != "")
 }
 
 // ConfirmTimeout returns Confirm as a duration, or zero if it is not set.

@@ -18,7 +18,8 @@ const SecretPrefix = "secret_"
 // differs on each node. The node does not receive the secret itself.
 const NodeSecretPrefix = "node_secret_"
 
-// NodeSecret returns a node's value of a secret. A server that has the secret can compute it too.
+// NodeSecret derives a node's value from a secret. The result is the HMAC-SHA256 of the node's ID
+// under the secret, in hexadecimal, so a server that has the secret can compute each node's value.
 func NodeSecret(secret, nodeID string) string {
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte(nodeID))
@@ -31,7 +32,7 @@ func IsSecretName(name string) bool { return secretName.matches(name) }
 // secretOf returns the name of the secret that a variable refers to, or "".
 func secretOf(variable string) string {
 	for _, prefix := range []string{SecretPrefix, NodeSecretPrefix} {
-		if name, is := strings.CutPrefix(variable, prefix); is && IsSecretName(name) {
+		if name, found := strings.CutPrefix(variable, prefix); found && IsSecretName(name) {
 			return name
 		}
 	}
@@ -40,14 +41,13 @@ func secretOf(variable string) string {
 
 func isSecretValue(name string) bool { return secretOf(name) != "" }
 
-// secretsIn returns the variables of a template that refer to secrets, except those that
-// values defines.
+// secretsIn returns the variables of a template that refer to secrets. It skips a variable that
+// values defines, because the declaration's own value then takes the secret's place.
 func secretsIn(template string, values map[string]string) (variables []string) {
-	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
+	eachVariable(template, func(name string) {
 		if _, given := values[name]; !given && isSecretValue(name) {
 			variables = append(variables, name)
 		}
-		return nil
 	})
 	return variables
 }
@@ -55,7 +55,8 @@ func secretsIn(template string, values map[string]string) (variables []string) {
 // Secrets returns the sorted names of the secrets that d's secret files refer to.
 func (d *Declaration) Secrets() []string { return d.secretsWithPrefix("") }
 
-// SharedSecrets is Secrets without those of which the node receives only its own value.
+// SharedSecrets is like Secrets, but lists only the secrets that the node receives themselves. It
+// omits a secret that templates use only with NodeSecretPrefix.
 func (d *Declaration) SharedSecrets() []string { return d.secretsWithPrefix(SecretPrefix) }
 
 func (d *Declaration) secretsWithPrefix(prefix string) (names []string) {
@@ -84,7 +85,8 @@ func (d *Declaration) SecretUses() (uses []SecretVersion) {
 		if r := &d.Resources[i]; r.IsSecret() {
 			for _, variable := range secretsIn(r.File.Template, d.Values) {
 				name := secretOf(variable)
-				if use := (SecretVersion{name, d.SecretVersions[r.Ref()][name]}); !slices.Contains(uses, use) {
+				use := SecretVersion{name, d.SecretVersions[r.Ref()][name]}
+				if !slices.Contains(uses, use) {
 					uses = append(uses, use)
 				}
 			}
@@ -93,7 +95,8 @@ func (d *Declaration) SecretUses() (uses []SecretVersion) {
 	return uses
 }
 
-// A SecretContent is the value to deliver for a SecretVersion, and the version that it has.
+// A SecretContent is the value to deliver for a SecretVersion. Its Version is the actual version,
+// also if the SecretVersion asked for the newest.
 type SecretContent struct {
 	Version int64
 	Text    string
@@ -102,7 +105,8 @@ type SecretContent struct {
 // WithSecrets returns d as a node receives it: with the given secrets among its values
 // and without SecretVersions. If files use several versions of a secret, the highest
 // keeps the secret's name, and the other files' templates are rewritten to refer to
-// NAME.vVERSION. A use that secrets lacks is left alone.
+// NAME.vVERSION. secrets has an entry for each result of SecretUses; a variable whose entry is
+// missing stays undefined.
 func (d Declaration) WithSecrets(nodeID string, secrets map[SecretVersion]SecretContent) Declaration {
 	out := d
 	out.SecretVersions = nil
@@ -145,9 +149,9 @@ func (d Declaration) WithSecrets(nodeID string, secrets map[SecretVersion]Secret
 	return out
 }
 
-// WithoutShadowing returns d with each value that has the name of one of the given secrets
-// renamed to NAME.own, also in its templates. d can then be merged with a declaration
-// that uses those secrets, and each keeps its own value.
+// WithoutShadowing returns a copy of d whose values cannot be mistaken for the named secrets. A value
+// such as secret_db is renamed to secret_db.own, also in d's templates. The copy can then be merged
+// with a declaration that uses those secrets, and each template still gets its intended value.
 func (d Declaration) WithoutShadowing(secrets []string) Declaration {
 	renamed := map[string]string{}
 	for _, name := range secrets {
@@ -175,8 +179,8 @@ func (d Declaration) WithoutShadowing(secrets []string) Declaration {
 	return d
 }
 
-// renameVariables returns a valid template with the variables in renamed replaced. All
-// other text, including literals, is unchanged.
+// renameVariables returns template with its variables renamed as the map says, from old name to new.
+// All other text, including literals, is unchanged. The template must be valid.
 func renameVariables(template string, renamed map[string]string) string {
 	var out strings.Builder
 	for {

@@ -17,7 +17,7 @@ type Service struct {
 	// RestartOn lists earlier resources. If any of them changed, a running service is
 	// restarted once.
 	RestartOn []Ref `json:"restart_on,omitempty"`
-	// ReloadOn is like RestartOn, but reloads the service. A restart makes it unnecessary.
+	// ReloadOn is like RestartOn, but reloads the service. A restart replaces a reload.
 	ReloadOn []Ref `json:"reload_on,omitempty"`
 }
 
@@ -68,8 +68,8 @@ func UnitName(name string) string {
 	return name + ".service"
 }
 
-// RunsProgram reports whether r refers to a workload other than a unit that stands for storage or
-// hardware, such as a mount. These are what stops with a placement.
+// RunsProgram reports whether r refers to a workload that must stop when its placement stops. That is
+// every workload except the systemd units that run no program, such as mounts and devices.
 func (r Ref) RunsProgram() bool {
 	passive := []string{".mount", ".automount", ".swap", ".slice", ".device"}
 	return r.Kind().IsWorkload() && (r.Kind() != KindService || !slices.Contains(passive, path.Ext(r.Key())))

@@ -21,7 +21,7 @@ const (
 	FieldOwnerID     = "owner_id" // used in place of FieldOwner if the owner was declared numerically
 	FieldGroupID     = "group_id"
 	FieldVersion     = "version"
-	FieldManager     = "manager" // of an installed package; it decides how versions are ordered
+	FieldManager     = "manager" // the package manager, which decides how a package's versions are ordered
 	FieldEnabled     = "enabled"
 	FieldRunning     = "running"
 	FieldInstance    = "instance" // identifies one run of a service or container
@@ -73,21 +73,24 @@ func YesNo(b bool) string {
 // Hash returns "sha256:" and the hex digest of content, which is how contents appear in
 // a State.
 func Hash(content string) string {
-	sum := sha256.New()
-	var part [1 << 10]byte // avoids copying a large content
+	// Hashing in chunks avoids converting a large content to a byte slice all at once.
+	hash := sha256.New()
+	var buffer [1 << 10]byte
 	for len(content) > 0 {
-		n := copy(part[:], content)
-		sum.Write(part[:n])
+		n := copy(buffer[:], content)
+		hash.Write(buffer[:n])
 		content = content[n:]
 	}
-	return FormatHash([sha256.Size]byte(sum.Sum(part[:0])))
+	sum := hash.Sum(buffer[:0])
+	return FormatHash([sha256.Size]byte(sum))
 }
 
 // FormatHash formats a SHA-256 digest as Hash does.
 func FormatHash(sum [sha256.Size]byte) string {
-	const word = "sha256:"
-	var text [len(word) + 2*len(sum)]byte
-	hex.Encode(text[copy(text[:], word):], sum[:])
+	const prefix = "sha256:"
+	var text [len(prefix) + 2*len(sum)]byte
+	copy(text[:], prefix)
+	hex.Encode(text[len(prefix):], sum[:])
 	return string(text[:])
 }
 
@@ -98,29 +101,33 @@ type Difference struct {
 	Want  string `json:"want,omitempty"`
 }
 
-// Differences compares the actual state (is) with the desired state (want) and returns
-// the differing fields, sorted by name. Fields that want lacks are ignored.
-func Differences(is, want State) []Difference {
+// Differences compares the actual state with the desired state (want) and returns the differing
+// fields, sorted by name. Fields that want lacks are ignored.
+func Differences(actual, want State) []Difference {
 	var all []Difference
 	for _, f := range slices.Sorted(maps.Keys(want)) {
-		if !is.meets(f, want[f]) {
-			all = append(all, Difference{f, is[f], want[f]})
+		if !actual.meets(f, want[f]) {
+			all = append(all, Difference{f, actual[f], want[f]})
 		}
 	}
 	return all
 }
 
-func (is State) meets(field, want string) bool {
-	return is[field] == want || field == FieldVersion && MeetsVersion(is[FieldManager], is[field], want)
+// meets reports whether a field of s has the wanted value. A package's version also meets a minimum.
+func (s State) meets(field, want string) bool {
+	if s[field] == want {
+		return true
+	}
+	return field == FieldVersion && MeetsVersion(s[FieldManager], s[field], want)
 }
 
-// Satisfies reports whether the state matches every field of want.
-func (is State) Satisfies(want State) bool {
-	if is == nil {
+// Satisfies reports whether s matches every field of want. A nil s means that the resource is absent.
+func (s State) Satisfies(want State) bool {
+	if s == nil {
 		return len(want) == 0 || want[FieldType] == TypeAbsent
 	}
 	for f, v := range want {
-		if !is.meets(f, v) {
+		if !s.meets(f, v) {
 			return false
 		}
 	}

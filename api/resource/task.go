@@ -24,11 +24,11 @@ const (
 	TaskForget   TaskKind = "forget"
 )
 
-// A TaskID identifies a task among those of one placement.
+// A TaskID identifies a task within one placement.
 type TaskID struct {
 	Kind TaskKind `json:"kind"`
-	// Request is the generation of the declaration that first had the task. A result counts
-	// only for its own request, so it cannot predate the reason for asking.
+	// Request is the generation of the declaration that first had the task. A result counts only if
+	// it has the same Request, so the result of an earlier run never answers a newer request.
 	Request int64  `json:"request"`
 	Gone    string `json:"gone,omitempty"` // ID of the placement to forget
 }
@@ -52,10 +52,11 @@ func (d *Declaration) checkCommands(report reportFunc) {
 	seen := map[string]bool{}
 	for i, c := range d.Commands {
 		field := fmt.Sprintf("commands[%d]", i)
-		if c.ID == "" || len(c.ID) > 64 || seen[c.ID] {
+		if !isPlacementID(c.ID) || seen[c.ID] {
 			report(field+".id", "must be a unique placement ID of at most 64 bytes")
 		}
-		if seen[c.ID] = true; slices.ContainsFunc(c.Tasks, func(t Task) bool { return len(t.Command) == 0 }) {
+		seen[c.ID] = true
+		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return len(t.Command) == 0 }) {
 			report(field+".tasks", "each needs a command")
 		}
 	}

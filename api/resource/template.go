@@ -11,9 +11,12 @@ import (
 // values.
 var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_codename", "os_version", "server_uuid"}
 
-// Text returns the file's content, rendering its template with names. Templates only
-// substitute variables. They have no conditions or loops; larger differences between
-// machines belong in separate declarations. The text of a download is empty.
+// Text returns the file's content, or "" for a file that is downloaded. names maps the variables of
+// a template to their values. Text returns an error for an invalid template, a variable that names
+// lacks, invalid base64, and a Source that has not been loaded.
+//
+// Templates only substitute variables. They have no conditions or loops, because larger differences
+// between machines belong in separate declarations.
 func (f *File) Text(names map[string]string) (string, error) {
 	if f.Source != "" {
 		return "", fmt.Errorf("source %s has not been loaded", f.Source)
@@ -43,28 +46,23 @@ func checkTemplate(template string, values map[string]string) error {
 	}
 	known := append(slices.Sorted(maps.Keys(values)), factNames...)
 	return eachTag(template, func(string) {}, func(name string) error {
-		if !slices.Contains(known, name) && !isGrantValue(name) && !isSecretValue(name) && !IsSharedSet(name) {
-			return unknownName(name, known)
+		if slices.Contains(known, name) {
+			return nil
 		}
-		return nil
+		if isGrantValue(name) || isSecretValue(name) || IsSharedSet(name) {
+			return nil // the control plane supplies these later
+		}
+		return unknownName(name, known)
 	})
 }
 
-// UsesGrant reports whether f's template refers to the node's credential at a provider, or at
-// any if provider is empty.
+// UsesGrant reports whether f's template refers to the node's credential at the named provider. An
+// empty provider matches every provider.
 func (f *File) UsesGrant(provider string) (uses bool) {
-	_ = eachTag(f.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
-		p, part := splitGrantValue(name)
-		uses = uses || part != "" && (p == provider || provider == "")
-		return nil
-	})
-	return uses
-}
-
-func usesGrant(template string) (uses bool) {
-	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
-		uses = uses || isGrantValue(name)
-		return nil
+	eachVariable(f.Template, func(name string) {
+		if p, part := splitGrantValue(name); part != "" && (p == provider || provider == "") {
+			uses = true
+		}
 	})
 	return uses
 }
@@ -73,13 +71,24 @@ func unknownName(name string, known []string) error {
 	return fmt.Errorf("unknown variable %q; available: %s", name, strings.Join(known, ", "))
 }
 
-// eachTag scans a template, calling name for each {{ name }} and text for everything
-// else. {{ "text" }} is a literal, which allows writing two braces.
-func eachTag(template string, text func(string), name func(string) error) error {
-	for rest, line := template, 1; ; {
-		before, after, report := strings.Cut(rest, "{{")
-		text(before)
-		if !report {
+// eachVariable calls visit with the name of each variable in a template. It stops silently at a
+// syntax error, which checkTemplate reports.
+func eachVariable(template string, visit func(name string)) {
+	_ = eachTag(template, func(string) {}, func(name string) error {
+		visit(name)
+		return nil
+	})
+}
+
+// eachTag scans a template. It calls onVariable for each {{ name }}, and onText for everything else.
+// {{ "text" }} is a literal, which allows writing two braces. The result is the first syntax error
+// or error from onVariable, with its line number.
+func eachTag(template string, onText func(string), onVariable func(name string) error) error {
+	rest, line := template, 1
+	for {
+		before, after, opened := strings.Cut(rest, "{{")
+		onText(before)
+		if !opened {
 			return nil
 		}
 		line += strings.Count(before, "\n")
@@ -91,9 +100,9 @@ func eachTag(template string, text func(string), name func(string) error) error 
 		case !closed || !oneLine:
 			return fmt.Errorf("line %d: {{ is not closed", line)
 		case quoted && strings.HasSuffix(literal, `"`):
-			text(strings.TrimSuffix(literal, `"`))
+			onText(strings.TrimSuffix(literal, `"`))
 		default:
-			if err := name(inside); err != nil {
+			if err := onVariable(inside); err != nil {
 				return fmt.Errorf("line %d: %w", line, err)
 			}
 		}

@@ -22,7 +22,7 @@ type UnknownResource struct {
 	Unidentified bool
 }
 
-// ref accepts nil, which is the spec of a resource without any kind.
+// ref returns u.Ref, or "" if u is nil. Resource.spec returns a nil u for a resource without a kind.
 func (u *UnknownResource) ref() Ref {
 	if u == nil {
 		return ""
@@ -44,8 +44,9 @@ func (*UnknownResource) desiredState(map[string]string) (State, error) {
 }
 
 // newUnknownResource wraps a resource that failed to decode, recovering its Ref and dependencies
-// if possible. place is its position, counted from 1.
-func newUnknownResource(text []byte, place int, flaw *strictjson.Error) Resource {
+// if possible. position is its number in the declaration, counted from 1. That number stands in for
+// a path or name that cannot be recovered.
+func newUnknownResource(text []byte, position int, flaw *strictjson.Error) Resource {
 	u := &UnknownResource{Text: text, Unidentified: true, Reason: fmt.Sprintf("this value (%v)", flaw)}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields) // fields stays empty if text is not an object
@@ -65,7 +66,7 @@ func newUnknownResource(text []byte, place int, flaw *strictjson.Error) Resource
 		u.Unidentified = key == ""
 	}
 	if key == "" {
-		key = fmt.Sprint(place)
+		key = fmt.Sprint(position)
 	}
 	u.Ref = NewRef(kind, key)
 	return r
@@ -74,37 +75,38 @@ func newUnknownResource(text []byte, place int, flaw *strictjson.Error) Resource
 // guessKind guesses the kind of a JSON object: its only known kind or, failing that,
 // its only field that is an object.
 func guessKind(fields map[string]json.RawMessage) (kind Kind, known bool) {
-	var all, others []Kind
+	var knownKinds, otherObjects []Kind
 	for name, value := range fields {
 		switch {
 		case slices.Contains(Kinds, Kind(name)):
-			all = append(all, Kind(name))
+			knownKinds = append(knownKinds, Kind(name))
 		case bytes.HasPrefix(value, []byte("{")):
-			others = append(others, Kind(name))
+			otherObjects = append(otherObjects, Kind(name))
 		}
 	}
 	switch {
-	case len(all) == 1:
-		return all[0], true
-	case len(all) == 0 && len(others) == 1:
-		return others[0], false
+	case len(knownKinds) == 1:
+		return knownKinds[0], true
+	case len(knownKinds) == 0 && len(otherObjects) == 1:
+		return otherObjects[0], false
 	}
 	return "", false
 }
 
-// guessKey returns the path or name in a resource's JSON.
+// guessKey returns the path or name of a resource, or "". text is the JSON object in its kind field,
+// and known says whether this version knows the kind.
 func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
 	if kind == KindNetwork {
 		return NetworkRef.Key()
 	}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields)
-	words := []string{"path", "name"}
+	keyFields := []string{"path", "name"}
 	if known {
-		words = []string{kind.traits().keyField}
+		keyFields = []string{kind.traits().keyField}
 	}
-	for _, word := range words {
-		if json.Unmarshal(fields[word], &key) == nil && key != "" {
+	for _, name := range keyFields {
+		if json.Unmarshal(fields[name], &key) == nil && key != "" {
 			break
 		}
 	}
@@ -148,7 +150,7 @@ func marshalUnescaped(v any) ([]byte, error) {
 // top-level fields. It does not validate; call Validate. Use Parse for files that
 // people write.
 func (d *Declaration) UnmarshalJSON(text []byte) error {
-	read, errs, err := decodeJSON(text, true)
-	*d = read
+	decoded, errs, err := decodeJSON(text, true)
+	*d = decoded
 	return cmp.Or(err, joinErrors(errs))
 }

@@ -25,7 +25,7 @@ type User struct {
 	Groups []string `json:"groups,omitzero"`
 	Home   string   `json:"home,omitempty"`
 	Shell  string   `json:"shell,omitempty"`
-	// System creates the user as a service account. It has no effect on an existing one.
+	// System creates the user as a service account. It has no effect on an existing user.
 	System bool `json:"system,omitempty"`
 	// SSHKeys holds all lines of ~/.ssh/authorized_keys. An empty list means none; nil
 	// leaves the file unmanaged.
@@ -124,7 +124,8 @@ func FormatGroups(names []string) string {
 func FormatSSHKeys(text string) string {
 	var keys []string
 	for line := range strings.Lines(text) {
-		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+		line = strings.TrimSpace(line)
+		if line != "" && line[0] != '#' {
 			keys = append(keys, line)
 		}
 	}
@@ -144,12 +145,15 @@ func (u *User) validate(_ scope, report reportFunc) {
 		checkAccountName(name, "groups", "a group", report)
 	}
 	for _, f := range []struct{ field, path string }{{"home", u.Home}, {"shell", u.Shell}} {
-		if p := f.path; p != "" && (!isCleanAbsolute(p) || strings.Contains(p, ":") || strings.ContainsFunc(p, unicode.IsControl)) {
-			report(f.field, "%q must be a clean absolute path without a colon", p)
+		if f.path == "" {
+			continue
+		}
+		if !isCleanAbsolute(f.path) || strings.Contains(f.path, ":") || strings.ContainsFunc(f.path, unicode.IsControl) {
+			report(f.field, "%q must be a clean absolute path without a colon", f.path)
 		}
 	}
 	for i, key := range u.SSHKeys {
-		if !isAuthorizedKey(strings.TrimSpace(key)) { // not quoted: it may be a private key
+		if !isAuthorizedKey(strings.TrimSpace(key)) { // the error omits the entry, which may be a private key
 			report("ssh_keys", "entry %d is not a complete public key; use the one line of a file such as id_ed25519.pub", i+1)
 		}
 	}
@@ -159,30 +163,43 @@ func (u *User) validate(_ scope, report reportFunc) {
 }
 
 // isAuthorizedKey reports whether line has the format "[OPTIONS] TYPE KEY [COMMENT]" of
-// sshd(8). Any key type is accepted, if the encoded key names it too.
+// sshd(8). Any TYPE is accepted, as long as the encoded KEY begins with the same type name.
 func isAuthorizedKey(line string) bool {
-	if strings.HasPrefix(line, "#") || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && unicode.IsControl(r) }) {
+	isForbidden := func(r rune) bool { return r != '\t' && unicode.IsControl(r) }
+	if strings.HasPrefix(line, "#") || strings.ContainsFunc(line, isForbidden) {
 		return false
 	}
-	words := strings.Fields(line)
+	return indexOfSSHKey(strings.Fields(line)) >= 0
+}
+
+// indexOfSSHKey returns the index of the encoded key among the words of an authorized_keys line,
+// or -1. That is the first word in base64 whose content begins with the type in the previous word.
+func indexOfSSHKey(words []string) int {
 	for i := 1; i < len(words); i++ {
 		key, err := base64.StdEncoding.DecodeString(words[i])
-		if parts := splitSSHStrings(key); err == nil && len(parts) > 1 && parts[0] == words[i-1] {
-			return true
+		if err != nil {
+			continue // the word is not a key
+		}
+		if parts := splitSSHStrings(key); len(parts) > 1 && parts[0] == words[i-1] {
+			return i
 		}
 	}
-	return false
+	return -1
 }
 
 // splitSSHStrings splits a sequence of length-prefixed strings (RFC 4251, section 5). It
-// returns nil if the last one is cut off.
+// returns nil if the last string is cut off.
 func splitSSHStrings(b []byte) (parts []string) {
 	for len(b) > 0 {
-		if len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {
+		if len(b) < 4 {
 			return nil
 		}
-		end := 4 + int(binary.BigEndian.Uint32(b))
-		parts, b = append(parts, string(b[4:end])), b[end:]
+		length, rest := binary.BigEndian.Uint32(b), b[4:]
+		if uint64(length) > uint64(len(rest)) {
+			return nil
+		}
+		parts = append(parts, string(rest[:length]))
+		b = rest[length:]
 	}
 	return parts
 }
@@ -194,7 +211,7 @@ func checkAccountName(name, field, what string, report reportFunc) {
 }
 
 func checkAccountID(id *int64, field string, report reportFunc) {
-	const maxID = 1<<32 - 2 // system calls reserve the next one
+	const maxID = 1<<32 - 2 // system calls treat 1<<32 - 1 as "no ID"
 	if id != nil && (*id < 0 || *id > maxID) {
 		report(field, "must be from 0 to %d", int64(maxID))
 	}

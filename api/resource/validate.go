@@ -19,13 +19,8 @@ type reportFunc func(field, format string, args ...any)
 func (d *Declaration) Validate() error { return joinErrors(d.validate()) }
 
 func (d *Declaration) validate() (errs []FieldError) {
-	at := -1 // index of the resource being validated, or -1
 	report := func(field, format string, args ...any) {
-		e := FieldError{Field: field, Message: fmt.Sprintf(format, args...)}
-		if at >= 0 {
-			e = d.errorIn(at, field, e.Message)
-		}
-		errs = append(errs, e)
+		errs = append(errs, FieldError{Field: field, Message: fmt.Sprintf(format, args...)})
 	}
 	if d.Generation < 0 {
 		report("generation", "must not be negative")
@@ -43,11 +38,22 @@ func (d *Declaration) validate() (errs []FieldError) {
 	if len(d.Resources) > MaxResources {
 		report("resources", "more than %d entries", MaxResources)
 	}
+	errs = append(errs, d.validateResources()...)
+	d.checkPlacementEntries(report)
+	return errs
+}
+
+// validateResources validates each resource, and its relations to the other resources.
+func (d *Declaration) validateResources() (errs []FieldError) {
+	var current int // the index of the resource that report refers to
+	report := func(field, format string, args ...any) {
+		errs = append(errs, d.errorIn(current, field, fmt.Sprintf(format, args...)))
+	}
 	earlier := make(map[Ref]int, len(d.Resources))
 	paths := d.indexPaths()
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		at = i
+		current = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
 			report("", "must have exactly one of %s, but has %d", declarableKinds(), kinds)
 			continue
@@ -67,8 +73,6 @@ func (d *Declaration) validate() (errs []FieldError) {
 		d.checkParents(i, paths, report)
 		earlier[ref] = i
 	}
-	at = -1
-	d.checkHealthChecks(report)
 	return errs
 }
 
@@ -84,14 +88,15 @@ func declarableKinds() string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// checkRefs verifies that each referenced resource is declared earlier.
+// checkRefs verifies that each of refs is among the earlier resources. It also expands the names of
+// services in refs to full unit names.
 func (d *Declaration) checkRefs(field string, refs []Ref, earlier map[Ref]int, report reportFunc) {
 	for k, ref := range refs {
 		if ref.Kind() == KindService {
 			ref = NewRef(KindService, UnitName(ref.Key()))
 			refs[k] = ref
 		}
-		if _, is := earlier[ref]; is {
+		if _, found := earlier[ref]; found {
 			continue
 		}
 		if d.Find(ref) != nil {
@@ -116,8 +121,9 @@ func (d *Declaration) indexPaths() map[string]int {
 	return all
 }
 
-// checkParents verifies that resource i is not below a declared file and does not precede
-// its declared directory.
+// checkParents compares resource i with the declared resources at its parent paths. The resource must
+// come after its directories, and must not be below a file or link. Below an absent directory, it
+// must be absent too and come first. paths is the result of indexPaths.
 func (d *Declaration) checkParents(i int, paths map[string]int, report reportFunc) {
 	p := d.Resources[i].Path()
 	if !path.IsAbs(p) {
@@ -125,26 +131,30 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 	}
 	for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
 		k, declared := paths[dir]
+		if !declared {
+			continue
+		}
+		child, parent := &d.Resources[i], &d.Resources[k]
 		switch {
-		case !declared:
-		case d.Resources[k].Absent:
-			if !d.Resources[i].Absent || k < i {
-				report(d.Resources[i].Kind().keyField(), "is below %s, which resources[%d] declares absent; it must be absent too, and come first", dir, k)
+		case parent.Absent:
+			if !child.Absent || k < i {
+				report(child.Kind().keyField(), "is below %s, which resources[%d] declares absent; it must be absent too, and come first", dir, k)
 			}
-		case d.Resources[k].Kind().IsLeaf():
-			report(d.Resources[i].Kind().keyField(), "is below %s, which resources[%d] declares as a %s", dir, k, d.Resources[k].Kind())
+		case parent.Kind().IsLeaf():
+			report(child.Kind().keyField(), "is below %s, which resources[%d] declares as a %s", dir, k, parent.Kind())
 		case k > i:
-			report(d.Resources[i].Kind().keyField(), "its directory %s is declared later, as resources[%d]; move the directory first", dir, k)
+			report(child.Kind().keyField(), "its directory %s is declared later, as resources[%d]; move the directory first", dir, k)
 		}
 	}
 }
 
+// validateFields validates r by itself. values is the Values of its declaration.
 func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 	kind := string(r.Kind())
-	in := func(field, format string, args ...any) { report(kind+"."+field, format, args...) }
-	r.spec().validate(scope{values, r.Absent}, in)
-	if why := r.Kind().traits().whyNotAdopted; r.Adopt && why != "" {
-		report("adopt", "%s", why)
+	reportInKind := func(field, format string, args ...any) { report(kind+"."+field, format, args...) }
+	r.spec().validate(scope{values, r.Absent}, reportInKind)
+	if reason := r.Kind().traits().whyNotAdopted; r.Adopt && reason != "" {
+		report("adopt", "%s", reason)
 	}
 	if r.Absent {
 		r.checkAbsent(report)
@@ -166,6 +176,7 @@ func (r *Resource) checkAbsent(report reportFunc) {
 		report("absent", "a %s cannot be declared absent", kind)
 		return
 	}
+	// A round trip through JSON yields the fields that are set, whatever the kind.
 	var all map[string]any
 	text, _ := json.Marshal(r) // cannot fail, and neither can decoding it
 	_ = json.Unmarshal(text, &all)
@@ -177,14 +188,17 @@ func (r *Resource) checkAbsent(report reportFunc) {
 	}
 }
 
-func checkName(word string, shape namePattern, field, what string, report reportFunc) {
-	if !shape.matches(word) {
+// checkName reports an error unless word matches pattern. what is the named thing, such as "a unit".
+func checkName(word string, pattern namePattern, field, what string, report reportFunc) {
+	if !pattern.matches(word) {
 		report(field, "%q is not a valid name for %s", word, what)
 	}
 }
 
-func checkDuration(s string, most time.Duration, field string, report reportFunc) {
-	if t, err := time.ParseDuration(s); err != nil || t < time.Second || t > most {
-		report(field, "%q must be a duration such as \"2m\", from 1s to %v", s, most)
+// checkDuration reports an error unless s is a duration from one second to maximum.
+func checkDuration(s string, maximum time.Duration, field string, report reportFunc) {
+	t, _ := time.ParseDuration(s) // invalid text yields 0, which is out of range
+	if t < time.Second || t > maximum {
+		report(field, "%q must be a duration such as \"2m\", from 1s to %v", s, maximum)
 	}
 }

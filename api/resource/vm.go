@@ -16,8 +16,8 @@ const KindVM Kind = "vm"
 // StoreGuestDisk is the Store type of a VMDisk.
 const StoreGuestDisk = "guest disk"
 
-// A VM is a virtual machine that libvirt runs. Secrets reach it through files on the machine,
-// usually declared secret files.
+// A VM is a virtual machine that libvirt runs. It gets secrets, such as user data and Ceph keys,
+// from files on the node, which are usually declared as secret files.
 type VM struct {
 	Name string `json:"name"`
 	// ID is a UUID that identifies the guest wherever it runs. The default derives from Name.
@@ -29,8 +29,9 @@ type VM struct {
 	MAC       string `json:"mac,omitempty"`
 	// Disks are attached in this order, and the guest boots from the first.
 	Disks []VMDisk `json:"disks"`
-	// ExistingDisks forbids creating disks, except those added since the guest ran on this node,
-	// because it has run before. Empty disks would hide the loss of its data.
+	// ExistingDisks means that the guest has run before, so its disks must already exist. Creating
+	// empty disks would hide the loss of its data. The agent still creates a disk that was added to
+	// the declaration since the guest last ran on this node.
 	ExistingDisks bool `json:"existing_disks,omitempty"`
 	// Directory holds a subdirectory with the guest's files. The default is DefaultVMDirectory.
 	Directory string `json:"directory,omitempty"`
@@ -54,7 +55,7 @@ type VMDisk struct {
 	URL    string    `json:"url,omitempty"`
 	SHA256 string    `json:"sha256,omitempty"`
 	Ceph   *CephDisk `json:"ceph,omitempty"`
-	// Disposable is as in Mount.
+	// Disposable tells the planner that a module can do without the disk's contents.
 	Disposable bool `json:"disposable,omitempty"`
 }
 
@@ -120,7 +121,9 @@ func (v *VM) triggers() (restart, reload []Ref) { return v.RestartOn, nil }
 // Clone returns a deep copy of v.
 func (v *VM) Clone() *VM {
 	clone := *v
-	clone.Disks, clone.RestartOn, clone.Migration = slices.Clone(v.Disks), slices.Clone(v.RestartOn), clonePointer(v.Migration)
+	clone.RestartOn = slices.Clone(v.RestartOn)
+	clone.Migration = clonePointer(v.Migration)
+	clone.Disks = slices.Clone(v.Disks)
 	for i, d := range v.Disks {
 		clone.Disks[i].Ceph = clonePointer(d.Ceph)
 	}
@@ -164,14 +167,15 @@ func (v *VM) stores() (all []Store) {
 // Model returns the guest's CPU model.
 func (v *VM) Model() string { return cmp.Or(v.CPUModel, DefaultCPUModel) }
 
-// UUID returns ID, or a version 8 UUID derived from the name.
+// UUID returns ID, or a version 8 UUID (RFC 9562) derived from the name.
 func (v *VM) UUID() string {
 	b := sha256.Sum256([]byte("muster vm " + v.Name))
-	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	b[6] = b[6]&0x0f | 0x80 // the version
+	b[8] = b[8]&0x3f | 0x80 // the variant
 	return cmp.Or(v.ID, fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16]))
 }
 
-// MACAddress returns the declared address, or a locally administered one derived from the UUID.
+// MACAddress returns the declared address, or a locally administered address derived from the UUID.
 func (v *VM) MACAddress() string {
 	if v.MAC != "" {
 		return strings.ToLower(v.MAC)
@@ -180,12 +184,9 @@ func (v *VM) MACAddress() string {
 	return strings.ReplaceAll(fmt.Sprintf("52 % x", sum[:5]), " ", ":")
 }
 
-// isGuestMAC reports whether mac is a unicast address. libvirt reserves those that begin with fe.
-func isGuestMAC(mac string) bool {
-	octets := strings.Split(mac, ":")
-	isInvalid := func(octet string) bool { return len(octet) != 2 || !consistsOf(octet, hexDigits) }
-	return len(octets) == 6 && !slices.ContainsFunc(octets, isInvalid) && consistsOf(mac[1:2], "02468ace") && octets[0] != "fe"
-}
+// isGuestMAC reports whether a guest can have the lowercase address mac. libvirt reserves the
+// addresses that begin with fe.
+func isGuestMAC(mac string) bool { return isUnicastMAC(mac) && !strings.HasPrefix(mac, "fe") }
 
 // Path returns the directory of the guest's files.
 func (v *VM) Path() string { return cmp.Or(v.Directory, DefaultVMDirectory) + "/" + v.Name }
@@ -219,15 +220,22 @@ func (v *VM) Definition() State {
 		disks = append(disks, text)
 	}
 	return State{
-		FieldType: string(KindVM), FieldID: v.UUID(), FieldCPUs: strconv.Itoa(v.CPUs), FieldCPUModel: v.Model(), FieldMemory: strconv.FormatInt(v.MemoryMiB, 10),
-		FieldBridge: v.Bridge, FieldMAC: v.MACAddress(), FieldDisks: strings.Join(disks, ", "), FieldDirectory: v.Path(),
+		FieldType:      string(KindVM),
+		FieldID:        v.UUID(),
+		FieldCPUs:      strconv.Itoa(v.CPUs),
+		FieldCPUModel:  v.Model(),
+		FieldMemory:    strconv.FormatInt(v.MemoryMiB, 10),
+		FieldBridge:    v.Bridge,
+		FieldMAC:       v.MACAddress(),
+		FieldDisks:     strings.Join(disks, ", "),
+		FieldDirectory: v.Path(),
 		FieldCloudInit: strings.TrimSpace(v.UserDataFile + " " + v.NetworkDataFile),
 		FieldTimeouts:  fmt.Sprintf("shutdown %v, migration %v", v.ShutdownDuration(), v.MigrationDuration()),
 	}
 }
 
-// desiredState lets a migration postpone changes to the definition, and decide by itself where
-// the guest runs.
+// desiredState normally requires a running guest with the declared definition. During a migration it
+// requires neither: changes to the definition wait, and the migration decides where the guest runs.
 func (v *VM) desiredState(map[string]string) (State, error) {
 	if v.Migration != nil {
 		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldStartPending: ""}, nil
@@ -239,8 +247,8 @@ func (v *VM) desiredState(map[string]string) (State, error) {
 
 // VMRestartFields returns the fields that differ between two states of a virtual machine and
 // can change only with a restart.
-func VMRestartFields(is, want State) (fields []string) {
-	for _, d := range Differences(is, want) {
+func VMRestartFields(actual, want State) (fields []string) {
+	for _, d := range Differences(actual, want) {
 		if slices.Contains(restartFields, d.Field) {
 			fields = append(fields, d.Field)
 		}
@@ -259,8 +267,10 @@ func (v *VM) validate(_ scope, report reportFunc) {
 	if v.MemoryMiB < 32 || v.MemoryMiB > 1<<24 {
 		report("memory_mib", "must be from 32 to %d", 1<<24)
 	}
-	if m := v.Model(); !vmName.matches(m) || m == "max" || m == "maximum" || strings.HasPrefix(m, "host") {
-		report("cpu_model", "%q must be a named model such as %s or EPYC-Rome, so that the guest can migrate", m, DefaultCPUModel)
+	model := v.Model()
+	dependsOnHostCPU := model == "max" || model == "maximum" || strings.HasPrefix(model, "host")
+	if !vmName.matches(model) || dependsOnHostCPU {
+		report("cpu_model", "%q must be a named model such as %s or EPYC-Rome, so that the guest can migrate", model, DefaultCPUModel)
 	}
 	if v.Bridge != "" {
 		checkName(v.Bridge, bridgeName, "bridge", "a network interface", report)
@@ -270,11 +280,14 @@ func (v *VM) validate(_ scope, report reportFunc) {
 	} else if v.MAC != "" && v.Bridge == "" {
 		report("mac", "requires bridge")
 	}
-	for _, p := range [][2]string{{"directory", v.Directory}, {"user_data_file", v.UserDataFile}, {"network_data_file", v.NetworkDataFile}} {
-		if p[1] != "" {
-			checkPath(p[1], func(_, format string, args ...any) { report(p[0], format, args...) })
+	checkOptionalPath := func(field, path string) {
+		if path != "" {
+			checkPath(path, func(_, format string, args ...any) { report(field, format, args...) })
 		}
 	}
+	checkOptionalPath("directory", v.Directory)
+	checkOptionalPath("user_data_file", v.UserDataFile)
+	checkOptionalPath("network_data_file", v.NetworkDataFile)
 	if v.ShutdownTimeout != "" {
 		checkDuration(v.ShutdownTimeout, maxShutdownTimeout, "shutdown_timeout", report)
 	}
@@ -294,6 +307,7 @@ func (v *VM) validate(_ scope, report reportFunc) {
 	}
 }
 
+// validateFields validates d, which must not share its name or its Ceph image with an earlier disk.
 func (d *VMDisk) validateFields(earlier []VMDisk, report reportFunc) {
 	checkName(d.Name, vmDiskName, "name", "a disk", report)
 	if d.SizeMiB < 1 || d.SizeMiB > 1<<26 {
@@ -303,11 +317,12 @@ func (d *VMDisk) validateFields(earlier []VMDisk, report reportFunc) {
 		checkDownload(d.URL, d.SHA256, report)
 	}
 	c := d.Ceph
-	for _, o := range earlier {
-		if o.Name == d.Name {
+	for _, other := range earlier {
+		areOnCeph := c != nil && other.Ceph != nil
+		if other.Name == d.Name {
 			report("name", "%q is used twice", d.Name)
-		} else if c != nil && o.Ceph != nil && o.Ceph.Pool == c.Pool && o.Ceph.Image == c.Image {
-			report("ceph.image", "disk %s already uses this image", o.Name)
+		} else if areOnCeph && other.Ceph.Pool == c.Pool && other.Ceph.Image == c.Image {
+			report("ceph.image", "disk %s already uses this image", other.Name)
 		}
 	}
 	if c == nil {

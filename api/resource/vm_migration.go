@@ -13,7 +13,8 @@ const MigrationPort = 7444
 // A Migration tells one end of a live migration what to do. Both ends must declare the same
 // guest, except for its directory, bridge and files. Package domain/migration has the rules.
 type Migration struct {
-	// Attempt is never reused. A failed attempt cannot be resumed.
+	// Attempt identifies one try at the migration. It is never reused, because a failed attempt
+	// cannot be resumed.
 	Attempt string          `json:"attempt"`
 	Role    MigrationRole   `json:"role"`
 	Action  MigrationAction `json:"action"`
@@ -35,8 +36,8 @@ const (
 type MigrationAction string
 
 const (
-	// MigrationStart makes the destination prepare, and the source send. The source must get it
-	// only after the destination has reported MigrationPrepared.
+	// MigrationStart makes the destination prepare, and the source send the guest. The source must
+	// receive this action only after the destination has reported MigrationPrepared.
 	MigrationStart MigrationAction = "start"
 	// MigrationCancel ends the attempt, unless it is too late: the source has given the guest
 	// up, or the destination has accepted it.
@@ -44,9 +45,9 @@ const (
 	// MigrationFinish passes on what the other end has reported. It tells the destination that
 	// the source has released the guest, and the source that the destination has accepted it.
 	MigrationFinish MigrationAction = "finish"
-	// MigrationRecover tells a node that the other end cannot run the guest, because it is fenced
-	// or, as the destination, has reported MigrationFailed. The node ends the attempt, and boots
-	// the guest if it does not have it and the disks have survived.
+	// MigrationRecover tells a node that the other end cannot run the guest: the other end is fenced,
+	// or is the destination and has reported MigrationFailed. The node ends the attempt. If the node
+	// does not have the guest but the guest's disks have survived, the node boots the guest.
 	MigrationRecover MigrationAction = "recover"
 )
 
@@ -58,7 +59,7 @@ const (
 	MigrationCopying  MigrationStep = "copying"  // the guest still belongs to the source
 	MigrationArrived  MigrationStep = "arrived"  // destination: has a complete, paused copy
 	MigrationGivenUp  MigrationStep = "given_up" // source: will not run the guest again
-	MigrationReleased MigrationStep = "released" // source: has also read its copy back as gone
+	MigrationReleased MigrationStep = "released" // source: has also verified that its copy is gone
 	MigrationDone     MigrationStep = "done"     // the destination has accepted the guest
 	// MigrationFailed is final. The source will never release the guest in this attempt, and
 	// the destination will never accept it.
@@ -86,12 +87,12 @@ type GuestStatus struct {
 	Addresses []string `json:"addresses,omitempty"`
 	// BootedAt is when this node booted the guest, by its own clock. It is zero for a guest that has migrated here.
 	BootedAt time.Time `json:"booted_at,omitzero"`
-	// The other fields describe the placement's latest attempt, even if it is no longer declared.
+	// The remaining fields describe the latest migration attempt, even if that is no longer declared.
 	Attempt string        `json:"attempt,omitempty"`
 	Role    MigrationRole `json:"role,omitempty"`
 	Peer    string        `json:"peer,omitempty"`
 	Step    MigrationStep `json:"step,omitempty"`
-	Error   string        `json:"error,omitempty"` // why it failed, in at most 250 bytes
+	Error   string        `json:"error,omitempty"` // why the attempt failed, in at most 250 bytes
 	// The source reports how much memory and disk data it has copied, and how long the guest was
 	// paused. TotalMiB grows while the guest writes.
 	CopiedMiB   int64 `json:"copied_mib,omitempty"`
@@ -104,15 +105,16 @@ type Hypervisor struct {
 	Accelerator string   `json:"accelerator"` // kvm, or qemu for emulation
 	QEMU        string   `json:"qemu"`        // version
 	CPUVendor   string   `json:"cpu_vendor,omitempty"`
-	CPUModels   []string `json:"cpu_models,omitempty"` // those whose features the node has
+	CPUModels   []string `json:"cpu_models,omitempty"` // the models whose features the node's CPU has
 	Bridges     []string `json:"bridges,omitempty"`
-	// Machine is the machine type of the guests that it boots, and Machines those that it accepts.
+	// Machine is the QEMU machine type with which the node boots guests. Machines lists the types
+	// that a guest which migrates to the node may have.
 	Machine  string   `json:"machine"`
 	Machines []string `json:"machines,omitempty"`
 }
 
-// Blocker returns why h cannot run v, or "". If from is not nil, the guest is to migrate from
-// there. h is nil for a node without libvirt.
+// Blocker returns why h cannot run v, as in "it has no bridge br0", or "" if it can. h is nil for a
+// node without libvirt. from is the source's hypervisor for a live migration, and otherwise nil.
 func (h *Hypervisor) Blocker(v *VM, from *Hypervisor) string {
 	switch {
 	case h == nil:
@@ -140,7 +142,8 @@ func (m *Migration) String() string {
 	return fmt.Sprintf("%s attempt %s as %s", m.Action, m.Attempt, m.Role)
 }
 
-// checkNoInstructions rejects instructions that only the control plane may give.
+// checkNoInstructions returns an error for each field of a resource that only the control plane may
+// set: a guest's Migration, Stopped and Exclusive.
 func (d *Declaration) checkNoInstructions() (errs []FieldError) {
 	for i := range d.Resources {
 		if v := d.Resources[i].VM; v != nil && v.Migration != nil {
@@ -165,7 +168,11 @@ func (m *Migration) validateFields(report reportFunc) {
 	if !slices.Contains([]MigrationAction{MigrationStart, MigrationCancel, MigrationFinish, MigrationRecover}, m.Action) {
 		report("migration", "action must be start, cancel, finish or recover, not %q", m.Action)
 	}
-	if _, err := netip.ParseAddr(m.Address); err != nil && (m.Address != "" || m.Role == MigrationSource && m.Action == MigrationStart) {
+	needsAddress := m.Role == MigrationSource && m.Action == MigrationStart
+	if m.Address == "" && !needsAddress {
+		return
+	}
+	if _, err := netip.ParseAddr(m.Address); err != nil {
 		report("migration", "address %q is not an IP address", m.Address)
 	}
 }

@@ -2,7 +2,6 @@ package resource
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -21,31 +20,41 @@ import (
 // ErrNotObject means that a declaration or module is a list, a single value or nothing.
 var ErrNotObject = errors.New(`input must be an object with "resources"`)
 
-// ToJSON converts a YAML object to JSON. It returns what looks like JSON unchanged, without
-// checking it.
+// ToJSON converts a YAML object to JSON. Text that starts with a brace is returned unchanged unless
+// it is valid only as YAML, so the result may be invalid JSON. ToJSON returns ErrNotObject for a YAML
+// document that is not an object, and the errors of NodeToJSON.
 func ToJSON(text []byte) ([]byte, error) {
 	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		return yamlToJSON(text)
 	}
-	if !json.Valid(text) { // YAML in flow style also starts with a brace
-		converted, err := yamlToJSON(text)
-		if _, isYAML := errors.AsType[*strictjson.Error](err); err == nil || isYAML {
-			return converted, err
-		}
+	if json.Valid(text) {
+		return text, nil
 	}
-	return text, nil
+	// YAML in flow style also starts with a brace.
+	converted, err := yamlToJSON(text)
+	if _, isValidYAML := errors.AsType[*strictjson.Error](err); isValidYAML {
+		return nil, err
+	}
+	if err != nil {
+		return text, nil // the text was probably meant as JSON, whose decoder will report the error
+	}
+	return converted, nil
 }
 
 func yamlToJSON(text []byte) ([]byte, error) {
 	var document yaml.Node
-	var another any
 	in := yaml.NewDecoder(bytes.NewReader(text))
 	if err := in.Decode(&document); err != nil && err != io.EOF {
 		return nil, fmt.Errorf("invalid JSON or YAML: %w", err)
 	}
-	// A second document must not be dropped silently.
-	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
-		return nil, errors.New("more than one document (separated by ---); put each in its own file")
+	// A second document must not be dropped silently, whether it is valid or not.
+	errSecondDocument := errors.New("more than one document (separated by ---); put each in its own file")
+	var second any
+	if err := in.Decode(&second); err != nil && err != io.EOF {
+		return nil, errSecondDocument
+	}
+	if second != nil {
+		return nil, errSecondDocument
 	}
 	if len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
 		return nil, ErrNotObject
@@ -74,26 +83,34 @@ func NodeToJSON(n *yaml.Node) ([]byte, error) {
 	return text, nil
 }
 
-// checkKeys finds a repeated key. The YAML decoder would too, but does not give its path.
+// checkKeys returns an error for the first repeated key in n, whose path is field. The YAML decoder
+// also rejects repeated keys, but its error lacks their path.
 func checkKeys(n *yaml.Node, field string) error {
 	seen := map[string]bool{}
 	for i, child := range n.Content {
-		at := fmt.Sprintf("%s[%d]", field, i)
+		childField := fmt.Sprintf("%s[%d]", field, i)
 		if n.Kind == yaml.MappingNode { // its content alternates between keys and values
-			key := n.Content[i-i%2].Value
-			if at = strictjson.Join(field, key); i%2 == 0 && seen[key] {
-				return &strictjson.Error{Flaw: strictjson.Repeated, Field: at, Message: strictjson.RepeatedMessage, Line: child.Line}
+			isKey := i%2 == 0
+			key := child.Value
+			if !isKey {
+				key = n.Content[i-1].Value
+			}
+			childField = strictjson.Join(field, key)
+			if isKey && seen[key] {
+				return &strictjson.Error{Flaw: strictjson.Repeated, Field: childField, Message: strictjson.RepeatedMessage, Line: child.Line}
 			}
 			seen[key] = true
 		}
-		if err := checkKeys(child, at); err != nil {
+		if err := checkKeys(child, childField); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// encodeBinary keeps binary data from json.Marshal, which would silently replace it with U+FFFD.
+// encodeBinary prepares a decoded YAML value, whose path is field, for json.Marshal, which would
+// silently replace binary data with U+FFFD. It moves the binary content of a file resource to
+// content_base64, and returns an error for binary data anywhere else.
 func encodeBinary(v any, field string) error {
 	switch v := v.(type) {
 	case string:
@@ -116,7 +133,10 @@ func encodeBinary(v any, field string) error {
 			delete(v, "content")
 		}
 		for _, key := range slices.Sorted(maps.Keys(v)) {
-			if err := cmp.Or(encodeBinary(key, field), encodeBinary(v[key], strictjson.Join(field, key))); err != nil {
+			if err := encodeBinary(key, field); err != nil {
+				return err
+			}
+			if err := encodeBinary(v[key], strictjson.Join(field, key)); err != nil {
 				return err
 			}
 		}
@@ -125,7 +145,8 @@ func encodeBinary(v any, field string) error {
 }
 
 // JSONToNodes converts a sequence of JSON values to YAML nodes with line numbers. The YAML parser
-// cannot: it needs "---" between them, and rejects some JSON escapes. Only a syntax error fails.
+// cannot do that, because it needs "---" between the values and rejects some JSON escapes.
+// JSONToNodes fails only on a syntax error: it accepts repeated fields, and repairs invalid text.
 func JSONToNodes(text []byte) (documents []*yaml.Node, err error) {
 	in := strictjson.NewReader(text, strictjson.Options{RepairText: true, OnRepeat: func(string) {}})
 	for !in.AtEnd() {
@@ -134,6 +155,7 @@ func JSONToNodes(text []byte) (documents []*yaml.Node, err error) {
 	return documents, in.Err()
 }
 
+// readNode reads the next JSON value as a YAML node. After an error, in.Err returns that error.
 func readNode(in *strictjson.Reader) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Line: in.Line()}
 	switch in.Peek() {

@@ -12,41 +12,46 @@ import (
 	"sync"
 )
 
-// Unmarshal stores the value of text in what into points to, as Reader.Decode does. It returns
-// the first flaw as an *Error.
+// Unmarshal decodes the JSON text into the value that into points to, as Reader.Decode does. It
+// returns the first error in the text as an *Error.
 func Unmarshal(text []byte, into any) error { return Options{}.Unmarshal(text, into) }
 
-// UnmarshalKnown is like Unmarshal, but ignores unknown fields. Use it for part of a document, or
-// for one that a newer version may have written.
+// UnmarshalKnown is like Unmarshal, but ignores unknown fields. Use it to decode only part of a
+// document, or a document that a newer version may have written.
 func UnmarshalKnown(text []byte, into any) error {
 	return Options{IgnoreUnknown: true}.Unmarshal(text, into)
 }
 
-// Unmarshal is like the function of that name.
+// Unmarshal is like the package's function Unmarshal, with the options o.
 func (o Options) Unmarshal(text []byte, into any) error {
 	r := NewReader(text, o)
 	r.Decode(into)
 	return r.firstError()
 }
 
-// Decode stores the next value in what into points to, and returns its flaws. It stores as much as
-// fits, so that the caller can say which object has the flaw.
+// Decode decodes the next JSON value into the value that into points to. It continues after an
+// unknown field or a value of the wrong type, and returns up to 100 such errors. The caller can thus
+// use the decoded fields to say which object has an error. An error that stops the Reader is not in
+// the result; see Err.
 //
-// It follows the struct tags and Unmarshalers of encoding/json, except the option "string" and embedded
-// pointers. Field names match in any case, so "mode" repeats "Mode". The keys of a map are exact.
+// Decode follows the struct tags and Unmarshalers of encoding/json, except the option "string" and
+// embedded pointers. Field names match in any case, so "mode" after "Mode" is a repeated field. The
+// keys of a map are case-sensitive.
 func (r *Reader) Decode(into any) Errors {
 	if r.options.MaxBytes > 0 {
-		r.end = r.Offset() + r.options.MaxBytes
+		r.maxOffset = r.Offset() + r.options.MaxBytes
 	}
 	r.flaws = nil
 	r.decode(reflect.ValueOf(into).Elem())
-	r.end = 0
+	r.maxOffset = 0
 	return r.flaws
 }
 
+// decode reads the next value into v, which must be addressable. It handles strings, integers,
+// structs, maps and slices itself, and leaves everything else to encoding/json.
 func (r *Reader) decode(v reflect.Value) {
 	next := r.Peek()
-	for v.Kind() == reflect.Pointer && next != 'n' {
+	for v.Kind() == reflect.Pointer && next != 'n' { // null allocates nothing
 		if v.IsNil() {
 			v.Set(reflect.New(v.Type().Elem()))
 		}
@@ -62,7 +67,8 @@ func (r *Reader) decode(v reflect.Value) {
 		v.SetString(string(r.readString()))
 	case next == '0' && v.CanInt():
 		n, err := strconv.ParseInt(string(r.next()), 10, v.Type().Bits())
-		if v.SetInt(n); err != nil {
+		v.SetInt(n)
+		if err != nil {
 			r.report(WrongType, "must be an integer, not "+otherNumber)
 		}
 	case next == '{' && kind == reflect.Struct:
@@ -70,7 +76,7 @@ func (r *Reader) decode(v reflect.Value) {
 	case next == '{' && kind == reflect.Map && v.Type().Key().Kind() == reflect.String:
 		r.decodeMap(v)
 	case next == '[' && kind == reflect.Slice:
-		if v.Len() > 0 || v.IsNil() { // the caller may have reserved room in an empty one
+		if v.Len() > 0 || v.IsNil() { // an empty slice is reused, in case the caller has reserved capacity
 			v.Set(reflect.MakeSlice(v.Type(), 0, 0))
 		}
 		r.elements(func() {
@@ -88,13 +94,13 @@ func (r *Reader) decodeStruct(v reflect.Value) {
 	r.members(func(name string) {
 		i := slices.IndexFunc(fields.all, func(f field) bool { return strings.EqualFold(f.name, name) })
 		if i >= 0 {
-			r.checkFirst(seen[i])
+			r.checkRepeat(seen[i])
 			seen[i] = true
 			r.decode(v.FieldByIndex(fields.all[i].index))
 			return
 		}
 		if !r.options.IgnoreUnknown && len(r.flaws) < maxFlaws {
-			r.report(UnknownField, fields.unknown)
+			r.report(UnknownField, fields.unknownMessage)
 			last := r.flaws[len(r.flaws)-1]
 			last.Valid, last.In = fields.names, v.Type()
 		}
@@ -107,29 +113,32 @@ func (r *Reader) decodeMap(v reflect.Value) {
 	key, element := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
 	r.members(func(name string) {
 		key.SetString(name)
-		r.checkFirst(v.MapIndex(key).IsValid())
+		r.checkRepeat(v.MapIndex(key).IsValid())
 		element.SetZero()
 		r.decode(element)
 		v.SetMapIndex(key, element)
 	})
 }
 
-// decodeWhole leaves a value to encoding/json.
+// decodeWhole checks the text of the next value, and then has encoding/json decode it into v. It
+// converts an error to a flaw whose message does not quote the value.
 func (r *Reader) decodeWhole(v reflect.Value) {
 	text := r.checkedText()
 	if r.err != nil {
 		return
 	}
 	err := json.Unmarshal(text, v.Addr().Interface())
-	if wrong, is := errors.AsType[*json.UnmarshalTypeError](err); is {
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		r.report(WrongType, "must be "+describeType(wrong.Type)+", not "+describeValue(wrong.Value))
-		if n := len(r.flaws); n < maxFlaws {
-			r.flaws[n-1].Found, _, _ = strings.Cut(wrong.Value, " ") // a number is followed by its value
+		if len(r.flaws) < maxFlaws {
+			last := r.flaws[len(r.flaws)-1]
+			last.Found, _, _ = strings.Cut(wrong.Value, " ") // wrong.Value may be "number 1.5"
 			if wrong.Type.Kind() == reflect.Struct {
-				r.flaws[n-1].Valid = fieldsOf(wrong.Type).names
+				last.Valid = fieldsOf(wrong.Type).names
 			}
 		}
-	} else if inner, is := errors.AsType[*Error](err); is && len(r.flaws) < maxFlaws { // an Unmarshaler uses this package
+	} else if inner, ok := errors.AsType[*Error](err); ok && len(r.flaws) < maxFlaws {
+		// An UnmarshalJSON method returned one of this package's errors, whose path is relative to v.
 		inner.Field = Join(r.path.String(), inner.Field)
 		r.flaws = append(r.flaws, inner)
 	} else if err != nil {
@@ -137,6 +146,7 @@ func (r *Reader) decodeWhole(v reflect.Value) {
 	}
 }
 
+// describeType names the JSON value that a Go type needs, for an error message.
 func describeType(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:
@@ -168,16 +178,16 @@ func describeValue(value string) string {
 	return "a " + value
 }
 
-// structFields describes a struct type.
+// structFields describes the JSON fields of a struct type.
 type structFields struct {
-	all     []field
-	names   []string // sorted
-	unknown string   // the message for any other field
+	all            []field
+	names          []string // sorted
+	unknownMessage string   // the error message for a field that the struct lacks
 }
 
 type field struct {
-	name  string
-	index []int
+	name  string // in JSON
+	index []int  // for reflect.Value.FieldByIndex
 }
 
 var fieldCache sync.Map // from reflect.Type to *structFields
@@ -193,12 +203,13 @@ func fieldsOf(t reflect.Type) *structFields {
 	}
 	slices.Sort(names)
 	fields.names = slices.Compact(names)
-	fields.unknown = "unknown field; valid fields are " + strings.Join(fields.names, ", ")
+	fields.unknownMessage = "unknown field; valid fields are " + strings.Join(fields.names, ", ")
 	fieldCache.Store(t, fields)
 	return fields
 }
 
-// listFields returns the fields of t before those of the structs that it embeds, which they hide.
+// listFields returns the JSON fields of the struct type t, whose own index is parent. The fields of
+// embedded structs come last, so that a search by name finds the outermost field, as in Go.
 func listFields(t reflect.Type, parent []int) (own []field) {
 	var embedded []field
 	for i := range t.NumField() {

@@ -1,22 +1,26 @@
 package strictjson
 
-// Nearest returns the first of the names that typed most likely is a misspelling of, or "".
+// Nearest returns the name that typed is most likely a misspelling of, or "" if no name is close.
+// Among equally close names, it returns the first.
 func Nearest(typed string, names []string) (nearest string) {
-	least := min(len(typed)/3, 2) + 1 // otherwise any short name would be near any other
+	// Allow one edit for every three bytes, up to two. Otherwise all short names would be close.
+	maxDistance := min(len(typed)/3, 2)
 	for _, name := range names {
-		if len(typed) >= len(name)+least {
-			continue // it cannot be near, and typed may be very long
+		if len(typed)-len(name) > maxDistance {
+			continue // the lengths rule it out, which saves the comparison if typed is very long
 		}
-		if distance := EditDistance(typed, name); distance < least {
-			nearest, least = name, distance
+		if distance := EditDistance(typed, name); distance <= maxDistance {
+			nearest = name
+			maxDistance = distance - 1 // a later name must be closer
 		}
 	}
 	return nearest
 }
 
 // EditDistance returns how many insertions, deletions, substitutions and swaps of adjacent
-// bytes turn a into b. It finds the valid name that an unknown one may stand for.
+// bytes turn a into b. This is the optimal string alignment distance.
 func EditDistance(a, b string) int {
+	// d[i][k] is the distance between a[:i] and b[:k].
 	d := make([][]int, len(a)+1)
 	for i := range d {
 		d[i] = make([]int, len(b)+1)
@@ -26,7 +30,7 @@ func EditDistance(a, b string) int {
 				d[i][k] = i + k
 			case a[i-1] == b[k-1]:
 				d[i][k] = d[i-1][k-1]
-			case i > 1 && k > 1 && a[i-1] == b[k-2] && a[i-2] == b[k-1]:
+			case endsAreSwapped(a[:i], b[:k]):
 				d[i][k] = 1 + min(d[i-2][k-2], d[i-1][k], d[i][k-1])
 			default:
 				d[i][k] = 1 + min(d[i-1][k-1], d[i-1][k], d[i][k-1])
@@ -34,4 +38,12 @@ func EditDistance(a, b string) int {
 		}
 	}
 	return d[len(a)][len(b)]
+}
+
+// endsAreSwapped reports whether a and b end in the same two bytes, in opposite order.
+func endsAreSwapped(a, b string) bool {
+	if len(a) < 2 || len(b) < 2 {
+		return false
+	}
+	return a[len(a)-1] == b[len(b)-2] && a[len(a)-2] == b[len(b)-1]
 }

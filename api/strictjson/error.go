@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// A Flaw is a type of Error.
+// A Flaw classifies an Error.
 type Flaw int
 
-// The first three flaws stop a Reader. It continues after the others.
+// Syntax, TrailingData and OverLimit stop a Reader. The Reader continues after the other flaws.
 const (
 	Syntax       Flaw = iota + 1
 	TrailingData      // something follows the value
-	OverLimit         // see Options
+	OverLimit         // the text exceeds a limit in Options
 	Repeated          // an object has a field twice
 	NotText           // a string or a name is not Unicode text
 	UnknownField
@@ -25,18 +25,18 @@ const (
 type Error struct {
 	Flaw Flaw
 	// Field is a path such as "allow[1].mac_prefix", cut after about 200 bytes. It is empty for
-	// the whole value. Name is its last part, unless that is an index.
+	// the whole value. Name is the last element of that path, or "" if the last element is an index.
 	Field, Name string
 	// Message completes a sentence that starts with the field, as in "appears more than once".
 	Message string
 	// Offset, in bytes, and Line locate a Syntax or TrailingData error. Otherwise they may be 0.
 	Offset, Line int
-	// Valid lists the fields that could stand in place of an UnknownField, or those of the object that
-	// a value of the WrongType should be. It must not be changed.
+	// Valid lists the valid field names of an object. It is set for UnknownField, and for WrongType if
+	// an object was expected. The slice is shared, and must not be changed.
 	Valid []string
-	// Found is the JSON type of a value of the WrongType, such as "object" or "array", if it is known.
+	// Found is the JSON type that a WrongType error found, such as "object" or "array". It may be empty.
 	Found string
-	// In is the struct that lacks an UnknownField.
+	// In is the struct type that lacks the field of an UnknownField error.
 	In reflect.Type
 }
 
@@ -81,30 +81,40 @@ func Join(parent, field string) string {
 // A path leads from the outermost value to the current one.
 type path []step
 
+// A step selects a member of an object by its name, or an element of a list by its index.
 type step struct {
 	name    string
 	index   int
 	isIndex bool
 }
 
-// maxField bounds a formatted path, so that long names cannot make a text with many flaws quadratic.
+// maxField bounds the length of a formatted path, in bytes. Every error contains its path, so long
+// names could otherwise make the errors of a text far larger than the text.
 const maxField = 200
 
 func (p path) String() (field string) {
-	for i := 0; i < len(p) && len(field) < maxField; i++ {
-		if p[i].isIndex {
-			field += "[" + strconv.Itoa(p[i].index) + "]"
+	for _, s := range p {
+		if len(field) >= maxField {
+			break
+		}
+		if s.isIndex {
+			field += "[" + strconv.Itoa(s.index) + "]"
 		} else {
-			field += "." + p[:i+1].lastName()
+			field += "." + s.shortName()
 		}
 	}
 	return strings.TrimPrefix(field, ".")
 }
 
+// lastName returns the short name of the last step, or "" if that is an index or p is empty.
 func (p path) lastName() string {
 	if len(p) == 0 {
 		return ""
 	}
-	name := p[len(p)-1].name
-	return strings.ToValidUTF8(name[:min(len(name), maxField)], "")
+	return p[len(p)-1].shortName()
+}
+
+// shortName returns the name, cut to at most maxField bytes of valid UTF-8.
+func (s step) shortName() string {
+	return strings.ToValidUTF8(s.name[:min(len(s.name), maxField)], "")
 }

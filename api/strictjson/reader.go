@@ -2,7 +2,7 @@
 //
 // It finds what encoding/json accepts silently: a repeated field, of which the last would win,
 // and bytes that are not Unicode text, which would be replaced. Every error names the field,
-// and none quotes a value, which may be a secret.
+// and no error quotes a value, because the value may be a secret.
 //
 // Use Unmarshal to fill in a struct, Options.Parse to get maps and slices, and a Reader to take a
 // large document apart piece by piece.
@@ -22,43 +22,43 @@ import (
 
 // Options change what a Reader accepts. The zero value is strict, and has no limits.
 type Options struct {
-	MaxDepth  int // of lists and objects inside each other
-	MaxValues int // in all, including lists and objects
-	MaxBytes  int // of the value that one call of Decode reads
+	MaxDepth  int // how deeply lists and objects may be nested
+	MaxValues int // how many values the text may have, counting each list and object too
+	MaxBytes  int // how long the value that one call of Decode reads may be
 
 	IgnoreUnknown bool // skip the fields that a struct lacks
-	RefuseNUL     bool // in strings and names, as databases do
-	RepairText    bool // replace what is not Unicode text with U+FFFD
+	RefuseNUL     bool // reject NUL in strings and names, as databases do
+	RepairText    bool // replace invalid Unicode with U+FFFD instead of rejecting it
 	UseNumber     bool // make Parse return json.Number instead of float64
 	// OnRepeat, if set, gets the path of each repeated field, which is then accepted.
 	OnRepeat func(field string)
-	// Unchecked names a member of the outermost object whose contents only count toward the limits.
-	// Parse returns an empty value of the same type in its place.
+	// Unchecked names a member of the outermost object that is checked only for its syntax and for
+	// the limits. Parse returns an empty value of the same JSON type in that member's place.
 	Unchecked string
 }
 
 // A Reader reads JSON values from a text. A syntax error, an exceeded limit or an error from a
-// callback stops it: its methods then do nothing, and Err and Close return the error.
+// callback stops the Reader. Its methods then do nothing, and Err and Close return the error.
 type Reader struct {
 	options Options
 	text    []byte
 	in      *jsontext.Decoder
 	path    path
-	err     error  // what stopped the reader
-	flaws   Errors // of the value being read
+	err     error  // the error that stopped the reader
+	flaws   Errors // the errors in the value being read, which do not stop the reader
 
-	values      int    // read so far
-	end         int    // the offset that Decode must not pass, or 0
-	line, lined int    // the line at offset lined
-	unquoted    []byte // reused by unquote
+	values           int    // the number of values read so far
+	maxOffset        int    // the offset that Decode must not pass, or 0
+	line, lineOffset int    // the last result of lineAt, and its argument
+	unquoted         []byte // a buffer that unquote reuses
 }
 
 // maxFlaws bounds the flaws that are reported for one value.
 const maxFlaws = 100
 
-// NewReader returns a Reader of text, which it neither copies nor changes.
+// NewReader returns a Reader of text. The Reader neither copies nor changes text.
 func NewReader(text []byte, o Options) *Reader {
-	// The Reader makes both checks itself, so that it can continue after a flaw.
+	// The Reader finds repeated names and invalid UTF-8 itself, so that it can continue after them.
 	in := jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	return &Reader{options: o, text: text, in: in, line: 1}
 }
@@ -79,40 +79,47 @@ func (r *Reader) Line() int {
 
 const space = " \t\r\n"
 
+// lineAt returns the line of the byte at offset. It continues counting from its previous call, so
+// that asking for the line of every value takes linear time.
 func (r *Reader) lineAt(offset int) int {
-	if offset < r.lined {
-		r.line, r.lined = 1, 0
+	if offset < r.lineOffset {
+		r.line, r.lineOffset = 1, 0
 	}
-	r.line += bytes.Count(r.text[r.lined:offset], []byte("\n"))
-	r.lined = offset
+	r.line += bytes.Count(r.text[r.lineOffset:offset], []byte("\n"))
+	r.lineOffset = offset
 	return r.line
 }
 
-// Members reads the object that Peek has announced. It calls read with the name of each member,
-// and read must read the member's value. A flaw in a name stops the reader. Members returns Err.
+// Members reads an object; Peek must have returned '{'. It calls read with the name of each member,
+// and read must read the member's value. A repeated or invalid name stops the reader, and so does an
+// error from read. Members returns the error that stopped the reader, or nil.
 func (r *Reader) Members(read func(name string) error) error {
 	seen := map[string]bool{}
 	r.flaws = nil
 	r.members(func(name string) {
-		r.checkFirst(seen[name])
-		if r.stop(r.flaws.First()); r.err == nil {
+		r.checkRepeat(seen[name])
+		r.stop(r.flaws.First())
+		if r.err == nil {
 			r.stop(read(name))
 		}
-		seen[name], r.flaws = true, nil
+		seen[name] = true
+		r.flaws = nil
 	})
 	return r.err
 }
 
-// Elements is like Members, for a list. Errors name fields from the element down, so that the
-// caller can identify the element in its own way.
+// Elements reads a list; Peek must have returned '['. It calls read for each element, and read must
+// read that element. The paths in errors are relative to the element, so that the caller can identify
+// the element in its own way. Elements returns the error that stopped the reader, or nil.
 func (r *Reader) Elements(read func() error) error {
 	outer := r.path
 	r.path = nil
-	for r.next(); r.hasElement(); {
+	r.next() // the opening bracket
+	for r.hasElement() {
 		r.stop(read())
 	}
 	r.path = outer
-	r.next()
+	r.next() // the closing bracket
 	return r.err
 }
 
@@ -132,8 +139,14 @@ func (r *Reader) Since(offset int) []byte {
 }
 
 // AtEnd reports whether the reader has stopped, or only white space remains.
-func (r *Reader) AtEnd() bool { return r.err != nil || len(r.rest()) == 0 }
+func (r *Reader) AtEnd() bool {
+	if r.err != nil {
+		return true
+	}
+	return len(r.rest()) == 0
+}
 
+// rest returns the unread text, without leading white space.
 func (r *Reader) rest() []byte { return bytes.TrimLeft(r.text[r.Offset():], space) }
 
 // Err returns the error that stopped the reader, or nil.
@@ -144,16 +157,22 @@ func (r *Reader) Close() error {
 	if r.AtEnd() {
 		return r.err
 	}
-	last := map[byte]string{'{': "the closing brace", '[': "the closing bracket"}[bytes.TrimLeft(r.text, space)[0]]
+	end := "the value"
+	switch firstByte := bytes.TrimLeft(r.text, space)[0]; firstByte {
+	case '{':
+		end = "the closing brace"
+	case '[':
+		end = "the closing bracket"
+	}
 	offset := len(r.text) - len(r.rest())
-	message := "unexpected data after " + cmp.Or(last, "the value")
-	return &Error{Flaw: TrailingData, Message: message, Offset: offset, Line: r.lineAt(offset)}
+	return &Error{Flaw: TrailingData, Message: "unexpected data after " + end, Offset: offset, Line: r.lineAt(offset)}
 }
 
-// firstError closes r. A syntax error comes first, because it may be the cause of other flaws.
+// firstError returns the error of Close or, if there is none, the first flaw. A syntax error takes
+// precedence because it may have caused the other flaws.
 func (r *Reader) firstError() error { return cmp.Or(r.Close(), r.flaws.First()) }
 
-// stop keeps the first error that is not nil.
+// stop stops the reader with err, unless err is nil or the reader has already stopped.
 func (r *Reader) stop(err error) {
 	if r.err == nil {
 		r.err = err
@@ -164,9 +183,12 @@ func (r *Reader) stop(err error) {
 func (r *Reader) next() (token []byte) {
 	var err error
 	kind := r.Peek()
-	switch r.checkLimits(kind); {
-	case r.err != nil:
-	case kind == '{', kind == '}', kind == '[', kind == ']':
+	r.checkLimits(kind)
+	if r.err != nil {
+		return nil
+	}
+	switch kind {
+	case '{', '}', '[', ']':
 		_, err = r.in.ReadToken()
 	default:
 		token, err = r.in.ReadValue()
@@ -177,47 +199,61 @@ func (r *Reader) next() (token []byte) {
 	return token
 }
 
-// checkLimits counts the next token, and stops the reader if it is one too many.
+// checkLimits stops the reader if the next token, of the given kind, exceeds a limit in the Options.
+// It also counts the values, so it must be called exactly once for each token.
 func (r *Reader) checkLimits(kind byte) {
 	exceed := func(format string, limit int) {
-		r.stop(&Error{Flaw: OverLimit, Field: r.path[:min(len(r.path), 1)].String(), Message: fmt.Sprintf(format, limit)})
+		outermostField := r.path[:min(len(r.path), 1)].String()
+		r.stop(&Error{Flaw: OverLimit, Field: outermostField, Message: fmt.Sprintf(format, limit)})
 	}
 	depth := r.in.StackDepth()
-	if in, tokens := r.in.StackIndex(depth); kind != '}' && kind != ']' && (in != '{' || tokens%2 == 1) { // not a name
+	container, tokensRead := r.in.StackIndex(depth)
+	isName := container == '{' && tokensRead%2 == 0 // an object alternates between names and values
+	isOpening := kind == '{' || kind == '['
+	isClosing := kind == '}' || kind == ']'
+	if !isName && !isClosing {
 		r.values++
 	}
 	switch o := &r.options; {
-	case o.MaxDepth > 0 && depth >= o.MaxDepth && (kind == '{' || kind == '['):
+	case o.MaxDepth > 0 && depth >= o.MaxDepth && isOpening:
 		exceed("is nested more than %d levels deep", o.MaxDepth)
 	case o.MaxValues > 0 && r.values > o.MaxValues:
 		exceed("contains more than %d values", o.MaxValues)
-	case r.end > 0 && r.Offset() > r.end:
+	case r.maxOffset > 0 && r.Offset() > r.maxOffset:
 		exceed("has more than %d bytes", o.MaxBytes)
 	}
 }
 
+// stopAtSyntaxError stops the reader with the message and the position of the tokenizer's error.
 func (r *Reader) stopAtSyntaxError(err error) {
 	e := &Error{Flaw: Syntax, Field: r.path.String(), Message: "unexpected end of input", Offset: len(r.text)}
-	if cause, is := errors.AsType[*jsontext.SyntacticError](err); is && !errors.Is(err, io.ErrUnexpectedEOF) {
+	if cause, ok := errors.AsType[*jsontext.SyntacticError](err); ok && !errors.Is(err, io.ErrUnexpectedEOF) {
 		e.Message, e.Offset = cause.Err.Error(), int(cause.ByteOffset)
-		// encoding/json says more precisely what it expected.
-		other, is := errors.AsType[*json.SyntaxError](json.Unmarshal(r.text, new(struct{})))
-		if is && int(other.Offset) >= max(e.Offset, 1) {
+		// encoding/json says more precisely what it expected, so its error is preferred unless it is
+		// at an earlier position. Its offset is that of the byte after the faulty one.
+		other, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(r.text, new(struct{})))
+		if ok && int(other.Offset) >= max(e.Offset, 1) {
 			e.Message, e.Offset = other.Error(), int(other.Offset)-1
 		}
 	}
-	e.Line, r.err = r.lineAt(e.Offset), e
+	e.Line = r.lineAt(e.Offset)
+	r.err = e
 }
 
 // hasElement reports whether the open list or object continues.
 func (r *Reader) hasElement() bool {
+	if r.err != nil {
+		return false
+	}
 	kind := r.Peek()
-	return r.err == nil && kind != '}' && kind != ']'
+	return kind != '}' && kind != ']'
 }
 
-// members reads an object. While read reads a member's value, the path leads to it.
+// members reads an object, and calls read to read the value of each member. During that call, r.path
+// ends in the member's name.
 func (r *Reader) members(read func(name string)) {
-	for r.next(); r.hasElement(); {
+	r.next() // the opening brace
+	for r.hasElement() {
 		token := r.next()
 		if r.err != nil {
 			return
@@ -229,21 +265,22 @@ func (r *Reader) members(read func(name string)) {
 		read(name)
 		r.path = r.path[:len(r.path)-1]
 	}
-	r.next()
+	r.next() // the closing brace
 }
 
-// elements is like members, for a list.
+// elements reads a list, and calls read to read each element. During that call, r.path ends in the
+// element's index.
 func (r *Reader) elements(read func()) {
-	r.next()
+	r.next() // the opening bracket
 	for i := 0; r.hasElement(); i++ {
 		r.path = append(r.path, step{index: i, isIndex: true})
 		read()
 		r.path = r.path[:len(r.path)-1]
 	}
-	r.next()
+	r.next() // the closing bracket
 }
 
-// readString reads a string. The result is valid until the next one is read.
+// readString reads a string. The result is valid only until the next string or name is read.
 func (r *Reader) readString() []byte {
 	token := r.next()
 	if r.err != nil {
@@ -254,7 +291,8 @@ func (r *Reader) readString() []byte {
 	return text
 }
 
-// unquote returns the text of a string token, with U+FFFD for what is not Unicode, and what is wrong with it.
+// unquote returns the text of a string token, with U+FFFD in place of invalid Unicode. problem is an
+// error message if the Options do not allow the text, and otherwise "".
 func (r *Reader) unquote(token []byte) (text []byte, problem string) {
 	text = token[1 : len(token)-1]
 	isUTF8 := utf8.Valid(text)
@@ -262,7 +300,8 @@ func (r *Reader) unquote(token []byte) (text []byte, problem string) {
 		return text, ""
 	}
 	var err error
-	switch r.unquoted, err = jsontext.AppendUnquote(r.unquoted[:0], token); {
+	r.unquoted, err = jsontext.AppendUnquote(r.unquoted[:0], token)
+	switch {
 	case r.options.RepairText:
 	case !isUTF8:
 		problem = "must be UTF-8"
@@ -274,6 +313,7 @@ func (r *Reader) unquote(token []byte) (text []byte, problem string) {
 	return r.unquoted, problem
 }
 
+// checkText records the problem that unquote has returned, if there is one.
 func (r *Reader) checkText(problem string) {
 	if problem == "" {
 		return
@@ -284,8 +324,9 @@ func (r *Reader) checkText(problem string) {
 	r.report(NotText, problem)
 }
 
-// checkFirst reports the current member if its object has had it before.
-func (r *Reader) checkFirst(seen bool) {
+// checkRepeat handles a repeated field. seen says whether the current member's name has already
+// occurred in its object.
+func (r *Reader) checkRepeat(seen bool) {
 	switch {
 	case !seen:
 	case r.options.OnRepeat != nil:
@@ -302,7 +343,7 @@ func (r *Reader) report(flaw Flaw, message string) {
 	}
 }
 
-// checkedText reads a value of any shape, and returns its text.
+// checkedText reads a value of any type, records its flaws, and returns its text.
 func (r *Reader) checkedText() []byte {
 	from := r.Offset()
 	r.readTree(false)

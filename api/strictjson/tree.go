@@ -12,24 +12,27 @@ func (o Options) Parse(text []byte) (any, error) {
 	return v, r.firstError()
 }
 
-// Check is Parse without the result, which can take many times the memory of text.
+// Check returns the same error as Parse, but does not build the value, which can take many times
+// the memory of text.
 func (o Options) Check(text []byte) error {
 	r := NewReader(text, o)
 	r.readTree(false)
 	return r.firstError()
 }
 
-// readTree checks a value of any shape. Its result is valid only if keep is set.
+// readTree reads a value of any type, and records its flaws. If keep is set, it returns the value as
+// encoding/json would store it in an any. Otherwise the result is meaningless.
 func (r *Reader) readTree(keep bool) any {
 	switch kind := r.Peek(); {
 	case len(r.path) == 1 && r.path[0].name == r.options.Unchecked && r.options.Unchecked != "":
 		r.skip()
-		return map[byte]any{'{': map[string]any{}, '[': []any{}, '"': "", '0': 0.0, 't': true, 'f': false}[kind]
+		placeholders := map[byte]any{'{': map[string]any{}, '[': []any{}, '"': "", '0': 0.0, 't': true, 'f': false}
+		return placeholders[kind]
 	case kind == '{':
 		all := map[string]any{}
 		r.members(func(name string) {
 			_, seen := all[name]
-			r.checkFirst(seen)
+			r.checkRepeat(seen)
 			all[name] = r.readTree(keep)
 		})
 		if keep {
@@ -38,19 +41,22 @@ func (r *Reader) readTree(keep bool) any {
 	case kind == '[':
 		all := []any{}
 		r.elements(func() {
-			if v := r.readTree(keep); keep {
+			v := r.readTree(keep)
+			if keep {
 				all = append(all, v)
 			}
 		})
 		return all
 	case kind == '"':
-		if text := r.readString(); keep {
+		text := r.readString()
+		if keep {
 			return string(text)
 		}
 	case kind == '0' && keep:
 		return r.readNumber()
 	default:
-		if r.next(); kind == 't' || kind == 'f' {
+		r.next()
+		if kind == 't' || kind == 'f' {
 			return kind == 't'
 		}
 	}
@@ -72,7 +78,8 @@ func (r *Reader) readNumber() any {
 // skip reads a value, and checks only its syntax and the limits.
 func (r *Reader) skip() {
 	depth := r.in.StackDepth()
-	for r.next(); r.err == nil && r.in.StackDepth() > depth; {
+	r.next()
+	for r.err == nil && r.in.StackDepth() > depth { // a list or object is still open
 		r.next()
 	}
 }
