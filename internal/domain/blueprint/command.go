@@ -9,14 +9,15 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A gonePlacement is a placement that has ended and is not forgotten yet.
+// A gonePlacement is a placement that has ended, and for which its module's forget command has yet
+// to succeed. That command tells the application that the member is gone.
 type gonePlacement struct {
 	nodeID string
 	*api.BlueprintPlacement
 }
 
-// indexUnforgotten groups the placements that await the forget command by the ID of the
-// survivor beside which it runs.
+// indexUnforgotten groups the placements that await the forget command by the ID of their survivor:
+// the remaining placement of the module on whose node the command runs.
 func indexUnforgotten(nodes []api.BlueprintNode) map[string][]gonePlacement {
 	all := map[string][]gonePlacement{}
 	for i := range nodes {
@@ -29,57 +30,68 @@ func indexUnforgotten(nodes []api.BlueprintNode) map[string][]gonePlacement {
 	return all
 }
 
-// EvacuationTask returns the ID of the task that an evacuation or its cancellation runs.
-func EvacuationTask(d *api.Evacuation) resource.TaskID {
-	if d.Canceled {
-		return resource.TaskID{Kind: resource.TaskCancel, Request: d.Request}
+// EvacuationTask returns the ID of the task that runs the evacuate command, or the cancel command if
+// the evacuation is canceled.
+func EvacuationTask(e *api.Evacuation) resource.TaskID {
+	if e.Canceled {
+		return resource.TaskID{Kind: resource.TaskCancel, Request: e.Request}
 	}
-	return resource.TaskID{Kind: resource.TaskEvacuate, Request: d.Request}
+	return resource.TaskID{Kind: resource.TaskEvacuate, Request: e.Request}
 }
 
-// StopTask returns the ID of the task that a stop check runs.
+// StopTask returns the ID of the task that runs the ok_to_stop command for check c.
 func StopTask(c *api.StopCheck) resource.TaskID {
 	return resource.TaskID{Kind: resource.TaskOKToStop, Request: c.Request}
 }
 
-// ForgetTask returns the ID of the task that forgets p, whose Forget must be set.
+// ForgetTask returns the ID of the task that runs the forget command for the ended placement p.
+// p.Forget must be set.
 func ForgetTask(p *api.BlueprintPlacement) resource.TaskID {
 	return resource.TaskID{Kind: resource.TaskForget, Request: p.Forget.Request, Gone: p.ID}
 }
 
-// appendCommands adds the commands that the agent runs for placement p of module m.
+// appendCommands adds to d the commands that the agent runs for placement p of module m: its health
+// and warnings commands, and the tasks that the planner has requested.
 func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode, p *api.BlueprintPlacement, m *module.Module) (err error) {
 	if !m.HasCommands() {
 		return nil
 	}
-	commands, value := m.Commands(), r.templateValues(n, p)
+	commands, values := m.Commands(), r.templateValues(n, p)
 	out := resource.PlacementCommands{ID: p.ID, Name: p.Name}
-	if out.Health, err = commands.Health.Fill(value); err == nil {
-		out.Warnings, err = commands.Warnings.Fill(value)
+	if out.Health, err = commands.Health.Fill(values); err != nil {
+		return err
 	}
-	add := func(id resource.TaskID, c module.Command, environment []string) {
-		if err == nil && c != nil && id.Request != 0 {
-			t := resource.Task{TaskID: id, Environment: environment}
-			t.Command, err = c.Fill(value)
-			out.Tasks = append(out.Tasks, t)
+	if out.Warnings, err = commands.Warnings.Fill(values); err != nil {
+		return err
+	}
+	request := func(id resource.TaskID, c module.Command, environment []string) {
+		if c != nil && id.Request != 0 {
+			out.Tasks = append(out.Tasks, resource.Task{TaskID: id, Command: c, Environment: environment})
 		}
 	}
 	if e := p.Evacuation; e != nil && e.Canceled {
-		add(EvacuationTask(e), commands.Cancel, stopKind(true))
+		request(EvacuationTask(e), commands.Cancel, stopKind(true))
 	} else if e != nil {
-		add(EvacuationTask(e), commands.Evacuate, stopKind(true))
+		request(EvacuationTask(e), commands.Evacuate, stopKind(true))
 	}
 	if c := p.StopCheck; c != nil {
-		add(StopTask(c), commands.OKToStop, append(stoppingEnvironment(n, c.Together), stopKind(c.Leaving)...))
+		request(StopTask(c), commands.OKToStop, append(stoppingEnvironment(n, c.Together), stopKind(c.Leaving)...))
 	}
 	for _, gone := range r.unforgotten[p.ID] {
-		add(ForgetTask(gone.BlueprintPlacement), commands.Forget, append(gone.environment(), stopKind(true)...))
+		request(ForgetTask(gone.BlueprintPlacement), commands.Forget, append(gone.environment(), stopKind(true)...))
+	}
+	for i := range out.Tasks {
+		task := &out.Tasks[i]
+		if task.Command, err = module.Command(task.Command).Fill(values); err != nil {
+			return err
+		}
 	}
 	d.Commands = append(d.Commands, out)
-	return err
+	return nil
 }
 
-// stopKind returns the variable that tells a command whether the placement will return.
+// stopKind returns the environment variable that tells a command whether the placement is leaving
+// its node for good or only pausing.
 func stopKind(leaving bool) []string {
 	if leaving {
 		return []string{"MUSTER_STOP=leave"}
@@ -87,21 +99,36 @@ func stopKind(leaving bool) []string {
 	return []string{"MUSTER_STOP=pause"}
 }
 
+// stoppingEnvironment returns the environment variables that tell an ok_to_stop command which
+// placements of node n would stop together.
 func stoppingEnvironment(n *api.BlueprintNode, ids []string) []string {
 	var names, disks []string
 	for i := range n.Placements {
 		if p := &n.Placements[i]; slices.Contains(ids, p.ID) {
-			if names = append(names, p.Name); p.Disk != "" {
+			names = append(names, p.Name)
+			if p.Disk != "" {
 				disks = append(disks, p.Disk)
 			}
 		}
 	}
-	return []string{"MUSTER_STOPPING_IDS=" + strings.Join(ids, " "), "MUSTER_STOPPING_NAMES=" + strings.Join(names, " "), "MUSTER_STOPPING_DISKS=" + strings.Join(disks, " ")}
+	return []string{
+		"MUSTER_STOPPING_IDS=" + strings.Join(ids, " "),
+		"MUSTER_STOPPING_NAMES=" + strings.Join(names, " "),
+		"MUSTER_STOPPING_DISKS=" + strings.Join(disks, " "),
+	}
 }
 
+// environment returns the environment variables that describe g to the forget command.
 func (g gonePlacement) environment() []string {
-	return []string{"MUSTER_GONE_ID=" + g.ID, "MUSTER_GONE_NAME=" + g.Name, "MUSTER_GONE_DISK=" + g.Disk, "MUSTER_GONE_NODE=" + g.nodeID,
-		"MUSTER_GONE_HOSTNAME=" + g.Forget.Hostname, "MUSTER_GONE_ADDRESS=" + g.Forget.Address, "MUSTER_GONE_REASON=" + string(g.State)}
+	return []string{
+		"MUSTER_GONE_ID=" + g.ID,
+		"MUSTER_GONE_NAME=" + g.Name,
+		"MUSTER_GONE_DISK=" + g.Disk,
+		"MUSTER_GONE_NODE=" + g.nodeID,
+		"MUSTER_GONE_HOSTNAME=" + g.Forget.Hostname,
+		"MUSTER_GONE_ADDRESS=" + g.Forget.Address,
+		"MUSTER_GONE_REASON=" + string(g.State),
+	}
 }
 
 // HasHealthCommand reports whether the placement's module has a health command.
@@ -115,7 +142,8 @@ func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
 	n := FindNode(b, nodeID)
 	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
 		m := VersionIn(b, &p)
-		return HasData(&p, m) || !p.HasEnded() && (m.Evacuates() || m.Commands().OKToStop != nil)
+		hasCommand := m.Evacuates() || m.Commands().OKToStop != nil
+		return HasData(&p, m) || hasCommand && !p.HasEnded()
 	})
 }
 

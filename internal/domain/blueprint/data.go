@@ -28,7 +28,7 @@ func LeftBehind(nodes ...api.BlueprintNode) (all []api.PlacementData) {
 	return all
 }
 
-// LeftOn is LeftBehind for one node of b, which may be nil.
+// LeftOn returns the data that ended placements have left on one node of b. b may be nil.
 func LeftOn(b *api.Blueprint, nodeID string) []api.PlacementData {
 	if n := FindNode(b, nodeID); n != nil {
 		return LeftBehind(*n)
@@ -36,20 +36,30 @@ func LeftOn(b *api.Blueprint, nodeID string) []api.PlacementData {
 	return nil
 }
 
-// HasData reports whether p, a placement of version m, has data on its node that nobody has given up.
+// HasData reports whether p, a placement of version m, has data on its node that no operator has
+// given up.
 func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
-	if p.Guest != "" && m.Guest() != nil && !m.Guest().HasLocalDisks() { // they are on shared storage
+	if p.Guest != "" && m.Guest() != nil && !m.Guest().HasLocalDisks() { // the guest's disks are on shared storage
 		return false
 	}
-	return p.Retained || !p.HasEnded() && p.Since > 0 && !p.Abandoned && m.HoldsData()
+	if p.Retained { // its module was removed, and its data was kept
+		return true
+	}
+	hasStarted := p.Since > 0 && !p.HasEnded()
+	return hasStarted && !p.Abandoned && m.HoldsData()
 }
 
 // ProtectedData returns the data that forbids wiping a node, or one of its disks if disk is not "".
 // b may be nil.
 func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementData) {
 	n := FindNode(b, nodeID)
-	for at := 0; n != nil && at < len(n.Placements); at++ {
-		if p := &n.Placements[at]; (disk == "" || p.Disk == disk) && HasData(p, VersionIn(b, p)) {
+	if n == nil {
+		return nil
+	}
+	for at := range n.Placements {
+		p := &n.Placements[at]
+		isSelected := disk == "" || p.Disk == disk
+		if isSelected && HasData(p, VersionIn(b, p)) {
 			all = append(all, DataOf(n, p))
 		}
 	}
@@ -68,7 +78,7 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 	return &b.Nodes[i]
 }
 
-// VersionIn returns the version of its module that p runs, or nil.
+// VersionIn returns the module version that p runs, or nil if b does not have it.
 func VersionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	return findVersion(b, p.Module, p.Version)
 }
@@ -85,24 +95,31 @@ func findVersion(b *api.Blueprint, name string, version int64) *module.Module {
 // An Abandonment is an operator's decision to give up the data of one placement.
 type Abandonment struct {
 	api.PlacementData
-	// Version, unless 0, limits the decision to what an update to that version drops.
+	// Version, unless it is 0, limits the decision to the data that an update to that version drops.
 	Version int64
-	Path    bool   // it is limited to what the placement leaves at a path that its variables no longer give
-	Drops   string // names some of that
+	// Path limits the decision to the data that stays at the old path when a label or value changes the
+	// path of the placement's data.
+	Path bool
+	// Drops names an example of the data that Version or Path gives up.
+	Drops string
 }
 
-// Abandon returns a child of target that records the decisions. A placement that has not ended may
-// then leave without a copy, and the data of one that has is no longer listed.
-func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) (api.Blueprint, api.PlanReport) {
+// Abandon returns a child of target that records the decisions, with the given ID and creation time.
+// A placement that has not ended may then be removed although its data has no copy. The data of a
+// placement that has ended is released, and so is no longer listed as left behind.
+func Abandon(target *api.Blueprint, id string, now time.Time, decisions []Abandonment) (api.Blueprint, api.PlanReport) {
 	b, report := *target, api.PlanReport{Parent: target.ID, Blueprint: id}
-	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Nodes = id, target.ID, at, "data is given up", slices.Clone(b.Nodes)
-	for _, a := range all {
+	b.ID, b.Parent = id, target.ID
+	b.CreatedAt, b.Reason = now, "data is given up"
+	b.Nodes = slices.Clone(b.Nodes)
+	for _, a := range decisions {
 		n := FindNode(&b, a.Node)
 		if n == nil {
 			continue
 		}
 		i := slices.IndexFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.ID == a.Placement })
-		if i < 0 || n.Placements[i].HasEnded() != a.Ended { // the decision was about something else
+		// Ignore the decision if the placement has ended, returned or disappeared since it was made.
+		if i < 0 || n.Placements[i].HasEnded() != a.Ended {
 			continue
 		}
 		n.Placements = slices.Clone(n.Placements)
@@ -115,10 +132,12 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 		case !a.Ended:
 			p.Abandoned = true
 		default:
-			if p.Retained && VersionIn(&b, p).Commands().Forget != nil { // the module may return without it
-				p.Forget = &api.Forget{EndedAt: at, Hostname: n.Hostname, Address: n.Address}
+			// If the module is deployed again, its application must be told that this member is gone.
+			if p.Retained && VersionIn(&b, p).Commands().Forget != nil {
+				p.Forget = &api.Forget{EndedAt: now, Hostname: n.Hostname, Address: n.Address}
 			}
-			p.Retained, p.Abandoned, p.Evacuation, what = false, false, nil, "released"
+			p.Retained, p.Abandoned, p.Evacuation = false, false, nil
+			what = "released"
 		}
 		report.Done = append(report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID,
 			Text: "the data of " + a.Title() + " is " + what})
@@ -126,55 +145,71 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 	return b, report
 }
 
-// DataGivenUp returns the data that is protected in blueprint old, which may be nil, and that next
-// gives up without evidence of a copy. Only an operator who names its module may make that change.
+// DataGivenUp returns the data that is protected in blueprint old, and that next gives up without
+// evidence of a copy. Only an operator who names the data's module may make such a change. old may
+// be nil.
 //
-// It judges the result alone, and so holds for any producer of blueprints. It cannot see reports, so
-// the planner's gate is stricter about what counts as a copy.
+// DataGivenUp compares only the two blueprints, so it applies whatever has produced next. It cannot
+// see the agents' reports, so the planner's own check is stricter about what counts as a copy.
 func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
+	if old == nil {
+		return nil
+	}
 	c := dataCheck{old: old, next: next}
-	for i := 0; old != nil && i < len(old.Nodes); i++ {
-		was := &old.Nodes[i]
-		if len(was.Placements) == 0 {
+	for i := range old.Nodes {
+		oldNode := &old.Nodes[i]
+		if len(oldNode.Placements) == 0 {
 			continue
 		}
-		is := FindNode(next, was.ID)
-		if is == nil {
-			is = &api.BlueprintNode{State: api.NodeDecommissioned}
+		nextNode := FindNode(next, oldNode.ID)
+		if nextNode == nil {
+			nextNode = &api.BlueprintNode{State: api.NodeDecommissioned}
 		}
-		shared := len(is.Placements) == len(was.Placements) && &is.Placements[0] == &was.Placements[0]
-		if shared && is.State == was.State && len(is.Disks) == 0 {
+		// A node whose placements have not changed shares their memory with the old blueprint.
+		isUnchanged := len(nextNode.Placements) == len(oldNode.Placements) &&
+			&nextNode.Placements[0] == &oldNode.Placements[0]
+		if isUnchanged && nextNode.State == oldNode.State && len(nextNode.Disks) == 0 {
 			continue
 		}
-		for at := range was.Placements {
-			if p := &was.Placements[at]; HasData(p, VersionIn(old, p)) && !c.keeps(is, p) {
-				all = append(all, DataOf(was, p))
+		for at := range oldNode.Placements {
+			if p := &oldNode.Placements[at]; HasData(p, VersionIn(old, p)) && !c.keeps(nextNode, p) {
+				all = append(all, DataOf(oldNode, p))
 			}
 		}
 	}
 	return all
 }
 
-// CopiesCountedOn returns the IDs of the nodes and disks that have the remaining copies of each module
-// of which next removes a placement with data. old may be nil.
+// CopiesCountedOn finds the modules that lose a placement with data between old and next, and
+// returns the IDs of the nodes and disks that hold their remaining placements. The removal is safe
+// only while those copies exist. old may be nil.
 func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
-	losesCopy := map[string]bool{}
-	for i := 0; old != nil && i < len(next.Nodes); i++ {
-		for _, now := range next.Nodes[i].Placements {
-			if now.State != api.PlacementRemoved || now.Retained {
+	if old == nil {
+		return nil
+	}
+	losesCopy := map[string]bool{} // by module name
+	for i := range next.Nodes {
+		for _, removed := range next.Nodes[i].Placements {
+			if removed.State != api.PlacementRemoved || removed.Retained {
 				continue
 			}
-			if was := FindNode(old, next.Nodes[i].ID); was != nil && slices.ContainsFunc(was.Placements, func(p api.BlueprintPlacement) bool {
-				return p.ID == now.ID && !p.HasEnded() && HasData(&p, VersionIn(old, &p))
-			}) {
-				losesCopy[now.Module] = true
+			hadData := func(p api.BlueprintPlacement) bool {
+				return p.ID == removed.ID && !p.HasEnded() && HasData(&p, VersionIn(old, &p))
+			}
+			oldNode := FindNode(old, next.Nodes[i].ID)
+			if oldNode != nil && slices.ContainsFunc(oldNode.Placements, hadData) {
+				losesCopy[removed.Module] = true
 			}
 		}
 	}
-	for i := 0; len(losesCopy) > 0 && i < len(next.Nodes); i++ {
+	if len(losesCopy) == 0 {
+		return nil
+	}
+	for i := range next.Nodes {
 		for _, p := range next.Nodes[i].Placements {
 			if losesCopy[p.Module] && !p.HasEnded() {
-				if ids = append(ids, next.Nodes[i].ID); p.Disk != "" {
+				ids = append(ids, next.Nodes[i].ID)
+				if p.Disk != "" {
 					ids = append(ids, p.Disk)
 				}
 			}
@@ -183,44 +218,59 @@ func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
 	return ids
 }
 
+// A dataCheck decides whether the change from blueprint old to next keeps the data of a placement.
 type dataCheck struct {
 	old, next *api.Blueprint
-	// The placements of next that have not ended, and the modules for which one of them checks
-	// that it is caught up. They are collected on first use.
+	// live holds the IDs of the placements of next that have not ended. caughtUp holds the modules for
+	// which such a placement has started and has a caught_up check. Both are filled on first use.
 	live, caughtUp map[string]bool
 }
 
-// keeps reports whether the data of p is safe in the next blueprint, in which its node is n.
+// keeps reports whether the next blueprint keeps the data of p, or gives it up for an accepted
+// reason. p is a placement of the old blueprint, and n is its node in the next one.
 func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
-	m, now := VersionIn(c.old, p), &api.BlueprintPlacement{Placement: api.Placement{State: api.PlacementRemoved}}
+	m := VersionIn(c.old, p)
+	// A placement that the next blueprint lacks counts as removed.
+	next := &api.BlueprintPlacement{Placement: api.Placement{State: api.PlacementRemoved}}
 	if i := slices.IndexFunc(n.Placements, func(o api.BlueprintPlacement) bool { return o.ID == p.ID }); i >= 0 {
-		now = &n.Placements[i]
+		next = &n.Placements[i]
 	}
+	releasesDisk := func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready }
 	switch {
-	case now.State == api.PlacementLost: // an operator has expunged its node or disk
+	case next.State == api.PlacementLost: // an operator has expunged its node or disk
 		return true
-	case now.HasEnded() && !now.Retained:
-		return c.hasMigrated(p) || p.AbandonedFor != 0 || !p.Retained && c.needsNoCopy(p, m)
-	case now.Abandoned, now.AbandonedPath && !p.AbandonedPath, now.AbandonedFor != p.AbandonedFor && now.AbandonedFor != 0, now.Disk != p.Disk:
-		return false
-	case n.State == api.NodeDecommissioned,
-		slices.ContainsFunc(n.Disks, func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready }):
-		return false
+	case next.HasEnded() && !next.Retained:
+		if c.hasMigrated(p) || p.AbandonedFor != 0 {
+			return true
+		}
+		return !p.Retained && c.needsNoCopy(p, m)
+	case next.Abandoned,
+		next.AbandonedPath && !p.AbandonedPath,
+		next.AbandonedFor != p.AbandonedFor && next.AbandonedFor != 0:
+		return false // the next blueprint records a decision to abandon the data
+	case next.Disk != p.Disk, n.State == api.NodeDecommissioned, slices.ContainsFunc(n.Disks, releasesDisk):
+		return false // the placement loses the disk or node that has the data
 	}
-	if now.Version == p.Version {
-		return p.AbandonedPath || !movesData(m, p.Inputs, now.Inputs)
+
+	// The placement stays, but other inputs or another version may no longer use its data.
+	if next.Version == p.Version {
+		return p.AbandonedPath || !movesData(m, p.Inputs, next.Inputs)
 	}
-	inputs := now.Inputs
-	if p.AbandonedPath {
+	// If the node reverted an update that was never verified, the blueprint follows it back to the older
+	// version.
+	followsRevert := p.Unverified != nil && next.Version < p.Version
+	if next.Version == p.AbandonedFor || followsRevert {
+		return true
+	}
+	inputs := next.Inputs
+	if p.AbandonedPath { // an operator has accepted the new path, so compare only the versions
 		inputs = p.Inputs
 	}
-	// A node that reverts a version takes it back from a placement that was never verified.
-	return now.Version == p.AbandonedFor || p.Unverified != nil && now.Version < p.Version ||
-		VersionIn(c.next, now).DroppedData(inputs, m, p.Inputs) == ""
+	return VersionIn(c.next, next).DroppedData(inputs, m, p.Inputs) == ""
 }
 
-// movesData reports whether new inputs change where version m keeps its data. A variable that is
-// pinned for the first time does not.
+// movesData reports whether changing a placement's pinned variables from old to next changes where
+// version m keeps its data. A variable that is missing from old counts as unchanged.
 func movesData(m *module.Module, old, next map[string]string) bool {
 	if len(next) == 0 || maps.Equal(old, next) {
 		return false
@@ -230,29 +280,42 @@ func movesData(m *module.Module, old, next map[string]string) bool {
 	return m.DroppedData(next, m, was) != ""
 }
 
-// hasMigrated reports whether the guest of p has its disks with another placement, or has none yet.
+// hasMigrated reports whether p belongs to a guest and can end without losing the guest's disks:
+// another placement owns the guest, or the guest has never booted.
 func (c *dataCheck) hasMigrated(p *api.BlueprintPlacement) bool {
-	own := func(g api.Guest) bool { return g.ID == p.Guest }
-	was, is := slices.IndexFunc(c.old.Guests, own), slices.IndexFunc(c.next.Guests, own)
-	return was >= 0 && (!c.old.Guests[was].Booted || c.old.Guests[was].Placement != p.ID) ||
-		is >= 0 && c.next.Guests[is].Booted && c.next.Guests[is].Placement != p.ID && c.next.Guests[is].Placement != ""
+	if g := c.old.Guest(p.Guest); g != nil {
+		if !g.Booted || g.Placement != p.ID {
+			return true
+		}
+	}
+	g := c.next.Guest(p.Guest)
+	if g == nil {
+		return false
+	}
+	return g.Booted && g.Placement != p.ID && g.Placement != ""
 }
 
-// needsNoCopy reports whether p, of version m, may end: it has never been up, or its module has
-// checked for a copy.
+// needsNoCopy reports whether p, a placement of version m that has data, may end without an
+// operator's decision. It may if it has never been up, if it was being evacuated, or if a remaining
+// placement of its module has a caught_up check.
 func (c *dataCheck) needsNoCopy(p *api.BlueprintPlacement, m *module.Module) bool {
 	if c.live == nil {
 		c.live, c.caughtUp = map[string]bool{}, map[string]bool{}
 		for i := range c.next.Nodes {
 			for at := range c.next.Nodes[i].Placements {
-				if o := &c.next.Nodes[i].Placements[at]; !o.HasEnded() {
-					c.live[o.ID] = true
-					c.caughtUp[o.Module] = c.caughtUp[o.Module] || o.Since > 0 && VersionIn(c.next, o).ChecksCatchUp()
+				other := &c.next.Nodes[i].Placements[at]
+				if other.HasEnded() {
+					continue
+				}
+				c.live[other.ID] = true
+				if !c.caughtUp[other.Module] && other.Since > 0 {
+					c.caughtUp[other.Module] = VersionIn(c.next, other).ChecksCatchUp()
 				}
 			}
 		}
 	}
-	arriving := p.State == api.PlacementReserved && (c.live[p.Replaces] || p.Declared() && p.Unverified != nil && !p.Unverified.Restarted)
-	evacuated := m.Evacuates() && p.Evacuation != nil && !p.Evacuation.Canceled
-	return arriving || evacuated || c.caughtUp[p.Module]
+	isFirstStart := p.Declared() && p.Unverified != nil && !p.Unverified.Restarted
+	wasNeverUp := p.State == api.PlacementReserved && (c.live[p.Replaces] || isFirstStart)
+	isEvacuated := m.Evacuates() && p.Evacuation != nil && !p.Evacuation.Canceled
+	return wasNeverUp || isEvacuated || c.caughtUp[p.Module]
 }

@@ -12,17 +12,18 @@ import (
 	"muster.internal/api/module"
 )
 
-// A Delta is a blueprint without what it has in common with its parent. Its size follows the
-// change, not the fleet.
+// A Delta stores a blueprint as its differences from its parent. Its size depends on the size of the
+// change, not on that of the fleet.
 type Delta struct {
 	// Rest is the blueprint without the lists below. A new field of api.Blueprint is stored here in full.
-	Rest       api.Blueprint            `json:"rest"`
-	Modules    []run[module.Module]     `json:"modules"`
-	Nodes      []run[api.BlueprintNode] `json:"nodes"`
-	Rollouts   []run[api.Rollout]       `json:"rollouts,omitempty"`
-	Guests     []run[api.Guest]         `json:"guests,omitempty"`
-	Records    []run[api.DNSRecord]     `json:"records,omitempty"`
-	SameGroups []string                 `json:"same_groups,omitempty"` // left out of Rest.Groups
+	Rest     api.Blueprint            `json:"rest"`
+	Modules  []run[module.Module]     `json:"modules"`
+	Nodes    []run[api.BlueprintNode] `json:"nodes"`
+	Rollouts []run[api.Rollout]       `json:"rollouts,omitempty"`
+	Guests   []run[api.Guest]         `json:"guests,omitempty"`
+	Records  []run[api.DNSRecord]     `json:"records,omitempty"`
+	// SameGroups lists the keys of Groups that are the same as in the parent. Rest.Groups omits them.
+	SameGroups []string `json:"same_groups,omitempty"`
 }
 
 // A run is a part of a list: Count items of the parent's list, starting at From, and then New.
@@ -61,7 +62,8 @@ func NewDelta(parent, b *api.Blueprint) Delta {
 
 // Apply returns the blueprint that d was made from. It shares memory with parent and d.
 func (d Delta) Apply(parent *api.Blueprint) (*api.Blueprint, error) {
-	b, fits := d.Rest, d.Rest.Parent == parent.ID
+	b := d.Rest
+	fits := b.Parent == parent.ID // cleared if d refers to anything that parent lacks
 	b.Modules = joinRuns(parent.Modules, d.Modules, &fits)
 	b.Nodes = joinRuns(parent.Nodes, d.Nodes, &fits)
 	b.Rollouts = joinRuns(parent.Rollouts, d.Rollouts, &fits)
@@ -76,7 +78,8 @@ func (d Delta) Apply(parent *api.Blueprint) (*api.Blueprint, error) {
 	}
 	for _, key := range d.SameGroups {
 		members, found := parent.Groups[key]
-		b.Groups[key], fits = members, fits && found
+		b.Groups[key] = members
+		fits = fits && found
 	}
 	if !fits {
 		return nil, fmt.Errorf("blueprint %s is not stored as a change to blueprint %s", b.ID, parent.ID)
@@ -91,20 +94,22 @@ func recordsOf(b *api.Blueprint) []api.DNSRecord {
 	return b.DNS.Records
 }
 
-// findRuns describes list in terms of was. key only finds the item to compare with, so it need not be unique.
-func findRuns[T any](was, list []T, key func(*T) string) []run[T] {
+// findRuns encodes list as runs of items copied from the parent's list, each followed by new items.
+// key only finds the parent's item to compare with, so it need not be unique.
+func findRuns[T any](parent, list []T, key func(*T) string) []run[T] {
 	if list == nil {
 		return nil
 	}
-	positions := make(map[string]int, len(was))
-	for i := range was {
-		positions[key(&was[i])] = i
+	positions := make(map[string]int, len(parent))
+	for i := range parent {
+		positions[key(&parent[i])] = i
 	}
 	runs := []run[T]{{}}
 	for i := range list {
 		last := &runs[len(runs)-1]
-		switch at, found := positions[key(&list[i])]; {
-		case !found || !encodeAlike(&was[at], &list[i]):
+		at, found := positions[key(&list[i])]
+		switch {
+		case !found || !encodeAlike(&parent[at], &list[i]):
 			last.New = append(last.New, list[i])
 		case last.New == nil && at == last.From+last.Count:
 			last.Count++
@@ -115,25 +120,29 @@ func findRuns[T any](was, list []T, key func(*T) string) []run[T] {
 	return runs
 }
 
-// encodeAlike reports whether a and b have the same JSON encoding. A decoded value and a computed
-// one may differ in nothing else than an empty list or a time's monotonic reading.
+// encodeAlike reports whether a and b have the same JSON encoding. reflect.DeepEqual is not enough:
+// a decoded value can differ from a computed one in a nil list or a time's monotonic reading.
 func encodeAlike(a, b any) bool {
 	if reflect.DeepEqual(a, b) {
 		return true
 	}
-	x, errA := json.Marshal(a)
-	y, errB := json.Marshal(b)
-	return errA == nil && errB == nil && bytes.Equal(x, y)
+	x, err := json.Marshal(a)
+	if err != nil {
+		return false
+	}
+	y, err := json.Marshal(b)
+	return err == nil && bytes.Equal(x, y)
 }
 
-// joinRuns is the inverse of findRuns. It clears *fits if a run is not within was.
-func joinRuns[T any](was []T, runs []run[T], fits *bool) []T {
+// joinRuns is the inverse of findRuns. It sets *fits to false if a run reaches outside the parent's
+// list.
+func joinRuns[T any](parent []T, runs []run[T], fits *bool) []T {
 	if runs == nil {
 		return nil
 	}
 	size := 0
 	for _, r := range runs {
-		if r.From < 0 || r.Count < 0 || r.From+r.Count > len(was) {
+		if r.From < 0 || r.Count < 0 || r.From+r.Count > len(parent) {
 			*fits = false
 			return nil
 		}
@@ -141,7 +150,8 @@ func joinRuns[T any](was []T, runs []run[T], fits *bool) []T {
 	}
 	list := make([]T, 0, size)
 	for _, r := range runs {
-		list = append(append(list, was[r.From:r.From+r.Count]...), r.New...)
+		list = append(list, parent[r.From:r.From+r.Count]...)
+		list = append(list, r.New...)
 	}
 	return list
 }

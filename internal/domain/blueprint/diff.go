@@ -22,30 +22,35 @@ const (
 // never includes resource content.
 func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	d := api.BlueprintDiff{From: from.ID, To: to.ID}
-	d.Modules = diffLists(from.Modules, to.Modules,
-		func(a, b *module.Module) int {
-			return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
-		},
-		func(m *module.Module) (string, string) {
-			return m.Name, fmt.Sprintf("%s version %d", m.Name, m.Version)
-		},
-		func(*module.Module) []field { return nil })
-	walkSorted(from.Nodes, to.Nodes, func(a, b *api.BlueprintNode) int { return strings.Compare(a.ID, b.ID) }, func(a, b *api.BlueprintNode) {
+	moduleNames := func(m *module.Module) (id, name string) {
+		return m.Name, fmt.Sprintf("%s version %d", m.Name, m.Version)
+	}
+	noFields := func(*module.Module) []field { return nil }
+	d.Modules = diffLists(from.Modules, to.Modules, compareModules, moduleNames, noFields)
+
+	compareNodes := func(a, b *api.BlueprintNode) int { return strings.Compare(a.ID, b.ID) }
+	compareDisks := func(a, b *api.BlueprintDisk) int { return strings.Compare(a.ID, b.ID) }
+	diskNames := func(d *api.BlueprintDisk) (id, name string) { return d.ID, d.ID }
+	walkSorted(from.Nodes, to.Nodes, compareNodes, func(a, b *api.BlueprintNode) {
 		n := api.BlueprintNodeDiff{BlueprintDifference: diffItem(a, b, nodeNames, nodeFields)}
 		if a == nil {
 			a = &api.BlueprintNode{}
 		} else if b == nil {
 			b = &api.BlueprintNode{}
 		}
-		n.Placements = diffLists(byID(a.Placements), byID(b.Placements), comparePlacements, placementNames, placementFields)
-		n.Disks = diffLists(a.Disks, b.Disks, func(a, b *api.BlueprintDisk) int { return strings.Compare(a.ID, b.ID) },
-			func(d *api.BlueprintDisk) (string, string) { return d.ID, d.ID }, diskFields)
+		before, after := sortedByID(a.Placements), sortedByID(b.Placements)
+		n.Placements = diffLists(before, after, comparePlacements, placementNames, placementFields)
+		n.Disks = diffLists(a.Disks, b.Disks, compareDisks, diskNames, diskFields)
 		if n.Change != "" || len(n.Placements)+len(n.Disks) > 0 {
 			n.Change = cmp.Or(n.Change, Changed)
 			d.Nodes = append(d.Nodes, n)
 		}
 	})
 	return d
+}
+
+func compareModules(a, b *module.Module) int {
+	return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
 }
 
 // DiffRollouts returns the differences between the rollouts of two blueprints.
@@ -56,21 +61,30 @@ func DiffRollouts(from, to *api.Blueprint) []api.BlueprintDifference {
 	sorted := func(b *api.Blueprint) []api.Rollout {
 		return slices.SortedFunc(slices.Values(b.Rollouts), func(a, b api.Rollout) int { return order(&a, &b) })
 	}
-	return diffLists(sorted(from), sorted(to), order, func(r *api.Rollout) (string, string) { return r.ID, r.Title() }, rolloutFields)
+	names := func(r *api.Rollout) (id, name string) { return r.ID, r.Title() }
+	return diffLists(sorted(from), sorted(to), order, names, rolloutFields)
 }
 
 func rolloutFields(r *api.Rollout) []field {
 	count := func(n int) string { return formatNumber(int64(n)) }
-	all := []field{{"state", string(r.State)}, {"reason", r.Reason}, {"forced", formatFlag(r.Forced)},
-		{"total", count(r.Total)}, {"started", count(r.Started)}, {"verified", count(r.Verified)}, {"deferred", count(len(r.Deferred))}}
-	for _, n := range r.Nodes { // a rollout's nodes never change
+	all := []field{
+		{"state", string(r.State)},
+		{"reason", r.Reason},
+		{"forced", formatFlag(r.Forced)},
+		{"total", count(r.Total)},
+		{"started", count(r.Started)},
+		{"verified", count(r.Verified)},
+		{"deferred", count(len(r.Deferred))},
+	}
+	// diffItem compares fields by position. That works because a rollout's list of nodes never changes.
+	for _, n := range r.Nodes {
 		all = append(all, field{"node " + n.Title, string(n.Step)})
 	}
 	return all
 }
 
-// NameBySerial names the nodes in d that have no hostname by their serial numbers,
-// which blueprints do not store.
+// NameBySerial uses the serial number as the name of each node in d that has no hostname. Blueprints
+// do not store serial numbers, so the caller provides the lookup.
 func NameBySerial(d api.BlueprintDiff, serial func(nodeID string) string) api.BlueprintDiff {
 	for i := range d.Nodes {
 		if n := &d.Nodes[i]; n.Name == n.ID {
@@ -80,7 +94,7 @@ func NameBySerial(d api.BlueprintDiff, serial func(nodeID string) string) api.Bl
 	return d
 }
 
-func byID(all []api.BlueprintPlacement) []api.BlueprintPlacement {
+func sortedByID(all []api.BlueprintPlacement) []api.BlueprintPlacement {
 	return slices.SortedFunc(slices.Values(all), func(a, b api.BlueprintPlacement) int { return comparePlacements(&a, &b) })
 }
 
@@ -94,7 +108,13 @@ func nodeNames(n *api.BlueprintNode) (string, string) {
 }
 
 func nodeFields(n *api.BlueprintNode) []field {
-	return []field{{"hostname", n.Hostname}, {"address", n.Address}, {"overlay", n.Overlay.String()}, {"state", string(n.State)}, {"generation", formatNumber(n.Generation)}}
+	return []field{
+		{"hostname", n.Hostname},
+		{"address", n.Address},
+		{"overlay", n.Overlay.String()},
+		{"state", string(n.State)},
+		{"generation", formatNumber(n.Generation)},
+	}
 }
 
 func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p.Name }
@@ -104,17 +124,35 @@ func placementFields(p *api.BlueprintPlacement) []field {
 	if p.DeclaredStopped() {
 		removed = 0
 	}
-	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
-		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)},
-		{"suspended", formatFlag(p.IsSuspended())}, {"declared as stopped", formatFlag(p.DeclaredStopped())},
-		{"removed in generation", formatNumber(removed)}, {"ready for clean-up", formatFlag(p.StopConfirmed())}, {"replaces", p.Replaces},
-		{"hand-over", describeHandOver(p)}, {"data abandoned", formatFlag(p.Abandoned)}, {"data abandoned for version", formatNumber(p.AbandonedFor)},
+	return []field{
+		{"module", p.Module},
+		{"version", formatNumber(p.Version)},
+		{"state", string(p.State)},
+		{"disk", p.Disk},
+		{"transient disk", p.Transient},
+		{"port", formatNumber(int64(p.Port))},
+		{"first", formatFlag(p.First)},
+		{"since generation", formatNumber(p.Since)},
+		{"suspended", formatFlag(p.IsSuspended())},
+		{"declared as stopped", formatFlag(p.DeclaredStopped())},
+		{"removed in generation", formatNumber(removed)},
+		{"ready for clean-up", formatFlag(p.StopConfirmed())},
+		{"replaces", p.Replaces},
+		{"hand-over", describeHandOver(p)},
+		{"data abandoned", formatFlag(p.Abandoned)},
+		{"data abandoned for version", formatNumber(p.AbandonedFor)},
 		{"data abandoned at its path", formatFlag(p.AbandonedPath)},
-		{"move requested", formatFlag(p.MoveRequested)}, {"restart requested", formatFlag(p.RestartRequested)}}
+		{"move requested", formatFlag(p.MoveRequested)},
+		{"restart requested", formatFlag(p.RestartRequested)},
+	}
 }
 
 func diskFields(d *api.BlueprintDisk) []field {
-	return []field{{"unused", formatFlag(d.Unused)}, {"since generation", formatNumber(d.AsOf)}, {"ready to be decommissioned", formatFlag(d.Ready)}}
+	return []field{
+		{"unused", formatFlag(d.Unused)},
+		{"since generation", formatNumber(d.AsOf)},
+		{"ready to be decommissioned", formatFlag(d.Ready)},
+	}
 }
 
 func formatNumber(n int64) string {
@@ -131,8 +169,11 @@ func formatFlag(b bool) string {
 	return ""
 }
 
-// diffLists compares two sorted lists.
-func diffLists[T any](from, to []T, order func(a, b *T) int, names func(*T) (string, string), fields func(*T) []field) (all []api.BlueprintDifference) {
+// diffLists returns the differences between two lists that are sorted by order. names returns an
+// item's ID and display name, and fields returns the values to compare.
+func diffLists[T any](
+	from, to []T, order func(a, b *T) int, names func(*T) (id, name string), fields func(*T) []field,
+) (all []api.BlueprintDifference) {
 	walkSorted(from, to, order, func(a, b *T) {
 		if d := diffItem(a, b, names, fields); d.Change != "" {
 			all = append(all, d)
@@ -160,7 +201,9 @@ func walkSorted[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) 
 	}
 }
 
-func diffItem[T any](a, b *T, names func(*T) (string, string), fields func(*T) []field) (d api.BlueprintDifference) {
+// diffItem compares two versions of an item. a is nil if the item was added, and b if it was
+// removed. The result's Change is empty if they do not differ.
+func diffItem[T any](a, b *T, names func(*T) (id, name string), fields func(*T) []field) (d api.BlueprintDifference) {
 	add := func(f, from, to string) {
 		if from != to {
 			d.Fields = append(d.Fields, api.FieldChange{Field: f, From: from, To: to})
@@ -178,9 +221,9 @@ func diffItem[T any](a, b *T, names func(*T) (string, string), fields func(*T) [
 		d.ID, d.Name = names(a)
 	default:
 		d.ID, d.Name = names(b)
-		was, is := fields(a), fields(b)
-		for i := range was {
-			add(was[i].name, was[i].value, is[i].value)
+		before, after := fields(a), fields(b)
+		for i := range before {
+			add(before[i].name, before[i].value, after[i].value)
 		}
 		if len(d.Fields) > 0 {
 			d.Change = Changed
@@ -217,10 +260,13 @@ func Text(d api.BlueprintDiff) string {
 	return t.String()
 }
 
-func writeLine(t *strings.Builder, indent, what string, d api.BlueprintDifference) {
-	fmt.Fprintf(t, "%s%s %s%s", marks[d.Change], indent, what, d.Name)
-	for i, f := range d.Fields {
-		t.WriteString([]string{": ", ", "}[min(i, 1)])
+// writeLine writes one difference as a line. kind precedes the object's name, as in "node ".
+func writeLine(t *strings.Builder, indent, kind string, d api.BlueprintDifference) {
+	fmt.Fprintf(t, "%s%s %s%s", marks[d.Change], indent, kind, d.Name)
+	separator := ": "
+	for _, f := range d.Fields {
+		t.WriteString(separator)
+		separator = ", "
 		switch {
 		case f.From == "":
 			fmt.Fprintf(t, "%s %s", f.Field, f.To)

@@ -8,7 +8,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// dnsVariable returns a template variable of a module that serves DNS.
+// dnsVariable returns the value of a DNS template variable for placement p: the domain, or else the
+// header of the zone file. It returns false if p's module does not serve DNS.
 func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, bool) {
 	d := r.modules[key{p.Module, p.Version}].DNS
 	switch {
@@ -17,14 +18,15 @@ func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, 
 	case name == module.DNSDomainVariable:
 		return d.Domain, true
 	}
-	// The serial number is constant because the zone is never transferred, and a missing name is cached
-	// for one second only.
+	// The SOA's serial number is constant because the zone is never transferred. Its last field lets
+	// resolvers cache a missing name for one second only.
 	const header = "$ORIGIN %s.\n$TTL %d\n@ SOA localhost. nobody.invalid. 1 3600 600 86400 1\n@ NS localhost.\n"
 	return fmt.Sprintf(header, d.Domain, int(d.TTLTime().Seconds())), true
 }
 
-// zoneEntries returns the lines of the zone file for z, which may be nil, by name and address. It writes
-// only checked labels and parsed addresses, so that no text from a node can add a record.
+// zoneEntries returns the lines of the zone file for z, keyed by "NAME ADDRESS". z may be nil. It
+// writes only validated labels and parsed addresses, so that text from a node cannot inject a
+// record.
 func zoneEntries(z *api.DNSZone) map[string]string {
 	if z == nil {
 		return nil
@@ -37,23 +39,28 @@ func zoneEntries(z *api.DNSZone) map[string]string {
 	for i := range z.Records {
 		r := &z.Records[i]
 		address, err := netip.ParseAddr(r.Address)
-		if err != nil || address.Zone() != "" || !module.IsDNSLabel(r.Name) || !module.IsDNSLabel(r.Module) {
+		if err != nil {
 			continue
 		}
-		kind, own := "AAAA", r.Name
-		if address = address.Unmap(); address.Is4() {
+		if address.Zone() != "" || !module.IsDNSLabel(r.Name) || !module.IsDNSLabel(r.Module) {
+			continue
+		}
+		address = address.Unmap()
+		kind := "AAAA"
+		if address.Is4() {
 			kind = "A"
 		}
-		if modules[own] { // placement 1 of web must not join a module named web-1
-			own += "." + r.Module
+		name := r.Name
+		if modules[name] { // placement web-1 must not add its address to the name of a module called web-1
+			name += "." + r.Module
 		}
-		at := " " + address.String()
-		text := own + " " + kind + at + "\n"
+		suffix := " " + address.String()
+		text := name + " " + kind + suffix + "\n"
 		if r.Published {
-			entries[r.Module+at] = r.Module + " " + kind + at + "\n"
-			text += fmt.Sprintf("%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, own)
+			entries[r.Module+suffix] = r.Module + " " + kind + suffix + "\n"
+			text += fmt.Sprintf("%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, name)
 		}
-		entries[own+at] += text
+		entries[name+suffix] += text
 	}
 	return entries
 }

@@ -1,21 +1,21 @@
 package blueprint
 
 import (
-	"fmt"
-
 	"muster.internal/api"
 	"muster.internal/api/module"
 )
 
-// MayRun reports whether a placement is declared as running, or was and has not been read back
-// as stopped.
+// MayRun reports whether a placement may be running: it is declared as running, or its agent has not
+// yet confirmed that it has stopped.
 func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.StopPending() }
 
-// IsExclusive reports whether a placement must not run twice, given its own version of its module and
-// the desired one. Either may be nil. Both count, so that a new version cannot end a wait.
+// IsExclusive reports whether a placement must not run twice, given the module version that it runs
+// and the desired version. Either may be nil. It is enough that one of them is exclusive, so that
+// adding a version cannot end the wait for a lost copy to stop.
 func IsExclusive(own, desired *module.Module) bool { return own.IsExclusive() || desired.IsExclusive() }
 
-// isExclusiveIn is IsExclusive for a placement of b.
+// isExclusiveIn reports whether p, a placement of b, must not run twice. It takes the desired
+// version from the module's rollout in b.
 func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 	var desired *module.Module
 	for i := range b.Rollouts {
@@ -34,7 +34,10 @@ func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 // is not confirmed to have stopped, or "".
 func RunningExclusive(b *api.Blueprint, nodeID string) string {
 	n := FindNode(b, nodeID)
-	for at := 0; n != nil && at < len(n.Placements); at++ {
+	if n == nil {
+		return ""
+	}
+	for at := range n.Placements {
 		if p := &n.Placements[at]; MayRun(p) && isExclusiveIn(b, p) {
 			return p.Name
 		}
@@ -42,40 +45,48 @@ func RunningExclusive(b *api.Blueprint, nodeID string) string {
 	return ""
 }
 
-// A limit is the number of copies of an exclusive module, or of each of its guests, that may run.
-type limit struct {
+// A copyLimit is how many copies of an exclusive module, or of each of its guests, may run at once.
+type copyLimit struct {
 	copies    int
-	handsOver bool // a replacement may run beside its source
+	handsOver bool // a replacement may run beside the placement that it replaces, and the two count as one
 }
 
-func limitOf(m *module.Module) (l limit, exclusive bool) {
-	if l = (limit{m.Copies(), m.StartsFirst()}); m.Guest() != nil {
-		l.copies = 1
+// limitOf returns the limit of module version m. The limit applies only if exclusive is true.
+func limitOf(m *module.Module) (limit copyLimit, exclusive bool) {
+	limit = copyLimit{copies: m.Copies(), handsOver: m.StartsFirst()}
+	if m.Guest() != nil {
+		limit.copies = 1
 	}
-	return l, m.IsExclusive()
+	return limit, m.IsExclusive()
 }
 
-// exclusiveModules returns the limit of each module of b whose desired version is exclusive. In
-// the blueprint that rolls a module back, either version may have been the desired one.
-func exclusiveModules(b *api.Blueprint) map[string]limit {
+// exclusiveModules returns the limit of each module of b whose desired version is exclusive, by
+// name. If the module's rollout has just been rolled back, either of the rollout's versions may have
+// been the desired one when b was planned. The more permissive version then applies.
+func exclusiveModules(b *api.Blueprint) map[string]copyLimit {
 	rollouts := map[string]*api.Rollout{}
 	for i := range b.Rollouts {
 		rollouts[b.Rollouts[i].Module] = &b.Rollouts[i]
 	}
-	limits, free := map[string]limit{}, map[string]bool{}
+	limits := map[string]copyLimit{}
+	unlimited := map[string]bool{}
 	for i := range b.Modules {
-		m, r := &b.Modules[i], rollouts[b.Modules[i].Name]
-		if r != nil && m.Version != r.To.Version && (r.State != api.RolloutRolledBack || m.Version != r.From.Version) {
-			continue
+		m := &b.Modules[i]
+		if r := rollouts[m.Name]; r != nil {
+			isRollbackTarget := r.State == api.RolloutRolledBack && m.Version == r.From.Version
+			if m.Version != r.To.Version && !isRollbackTarget {
+				continue
+			}
 		}
-		l, exclusive := limitOf(m)
-		limits[m.Name] = limit{max(l.copies, limits[m.Name].copies), l.handsOver || limits[m.Name].handsOver}
-		free[m.Name] = free[m.Name] || !exclusive
+		limit, exclusive := limitOf(m)
+		other := limits[m.Name]
+		limits[m.Name] = copyLimit{max(limit.copies, other.copies), limit.handsOver || other.handsOver}
+		if !exclusive {
+			unlimited[m.Name] = true
+		}
 	}
-	for name := range free {
-		if free[name] {
-			delete(limits, name)
-		}
+	for name := range unlimited {
+		delete(limits, name)
 	}
 	return limits
 }
@@ -84,49 +95,64 @@ func exclusiveModules(b *api.Blueprint) map[string]limit {
 type Start struct {
 	Node      *api.BlueprintNode
 	Placement *api.BlueprintPlacement
-	// Beside names a copy that makes the start one too many, or is "".
+	// Beside names another copy that may be running, if this start exceeds the module's limit of copies.
+	// It is "" if the start is allowed.
 	Beside string
 }
 
-// ExclusiveStarts returns the exclusive placements that b starts. parent may be nil. It repeats
-// the planner's rule on the two blueprints alone, so that it holds whoever has produced b.
+// ExclusiveStarts returns the placements that b starts and that must not run twice. parent may be
+// nil. It repeats the planner's check using only the two blueprints, so it applies whatever has
+// produced b.
 func ExclusiveStarts(parent, b *api.Blueprint) []Start {
 	return findStarts(parent, b, exclusiveModules(b))
 }
 
-func findStarts(parent, b *api.Blueprint, limits map[string]limit) (starts []Start) {
+// findStarts returns the placements of the modules in limits that b starts. It sets Start.Beside on
+// those that exceed their module's limit.
+func findStarts(parent, b *api.Blueprint, limits map[string]copyLimit) (starts []Start) {
 	if len(limits) == 0 {
 		return nil
 	}
 	before := map[string]*api.BlueprintPlacement{}
 	eachPlacementOf(parent, limits, func(_ *api.BlueprintNode, p *api.BlueprintPlacement) { before[p.ID] = p })
+
+	// Collect the starts, and every copy that may be running. Each guest is counted separately.
 	type group struct{ module, guest string }
 	running, isRunning := map[group][]Start{}, map[string]bool{}
 	eachPlacementOf(b, limits, func(n *api.BlueprintNode, p *api.BlueprintPlacement) {
-		was, g := before[p.ID], group{p.Module, p.Guest}
-		if p.Declared() || MayRun(p) && was != nil && MayRun(was) {
-			running[g], isRunning[p.ID] = append(running[g], Start{Node: n, Placement: p}), true
+		was := before[p.ID]
+		mayStillRun := MayRun(p) && was != nil && MayRun(was)
+		if p.Declared() || mayStillRun {
+			g := group{p.Module, p.Guest}
+			running[g] = append(running[g], Start{Node: n, Placement: p})
+			isRunning[p.ID] = true
 		}
 		if p.Declared() && (was == nil || !was.Declared()) {
 			starts = append(starts, Start{Node: n, Placement: p})
 		}
 	})
+
+	// Count the copies beside each start. A replacement and the placement that hands over to it are one
+	// copy.
 	for i := range starts {
 		p := starts[i].Placement
-		l, all := limits[p.Module], running[group{p.Module, p.Guest}]
-		if len(all) <= l.copies || l.handsOver && isRunning[p.Replaces] {
+		limit, others := limits[p.Module], running[group{p.Module, p.Guest}]
+		if len(others) <= limit.copies || limit.handsOver && isRunning[p.Replaces] {
 			continue
 		}
 		copies := 0
-		for _, other := range all {
-			if l.handsOver && isRunning[other.Placement.Replaces] {
+		for _, other := range others {
+			if limit.handsOver && isRunning[other.Placement.Replaces] {
 				continue
 			}
-			if copies++; other.Placement != p && (starts[i].Beside == "" || !other.Placement.Declared()) {
-				starts[i].Beside = fmt.Sprintf("%s on %s", other.Placement.Name, api.NodeTitle(other.Node.ID, other.Node.Hostname, ""))
+			copies++
+			// Prefer to name a copy that has been told to stop, because the start should have waited for it.
+			if other.Placement != p && (starts[i].Beside == "" || !other.Placement.Declared()) {
+				nodeName := api.NodeTitle(other.Node.ID, other.Node.Hostname, "")
+				starts[i].Beside = other.Placement.Name + " on " + nodeName
 			}
 		}
-		if copies <= l.copies {
+		if copies <= limit.copies {
 			starts[i].Beside = ""
 		}
 	}
@@ -134,8 +160,11 @@ func findStarts(parent, b *api.Blueprint, limits map[string]limit) (starts []Sta
 }
 
 // eachPlacementOf visits the placements of the given modules in b, which may be nil.
-func eachPlacementOf(b *api.Blueprint, modules map[string]limit, visit func(*api.BlueprintNode, *api.BlueprintPlacement)) {
-	for i := 0; b != nil && i < len(b.Nodes); i++ {
+func eachPlacementOf(b *api.Blueprint, modules map[string]copyLimit, visit func(*api.BlueprintNode, *api.BlueprintPlacement)) {
+	if b == nil {
+		return
+	}
+	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			if p := &b.Nodes[i].Placements[at]; modules[p.Module].copies > 0 {
 				visit(&b.Nodes[i], p)
@@ -144,7 +173,8 @@ func eachPlacementOf(b *api.Blueprint, modules map[string]limit, visit func(*api
 	}
 }
 
-// ExclusivePlacements returns the placements of a node of b whose modules are exclusive, in any state.
+// ExclusivePlacements returns the placements of n, a node of b, that must not run twice. It includes
+// those that are stopped or have ended.
 func ExclusivePlacements(b *api.Blueprint, n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
 	limits := exclusiveModules(b)
 	for at := range n.Placements {

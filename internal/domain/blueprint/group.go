@@ -12,8 +12,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// Members returns the declared placements of each module, and of all modules under
-// module.Fleet, in the order in which templates list them.
+// Members returns the placements that are declared as running, by module name. The key module.Fleet
+// holds those of all modules. Each list is in the order in which templates show it.
 func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 	members := map[string][]api.GroupMember{}
 	for i := range nodes {
@@ -40,9 +40,10 @@ func compareMembers(a, b api.GroupMember) int {
 	return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Name, b.Name))
 }
 
-// Admitted returns the group module.Admitted of the named module. Unlike other groups, it keeps
-// a placement that is stopping, which may need the module to leave in order. find returns a
-// module version, or nil.
+// Admitted returns the members of the template group module.Admitted for the named module: its own
+// placements, and those of the modules that depend on it. Unlike other groups, this one includes a
+// placement that is still stopping, because it may need the module to shut down cleanly. find looks
+// up a module version, and returns nil if it is unknown.
 func Admitted(name string, nodes []api.BlueprintNode, find func(name string, version int64) *module.Module) (all []api.GroupMember) {
 	for i := range nodes {
 		n := &nodes[i]
@@ -58,14 +59,10 @@ func Admitted(name string, nodes []api.BlueprintNode, find func(name string, ver
 
 // IsAdmitted reports whether p, a placement of n in b, is in the group module.Admitted of the named module.
 func IsAdmitted(b *api.Blueprint, name string, n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
-	return admits(name, n, p, func(name string, version int64) *module.Module {
-		if i := slices.IndexFunc(b.Modules, func(m module.Module) bool { return m.Name == name && m.Version == version }); i >= 0 {
-			return &b.Modules[i]
-		}
-		return nil
-	})
+	return admits(name, n, p, func(name string, version int64) *module.Module { return findVersion(b, name, version) })
 }
 
+// admits reports whether p, a placement of node n, is in the group that Admitted returns.
 func admits(name string, n *api.BlueprintNode, p *api.BlueprintPlacement, find func(string, int64) *module.Module) bool {
 	if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
 		return false
@@ -83,8 +80,9 @@ func GroupDigest(members []api.GroupMember) string {
 	return hex.EncodeToString(h.Sum(nil)[:12])
 }
 
-// InputKey returns the key of api.BlueprintPlacement.Inputs that pins a template
-// variable: the group for a member list, and otherwise the variable itself.
+// InputKey returns the key under which api.BlueprintPlacement.Inputs stores a template variable. For
+// a member list such as peers.addresses that is the group, here "peers". For any other variable it
+// is the variable's name.
 func InputKey(variable string) string {
 	if group, _, isList := module.SplitListName(variable); isList {
 		return group
@@ -92,14 +90,18 @@ func InputKey(variable string) string {
 	return variable
 }
 
-// isGroupKey reports whether an input key names a group. Module names have no dots.
+// isGroupKey reports whether a key of api.BlueprintPlacement.Inputs names a group. Group names have
+// no dots, and the names of all other variables do.
 func isGroupKey(key string) bool { return !strings.Contains(key, ".") }
 
-// UsedGroups returns the member lists, taken from sources, that the placements of nodes
-// refer to.
+// UsedGroups returns the member lists that the placements of nodes refer to, by digest. It takes the
+// lists from sources, and returns nil if there are none.
 func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMember) (used map[string][]api.GroupMember) {
 	for _, source := range sources {
-		for i := 0; len(source) > 0 && i < len(nodes); i++ {
+		if len(source) == 0 {
+			continue
+		}
+		for i := range nodes {
 			for at := range nodes[i].Placements {
 				for key, digest := range nodes[i].Placements[at].Inputs {
 					if members, found := source[digest]; found && isGroupKey(key) {
@@ -115,8 +117,8 @@ func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMemb
 	return used
 }
 
-// UsedModules returns the module versions, taken from sources, that b needs: those of
-// its placements, and both versions of each unfinished rollout.
+// UsedModules returns the module versions that b needs, sorted: the versions of its placements, and
+// both versions of each rollout that has not completed. It takes them from sources.
 func UsedModules(b *api.Blueprint, sources ...[]module.Module) []module.Module {
 	used := usedVersions(b)
 	all := make([]module.Module, 0, len(used))
@@ -134,7 +136,7 @@ func UsedModules(b *api.Blueprint, sources ...[]module.Module) []module.Module {
 
 func usedVersions(b *api.Blueprint) map[key]bool {
 	used := map[key]bool{}
-	var last key
+	var last key // saves a map write when consecutive placements have the same version
 	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			p := &b.Nodes[i].Placements[at]

@@ -5,12 +5,18 @@ import (
 	"muster.internal/api/resource"
 )
 
-// fillGuest completes the virtual machine among the filled resources of placement p.
+// fillGuest sets the guest's ID, disk state and migration instruction on the virtual machine among
+// filled, the rendered resources of placement p. It does nothing if p has no guest.
 func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resource) {
 	g := r.guests[p.Guest]
-	for i := 0; g != nil && i < len(filled); i++ {
-		if v := filled[i].VM; v != nil {
-			v.ID, v.ExistingDisks, v.Migration = g.ID, g.Booted, Instruction(g, p.ID)
+	if g == nil {
+		return
+	}
+	for i := range filled {
+		if vm := filled[i].VM; vm != nil {
+			vm.ID = g.ID
+			vm.ExistingDisks = g.Booted
+			vm.Migration = Instruction(g, p.ID)
 		}
 	}
 }
@@ -21,16 +27,16 @@ func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail
 	if g == nil || m.Guest() == nil {
 		return nil
 	}
-	v, err := m.GuestOf(g.Number)
+	vm, err := m.GuestOf(g.Number)
 	if err != nil {
 		return nil
 	}
-	d := &api.GuestDetail{CPUs: v.CPUs, MemoryMiB: v.MemoryMiB, Stopped: g.Stopped, Placement: g.Placement}
+	d := &api.GuestDetail{CPUs: vm.CPUs, MemoryMiB: vm.MemoryMiB, Stopped: g.Stopped, Placement: g.Placement}
 	if m.Guest().Bridge != "" {
-		v.ID = g.ID // as in fillGuest
-		d.MAC = v.MACAddress()
+		vm.ID = g.ID // the MAC address is derived from the ID
+		d.MAC = vm.MACAddress()
 	}
-	for _, disk := range v.Disks {
+	for _, disk := range vm.Disks {
 		described := api.GuestDisk{Name: disk.Name, SizeMiB: disk.SizeMiB}
 		if c := disk.Ceph; c != nil {
 			described.CephImage = c.Pool + "/" + c.Image
@@ -40,18 +46,33 @@ func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail
 	return d
 }
 
-// Instruction returns what a placement of g must do about the guest's move, or nil.
+// Instruction returns the migration instruction in the declaration of the given placement of guest
+// g. It returns nil if that placement has nothing to do for a migration.
 func Instruction(g *api.Guest, placementID string) *resource.Migration {
-	switch m := g.Migration; {
-	case m != nil && placementID == m.Source.Placement && m.Source.Action != "":
-		return &resource.Migration{Attempt: m.Destination.Placement, Role: resource.MigrationSource, Action: m.Source.Action, Peer: m.Destination.Node, Address: m.Destination.Address}
-	case m != nil && placementID == m.Destination.Placement && m.Destination.Action != "":
-		return &resource.Migration{Attempt: placementID, Role: resource.MigrationDestination, Action: m.Destination.Action, Peer: m.Source.Node}
+	m := g.Migration
+	switch {
+	case m == nil:
+	case placementID == m.Source.Placement && m.Source.Action != "":
+		return &resource.Migration{
+			Attempt: m.Destination.Placement,
+			Role:    resource.MigrationSource,
+			Action:  m.Source.Action,
+			Peer:    m.Destination.Node,
+			Address: m.Destination.Address,
+		}
+	case placementID == m.Destination.Placement && m.Destination.Action != "":
+		return &resource.Migration{
+			Attempt: placementID,
+			Role:    resource.MigrationDestination,
+			Action:  m.Destination.Action,
+			Peer:    m.Source.Node,
+		}
 	}
 	return nil
 }
 
-// checkGuest checks that a placement of a guest is either its owner or an end of its migration.
+// checkGuest checks that placement p either owns its guest, or is the source or destination of the
+// guest's migration. It reports each inconsistency to add.
 func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any)) {
 	switch g := l.r.guests[p.Guest]; {
 	case p.HasEnded():
@@ -64,10 +85,11 @@ func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any))
 	}
 }
 
-// noteGuests reports that a restore leaves guests alone. An older placement would start a guest
-// on a node that it has left, or from disks that it has outgrown.
+// noteGuests adds a note to the report that a restore does not change guests. Restoring an older
+// placement would start the guest on a node that it has left, or from stale disks.
 func (r *restorer) noteGuests(old, target *api.Blueprint) {
 	if len(old.Guests)+len(target.Guests) > 0 {
-		r.report.Notes = append(r.report.Notes, api.PlanLine{Text: "virtual machines keep their current nodes and versions; change them with their modules"})
+		const text = "virtual machines keep their current nodes and versions; change them with their modules"
+		r.report.Notes = append(r.report.Notes, api.PlanLine{Text: text})
 	}
 }

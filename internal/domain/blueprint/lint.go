@@ -12,12 +12,20 @@ import (
 // run it on every plan.
 func Lint(b *api.Blueprint) []string { return lint(b, true) }
 
-// LintPlanned is like Lint, but renders no declaration. That is most of the cost, and the planner
-// has rendered and validated each one that it changed.
+// LintPlanned is like Lint, but does not render the nodes' declarations. Rendering is most of the
+// cost, and the planner has already rendered and validated each declaration that it changed.
 func LintPlanned(b *api.Blueprint) []string { return lint(b, false) }
 
 func lint(b *api.Blueprint, render bool) []string {
-	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: usedVersions(b), twice: map[key]bool{}}
+	l := &linter{
+		b:          b,
+		r:          NewRenderer(b),
+		ids:        map[string]*api.BlueprintPlacement{},
+		names:      map[string]string{},
+		firsts:     map[string]string{},
+		used:       usedVersions(b),
+		twoPerNode: map[key]bool{},
+	}
 	l.checkModules()
 	addresses := map[string]string{}
 	for i := range b.Nodes {
@@ -25,10 +33,12 @@ func lint(b *api.Blueprint, render bool) []string {
 		if i > 0 && b.Nodes[i-1].ID >= n.ID {
 			l.addFinding("node %s is out of order or duplicated", n.ID)
 		}
-		if other, taken := addresses[n.Address]; taken && n.Address != "" && n.State != api.NodeDecommissioned {
-			l.addFinding("nodes %s and %s have the same address %s", other, n.ID, n.Address)
-		} else if n.State != api.NodeDecommissioned {
-			addresses[n.Address] = n.ID
+		if n.State != api.NodeDecommissioned {
+			if other, taken := addresses[n.Address]; taken && n.Address != "" {
+				l.addFinding("nodes %s and %s have the same address %s", other, n.ID, n.Address)
+			} else {
+				addresses[n.Address] = n.ID
+			}
 		}
 		l.checkNode(n)
 		if render && n.State != api.NodeDecommissioned {
@@ -47,15 +57,16 @@ func lint(b *api.Blueprint, render bool) []string {
 	return l.found
 }
 
+// A linter collects the inconsistencies of one blueprint.
 type linter struct {
-	b      *api.Blueprint
-	r      *Renderer
-	ids    map[string]*api.BlueprintPlacement
-	names  map[string]string
-	firsts map[string]string // name of each module's first replica
-	used   map[key]bool
-	twice  map[key]bool // caches allowsTwoPerNode
-	found  []string
+	b          *api.Blueprint
+	r          *Renderer
+	ids        map[string]*api.BlueprintPlacement // the placements checked so far, by ID
+	names      map[string]string                  // their IDs, by name
+	firsts     map[string]string                  // name of each module's first replica
+	used       map[key]bool                       // the module versions that the blueprint needs
+	twoPerNode map[key]bool                       // caches allowsTwoPerNode
+	found      []string
 }
 
 func (l *linter) addFinding(format string, args ...any) {
@@ -65,10 +76,8 @@ func (l *linter) addFinding(format string, args ...any) {
 func (l *linter) checkModules() {
 	for i := range l.b.Modules {
 		m := &l.b.Modules[i]
-		if i > 0 {
-			if o := &l.b.Modules[i-1]; o.Name > m.Name || o.Name == m.Name && o.Version >= m.Version {
-				l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
-			}
+		if i > 0 && compareModules(&l.b.Modules[i-1], m) >= 0 {
+			l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
 		}
 		for _, err := range m.Validate() {
 			l.addFinding("module %s: %v", m.Name, err)
@@ -80,27 +89,29 @@ func (l *linter) checkModules() {
 // renders the module twice, so it is done only when needed.
 func (l *linter) allowsTwoPerNode(m *module.Module) bool {
 	k := key{m.Name, m.Version}
-	if _, known := l.twice[k]; !known {
-		l.twice[k] = m.Place.Replicas > 0 && m.AllowsTwoPerNode()
+	if _, known := l.twoPerNode[k]; !known {
+		l.twoPerNode[k] = m.Place.Replicas > 0 && m.AllowsTwoPerNode()
 	}
-	return l.twice[k]
+	return l.twoPerNode[k]
 }
 
+// checkNode checks a node's counters, its placements, and the disks that are being removed from it.
 func (l *linter) checkNode(n *api.BlueprintNode) {
-	on := func(format string, args ...any) { l.addFinding("node "+n.ID+": "+format, args...) }
-	if n.Generation < 0 || n.Generation == 0 && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Declared() }) {
-		on("invalid generation %d", n.Generation)
+	add := func(format string, args ...any) { l.addFinding("node "+n.ID+": "+format, args...) }
+	isDeclared := func(p api.BlueprintPlacement) bool { return p.Declared() }
+	if n.Generation < 0 || n.Generation == 0 && slices.ContainsFunc(n.Placements, isDeclared) {
+		add("invalid generation %d", n.Generation)
 	}
 	if n.IDCounter < int64(len(n.Placements)) {
-		on("has %d placements but its ID counter is %d", len(n.Placements), n.IDCounter)
+		add("has %d placements but its ID counter is %d", len(n.Placements), n.IDCounter)
 	}
 	ports := map[int]string{}
-	places := map[string]string{} // placement name by module and disk
+	slots := map[string]string{} // placement name by module and disk
 	for i := range n.Placements {
 		p := &n.Placements[i]
-		l.checkPlacement(n, p, func(format string, args ...any) { on(p.Name+": "+format, args...) })
-		if other, twice := ports[p.Port]; twice && p.Port != 0 && !p.HasEnded() {
-			on("%s and %s both have port %d", other, p.Name, p.Port)
+		l.checkPlacement(n, p, func(format string, args ...any) { add(p.Name+": "+format, args...) })
+		if other, taken := ports[p.Port]; taken && p.Port != 0 && !p.HasEnded() {
+			add("%s and %s both have port %d", other, p.Name, p.Port)
 		} else if !p.HasEnded() {
 			ports[p.Port] = p.Name
 		}
@@ -108,31 +119,36 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 		if m == nil || p.Gone() {
 			continue
 		}
-		place := p.Module
+		slot := p.Module
 		if m.Place.EachDisk {
-			place += " on disk " + p.Disk
+			slot += " on disk " + p.Disk
 		}
-		if other, twice := places[place]; twice && !l.allowsTwoPerNode(m) {
-			on("%s and %s are both placements of %s", other, p.Name, place)
+		if other, taken := slots[slot]; taken && !l.allowsTwoPerNode(m) {
+			add("%s and %s are both placements of %s", other, p.Name, slot)
 		}
-		places[place] = p.Name
+		slots[slot] = p.Name
 	}
 	for i, d := range n.Disks {
 		if i > 0 && n.Disks[i-1].ID >= d.ID {
-			on("disk %s is out of order or duplicated", d.ID)
+			add("disk %s is out of order or duplicated", d.ID)
 		}
 		if d.AsOf > n.Generation {
-			on("disk %s is unused as of future generation %d", d.ID, d.AsOf)
+			add("disk %s is unused as of future generation %d", d.ID, d.AsOf)
+		}
+		if !d.Ready || n.State == api.NodeDecommissioned {
+			continue
 		}
 		for _, p := range n.Placements {
-			if d.Ready && !p.Gone() && n.State != api.NodeDecommissioned && (p.Disk == d.ID || p.Transient == d.ID) {
-				on("disk %s is ready to be decommissioned but still has %s", d.ID, p.Name)
+			usesDisk := p.Disk == d.ID || p.Transient == d.ID
+			if usesDisk && !p.Gone() {
+				add("disk %s is ready to be decommissioned but still has %s", d.ID, p.Name)
 			}
 		}
 	}
 }
 
-// checkPlacement checks a single placement.
+// checkPlacement checks p against the placements checked before it, against its module, and against
+// its node n. It reports each inconsistency to add.
 func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement, add func(string, ...any)) {
 	if l.ids[p.ID] != nil {
 		add("duplicate ID %s", p.ID)
@@ -163,15 +179,19 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	if want := KindOf(m); p.Kind != want {
 		add("kind is %s, but its module's is %s", p.Kind, want)
 	}
-	if (m.Place.EachDisk || m.Requests.DurableMiB > 0) && p.Disk == "" || m.Requests.TransientMiB > 0 && p.Transient == "" {
+	lacksDurable := (m.Place.EachDisk || m.Requests.DurableMiB > 0) && p.Disk == ""
+	lacksTransient := m.Requests.TransientMiB > 0 && p.Transient == ""
+	if lacksDurable || lacksTransient {
 		add("required disk is not set")
 	}
 	if r := m.Ports; r != nil && (p.Port < r.From || p.Port > r.To) {
 		add("port %d is outside its module's %s", p.Port, r)
 	}
+
 	ended := p.HasEnded()
+	liveStates := []api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}
 	switch {
-	case !ended && !slices.Contains([]api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}, p.State):
+	case !ended && !slices.Contains(liveStates, p.State):
 		add("unknown state %q", p.State)
 	case p.Declared() && p.AsOf != 0:
 		add("%s and declared, but gone as of generation %d", p.State, p.AsOf)
@@ -185,7 +205,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("%s but suspended", p.State)
 	case !fitsRunState(p):
 		add("%s, declared since generation %d and gone as of %d, but its run state is %q", p.State, p.Since, p.AsOf, p.RunState)
-	case n.State == api.NodeDecommissioned && !ended: // an ended one may wait for the node to be fenced
+	case n.State == api.NodeDecommissioned && !ended: // an ended placement may stay until the node is fenced
 		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && !m.Place.EachNode:
 		add("declared on a quiesced node")
@@ -210,18 +230,18 @@ func fitsRunState(p *api.BlueprintPlacement) bool {
 
 // checkMoves checks that each moving placement has exactly one replacement.
 func (l *linter) checkMoves() {
-	to := map[string]*api.BlueprintPlacement{}
+	replacements := map[string]*api.BlueprintPlacement{}
 	for _, p := range l.ids {
 		if p.Replaces == "" || p.HasEnded() {
 			continue
 		}
-		if other := to[p.Replaces]; other != nil {
+		if other := replacements[p.Replaces]; other != nil {
 			l.addFinding("%s and %s both replace %s", min(p.Name, other.Name), max(p.Name, other.Name), p.Replaces)
 		}
-		to[p.Replaces] = p
+		replacements[p.Replaces] = p
 	}
 	for id, p := range l.ids {
-		if p.State == api.PlacementMoving && to[id] == nil && p.Guest == "" {
+		if p.State == api.PlacementMoving && replacements[id] == nil && p.Guest == "" {
 			l.addFinding("%s is moving but has no replacement", p.Name)
 		}
 	}

@@ -8,9 +8,11 @@ import (
 	"muster.internal/api/module"
 )
 
-// overlayVariable returns a template variable of a module with an overlay.
+// overlayVariable returns the value of an overlay template variable for placement p on node n. It
+// returns false if p's module has no overlay.
 func (r *Renderer) overlayVariable(n *api.BlueprintNode, p *api.BlueprintPlacement, name string) (string, bool) {
-	o, self := r.modules[key{p.Module, p.Version}].Overlay, cmp.Or(n.Overlay, &api.OverlayMember{})
+	o := r.modules[key{p.Module, p.Version}].Overlay
+	self := cmp.Or(n.Overlay, &api.OverlayMember{})
 	switch {
 	case o == nil:
 		return "", false
@@ -23,16 +25,21 @@ func (r *Renderer) overlayVariable(n *api.BlueprintNode, p *api.BlueprintPlaceme
 	case !isPeer(self):
 		return "", true
 	}
-	return "# This node is " + self.PublicKey + "\n", true // makes a node load its own new key
+	// The peers are delivered separately, as a shared set. This comment line changes the file when the
+	// node's own key changes, so that the node loads the new key.
+	return "# This node is " + self.PublicKey + "\n", true
 }
 
 func isPeer(m *api.OverlayMember) bool { return m != nil && m.PublicKey != "" }
 
-// placedOverlay returns the overlay that b's nodes run, or nil. A placement that has ended may have
-// another.
+// placedOverlay returns the overlay network that the nodes of b run, or nil. It ignores placements
+// that have ended, because they may belong to an earlier overlay.
 func placedOverlay(b *api.Blueprint) *module.Overlay {
 	for i := range b.Nodes {
-		for k := 0; isPeer(b.Nodes[i].Overlay) && k < len(b.Nodes[i].Placements); k++ {
+		if !isPeer(b.Nodes[i].Overlay) {
+			continue
+		}
+		for k := range b.Nodes[i].Placements {
 			p := &b.Nodes[i].Placements[k]
 			if m := VersionIn(b, p); m != nil && m.Overlay != nil && !p.HasEnded() {
 				return m.Overlay
@@ -42,8 +49,8 @@ func placedOverlay(b *api.Blueprint) *module.Overlay {
 	return nil
 }
 
-// peerEntries returns the section of each peer, by node ID. An address without a prefix length stands
-// for itself alone, so a peer cannot send from another's.
+// peerEntries returns the WireGuard [Peer] section of each peer, by node ID. AllowedIPs holds only
+// the peer's own address, so that a peer cannot send from the address of another.
 func peerEntries(b *api.Blueprint) map[string]string {
 	o := placedOverlay(b)
 	if o == nil {

@@ -11,7 +11,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Conflict is a node's own resource and a module's resource that cannot be on one node.
+// A Conflict is a pair of resources that cannot be on one node: Own from the node's own declaration,
+// and Theirs from the module.
 type Conflict struct {
 	Module      string
 	Own, Theirs resource.Ref
@@ -24,13 +25,13 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("%s of module %s conflicts with the node's own %s", c.Theirs, c.Module, c.Own)
 }
 
-// FindConflict returns the first conflict between a node's own resources and theirs, the
-// resources of the named module, or nil. Identical resources do not conflict.
-func FindConflict(own []resource.Resource, name string, theirs []resource.Resource) *Conflict {
-	taken := indexResources(theirs)
+// FindConflict returns the first conflict between a node's own resources and the resources of the
+// named module, or nil. Identical resources do not conflict.
+func FindConflict(own []resource.Resource, moduleName string, moduleResources []resource.Resource) *Conflict {
+	taken := indexResources(moduleResources)
 	for i := range own {
 		if ref := taken.conflictWith(&own[i]); ref != "" {
-			return &Conflict{name, own[i].Ref(), ref}
+			return &Conflict{moduleName, own[i].Ref(), ref}
 		}
 	}
 	return nil
@@ -43,32 +44,39 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 	if n == nil || len(own) == 0 {
 		return nil
 	}
-	others := make(map[string]bool, len(n.Placements))
+	// Render one placement at a time, by omitting all the others.
+	omitted := make(map[string]bool, len(n.Placements))
 	for i := range n.Placements {
-		others[n.Placements[i].ID] = true
+		omitted[n.Placements[i].ID] = true
 	}
 	for i := range placements {
 		p := &placements[i]
-		others[p.ID] = false
-		d, err := r.render(n, others)
-		others[p.ID] = true
-		if c := FindConflict(own, p.Module, d.Resources); err == nil && c != nil {
+		omitted[p.ID] = false
+		d, err := r.render(n, omitted)
+		omitted[p.ID] = true
+		if err != nil {
+			continue
+		}
+		if c := FindConflict(own, p.Module, d.Resources); c != nil {
 			return c
 		}
 	}
 	return nil
 }
 
-// Merge returns the declaration of a node that has share from its modules and own from
-// an operator. Its own resources come last, except for directories that a module's
-// resources are in. Conflicts are refused earlier; if one arises all the same, the own
-// resource and its dependents are left out, so that the modules are still delivered. The
-// audit entry and plan previews then report it. version is the resource.Part.Version of own.
+// Merge combines the two parts of a node's declaration: share, which is rendered from the node's
+// placements, and own, which an operator has declared for the node. version is the
+// resource.Part.Version of own.
+//
+// The own resources come last, except for directories that contain a module's resources. Conflicts
+// are refused before they get here. If one arises all the same, Merge leaves out the own resource
+// and its dependents, so that the modules are still delivered. The audit entry and plan previews
+// then report the conflict.
 func Merge(share, own resource.Declaration, version int64) resource.Declaration {
 	d := share
 	if len(own.Values) > 0 {
 		own = own.WithoutShadowing(share.Secrets())
-		d.Values = own.Values // modules are rendered with their values, so a share has none
+		d.Values = own.Values // share has none, because a module's values are filled in when it is rendered
 	}
 	if own.ConfirmTimeout() > share.ConfirmTimeout() {
 		d.Confirm = own.Confirm
@@ -87,21 +95,24 @@ func Merge(share, own resource.Declaration, version int64) resource.Declaration 
 	}
 	d.Resources = slices.Clone(share.Resources)
 	taken := indexResources(share.Resources)
-	at := make(map[resource.Ref]int, len(share.Resources)+len(own.Resources))
+	positions := make(map[resource.Ref]int, len(share.Resources)+len(own.Resources))
 	for i := range d.Resources {
-		at[d.Resources[i].Ref()] = i
+		positions[d.Resources[i].Ref()] = i
 	}
-	missing := func(ref resource.Ref) bool { _, found := at[ref]; return !found }
+	isMissing := func(ref resource.Ref) bool { _, found := positions[ref]; return !found }
 	for i := range own.Resources {
 		r := &own.Resources[i]
-		if k, shared := at[r.Ref()]; shared {
+		if k, isShared := positions[r.Ref()]; isShared {
 			shareWorkload(&d.Resources[k], r)
-		} else if taken.conflictWith(r) == "" && !slices.ContainsFunc(r.After, missing) && !slices.ContainsFunc(r.Triggers(), missing) {
-			at[r.Ref()] = len(d.Resources)
+			continue
+		}
+		lacksDependency := slices.ContainsFunc(r.After, isMissing) || slices.ContainsFunc(r.Triggers(), isMissing)
+		if !lacksDependency && taken.conflictWith(r) == "" {
+			positions[r.Ref()] = len(d.Resources)
 			d.Resources = append(d.Resources, *r)
 		}
 	}
-	d.Resources = directoriesFirst(d.Resources, at)
+	d.Resources = directoriesFirst(d.Resources, positions)
 	return d
 }
 
@@ -109,12 +120,17 @@ func Merge(share, own resource.Declaration, version int64) resource.Declaration 
 type resourceIndex struct {
 	byRef  map[resource.Ref]*resource.Resource
 	byPath map[string]resource.Ref
-	below  map[string]resource.Ref // a resource inside each directory
+	below  map[string]resource.Ref // for each directory, one of the resources inside it
 	ports  map[string]resource.Ref
 }
 
 func indexResources(all []resource.Resource) resourceIndex {
-	x := resourceIndex{map[resource.Ref]*resource.Resource{}, map[string]resource.Ref{}, map[string]resource.Ref{}, map[string]resource.Ref{}}
+	x := resourceIndex{
+		byRef:  map[resource.Ref]*resource.Resource{},
+		byPath: map[string]resource.Ref{},
+		below:  map[string]resource.Ref{},
+		ports:  map[string]resource.Ref{},
+	}
 	for i := range all {
 		r, ref := &all[i], all[i].Ref()
 		x.byRef[ref] = r
@@ -131,7 +147,7 @@ func indexResources(all []resource.Resource) resourceIndex {
 	return x
 }
 
-// conflictWith returns an indexed resource that excludes r, or "".
+// conflictWith returns an indexed resource that cannot be on the same node as r, or "".
 func (x resourceIndex) conflictWith(r *resource.Resource) resource.Ref {
 	if same := x.byRef[r.Ref()]; same != nil {
 		if module.SameResource(same, r) {
@@ -143,7 +159,8 @@ func (x resourceIndex) conflictWith(r *resource.Resource) resource.Ref {
 		if ref := x.byPath[p]; ref != "" {
 			return ref
 		}
-		// A file has nothing below it, and a mount would hide what is there.
+		// Only a directory or an archive may have other resources below its path. A file cannot contain
+		// them, and a mount would hide them.
 		if ref := x.below[p]; ref != "" && r.Directory == nil && r.Archive == nil {
 			return ref
 		}

@@ -11,10 +11,12 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Own is a node's own resources. Its methods say what they run, hold and occupy. The gates, the impact
-// preview and the status all ask them, as they ask a module about a placement.
+// Own is the list of resources that an operator has declared for one node, outside any module. Its
+// methods tell the planner, the impact preview and the status what those resources run, which data
+// they hold, and which capacity, ports and disks they occupy.
 type Own []resource.Resource
 
+// refs returns the matching resources, except for those that are declared as absent.
 func (o Own) refs(match func(*resource.Resource) bool) (all []resource.Ref) {
 	for i := range o {
 		if r := &o[i]; !r.Absent && match(r) {
@@ -30,7 +32,7 @@ func (o Own) Running() []resource.Ref { return o.refs((*resource.Resource).Keeps
 // Data returns the resources that keep data on the node which is not marked as disposable.
 func (o Own) Data() []resource.Ref {
 	return o.refs(func(r *resource.Resource) bool {
-		if r.VM != nil && !r.VM.HasLocalDisks() { // they are on shared storage
+		if r.VM != nil && !r.VM.HasLocalDisks() { // the machine's disks are on shared storage
 			return false
 		}
 		return slices.ContainsFunc(r.Stores(), func(s resource.Store) bool { return !s.Disposable })
@@ -40,20 +42,24 @@ func (o Own) Data() []resource.Ref {
 // Demand returns the capacity that the virtual machines occupy.
 func (o Own) Demand() (sum module.Capacity) {
 	for i := range o {
-		v := o[i].VM
-		if v == nil || o[i].Absent {
+		vm := o[i].VM
+		if vm == nil || o[i].Absent {
 			continue
 		}
-		demand := (&module.Module{Moves: module.Live, Resources: o[i : i+1]}).Demand() // as for a module's guest
-		if slices.ContainsFunc(o, func(r resource.Resource) bool { return r.Disk != nil && isWithin(v.Path(), r.Disk.Path) }) {
-			demand.DiskMiB = 0 // it is not in the pool
+		// Count the machine as if it were the guest of a module.
+		asModule := module.Module{Moves: module.Live, Resources: o[i : i+1]}
+		demand := asModule.Demand()
+		holdsVM := func(r resource.Resource) bool { return r.Disk != nil && isWithin(vm.Path(), r.Disk.Path) }
+		if slices.ContainsFunc(o, holdsVM) {
+			demand.DiskMiB = 0 // the machine is stored on a data disk, and takes no space in the node's pool
 		}
 		sum = sum.Plus(demand)
 	}
 	return sum
 }
 
-// FindPort returns a container that publishes a matching port on the node, and that port, or "".
+// FindPort returns a container that publishes a matching port on the node, and that port in the form
+// "80/tcp". Both results are "" if there is none.
 func (o Own) FindPort(match func(port int, protocol string) bool) (ref resource.Ref, port string) {
 	for i := range o {
 		if o[i].Container == nil || o[i].Absent {
@@ -68,14 +74,16 @@ func (o Own) FindPort(match func(port int, protocol string) bool) (ref resource.
 	return "", ""
 }
 
-// PortConflict is FindPort for the ports that a placement of m listens on. assigned is its port from
-// m.Ports, or 0. FindConflict compares the ports that containers publish.
+// PortConflict returns an own container that publishes a port on which a placement of m would
+// listen, and that port, or "". assigned is the placement's port from m.Ports, or 0. It skips the
+// ports that m's containers publish, because FindConflict compares those.
 func (o Own) PortConflict(m *module.Module, assigned int) (ref resource.Ref, port string) {
 	return o.FindPort(func(port int, protocol string) bool {
 		if port != assigned && !m.ListensOn(port, protocol) {
 			return false
 		}
-		container, _ := Own(m.Resources).FindPort(func(its int, of string) bool { return its == port && of == protocol })
+		isSame := func(p int, proto string) bool { return p == port && proto == protocol }
+		container, _ := Own(m.Resources).FindPort(isSame)
 		return container == ""
 	})
 }
@@ -87,7 +95,7 @@ type OwnDisk struct {
 	Expunged  bool
 }
 
-// MountsDisks reports whether Disks can return any.
+// MountsDisks reports whether any of the resources is a data disk.
 func (o Own) MountsDisks() bool {
 	return slices.ContainsFunc(o, func(r resource.Resource) bool { return r.Disk != nil })
 }
@@ -102,17 +110,20 @@ func (o Own) Disks(records []api.NodeDisk) (all []OwnDisk) {
 	return all
 }
 
-// RecordOf returns the one of a node's disks, listed oldest first, that k mounts, or nil. k may be nil.
-// A disk that was adopted again has several records. The one with k's ID comes first, so that an
-// old declaration does not format the disk anew, and then the one in service.
-func RecordOf(k *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk) {
-	if k == nil {
+// RecordOf returns the record of the adopted disk that the resource disk mounts, or nil. records are
+// the node's disks, oldest first. disk may be nil.
+//
+// A disk that was adopted more than once has several records. RecordOf prefers the record whose ID
+// the resource names, so that an old declaration does not format the disk again. Otherwise it
+// prefers the record that is in service, and then the newest.
+func RecordOf(disk *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk) {
+	if disk == nil {
 		return nil
 	}
 	for i := range records {
 		switch d := &records[i]; {
-		case !d.Disk.IsNamedBy(k.Identity):
-		case d.ID == k.ID:
+		case !d.Disk.IsNamedBy(disk.Identity):
+		case d.ID == disk.ID:
 			return d
 		case found == nil || found.State != api.DiskInService:
 			found = d
@@ -121,9 +132,11 @@ func RecordOf(k *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk
 	return found
 }
 
-// WithoutDisks returns a copy of all that does not use the given disks. The paths on them are left out
-// too, or they would be created on the file system below. The workloads that depend on them, directly
-// or not, are declared as stopped. Everything else stays, so that no account or package is lost.
+// WithoutDisks returns a copy of all that does not use the given disks, and lists the resources that
+// it removed and stopped. It removes the disks and every path on them, because the agent would
+// otherwise create those paths on the file system below the mount point. Workloads that depend on a
+// removed resource, directly or not, are declared as stopped. Everything else stays, so that no
+// account or package is lost.
 func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resource.Resource, removed, stopped []resource.Ref) {
 	isOnDisk := func(path string) bool {
 		return slices.ContainsFunc(disks, func(disk resource.Ref) bool { return isWithin(path, disk.Key()) })
@@ -134,13 +147,17 @@ func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resourc
 	for _, r := range all {
 		ref := r.Ref()
 		if isOnDisk(r.Path()) {
-			affected[ref], removed = true, append(removed, ref)
+			affected[ref] = true
+			removed = append(removed, ref)
 			continue
 		}
-		if slices.ContainsFunc(slices.Concat(r.After, r.Triggers()), isAffected) || slices.ContainsFunc(usedPaths(&r), isOnDisk) {
-			affected[ref], r = true, withoutRefs(r, removed)
+		dependencies := slices.Concat(r.After, r.Triggers())
+		if slices.ContainsFunc(dependencies, isAffected) || slices.ContainsFunc(usedPaths(&r), isOnDisk) {
+			affected[ref] = true
+			r = withoutRefs(r, removed)
 			if r.KeepsRunning() && !r.Absent {
-				r.Stopped, stopped = true, append(stopped, ref)
+				r.Stopped = true
+				stopped = append(stopped, ref)
 			}
 		}
 		kept = append(kept, r)

@@ -9,11 +9,17 @@ import (
 	"muster.internal/api/resource"
 )
 
-// part describes placement p of module m, whose rendered resources are filled.
+// part returns the entry of resource.Declaration.Parts for placement p of module m. The agent uses
+// it to revert one placement at a time. filled holds the placement's rendered resources.
 func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, filled []resource.Resource) resource.Part {
 	part := resource.Part{
-		ID: p.ID, Module: p.Module, Version: p.Version, Since: p.Since, Confirm: m.Confirm,
-		Resources: make([]resource.Ref, len(filled)), Resumable: m.Place.Replicas > 0 || m.HoldsData(),
+		ID:        p.ID,
+		Module:    p.Module,
+		Version:   p.Version,
+		Since:     p.Since,
+		Confirm:   m.Confirm,
+		Resources: make([]resource.Ref, len(filled)),
+		Resumable: m.Place.Replicas > 0 || m.HoldsData(),
 	}
 	for i := range filled {
 		part.Resources[i] = filled[i].Ref()
@@ -21,9 +27,13 @@ func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, filled []re
 	return part
 }
 
-// Keys returns the SSH keys that m, which may be nil, gives on a node without labels or values of its own.
+// Keys returns the SSH keys that module version m grants. It fills templates from the module's
+// default values only, and so ignores the labels and values of nodes. m may be nil.
 func Keys(m *module.Module) (keys []resource.Access) {
-	for i := 0; m != nil && i < len(m.Resources); i++ {
+	if m == nil {
+		return nil
+	}
+	for i := range m.Resources {
 		if m.Resources[i].User == nil {
 			continue
 		}
@@ -31,7 +41,7 @@ func Keys(m *module.Module) (keys []resource.Access) {
 			if value, found := m.Values[strings.TrimPrefix(name, module.ValuePrefix)]; found {
 				return value, true
 			}
-			return name, true
+			return name, true // any other variable stands for itself
 		})
 		for k := range filled {
 			keys = append(keys, filled[k].Access(m.Name)...)

@@ -28,9 +28,10 @@ type Renderer struct {
 	guests  map[string]*api.Guest
 	undone  map[string]*api.UndoneVersion // by module name
 
-	unforgotten map[string][]gonePlacement // by the survivor's ID
+	unforgotten map[string][]gonePlacement // see indexUnforgotten
 }
 
+// A key identifies one version of a module.
 type key struct {
 	name    string
 	version int64
@@ -38,20 +39,26 @@ type key struct {
 
 // NewRenderer returns a Renderer for b.
 func NewRenderer(b *api.Blueprint) *Renderer {
-	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, nodes: make(map[string]*api.BlueprintNode, len(b.Nodes))}
+	r := &Renderer{
+		b:           b,
+		modules:     map[key]*module.Module{},
+		order:       sortModules(b.Modules),
+		lists:       map[string]string{},
+		nodes:       make(map[string]*api.BlueprintNode, len(b.Nodes)),
+		guests:      make(map[string]*api.Guest, len(b.Guests)),
+		undone:      map[string]*api.UndoneVersion{},
+		unforgotten: indexUnforgotten(b.Nodes),
+	}
 	for i := range b.Modules {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
 	}
-	r.guests = make(map[string]*api.Guest, len(b.Guests))
 	for i := range b.Guests {
 		r.guests[b.Guests[i].ID] = &b.Guests[i]
 	}
-	r.undone = map[string]*api.UndoneVersion{}
 	for i := range b.Rollouts {
 		r.undone[b.Rollouts[i].Module] = b.Rollouts[i].Undone
 	}
-	r.order, r.unforgotten = sortModules(b.Modules), indexUnforgotten(b.Nodes)
 	for i := range b.Nodes {
 		r.nodes[b.Nodes[i].ID] = &b.Nodes[i]
 	}
@@ -66,22 +73,26 @@ func sortModules(all []module.Module) (order []*module.Module) {
 		sorted[i] = &all[i]
 	}
 	slices.SortStableFunc(sorted, func(a, b *module.Module) int {
-		if a.Base != b.Base {
-			return map[bool]int{true: -1, false: 1}[a.Base]
+		switch {
+		case a.Base == b.Base:
+			return compareModules(a, b)
+		case a.Base:
+			return -1
 		}
-		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
+		return 1
 	})
 	done := map[string]bool{}
-	var put func(name string)
-	put = func(name string) {
+	// visit appends all versions of a module to order, after the modules that they depend on.
+	var visit func(name string)
+	visit = func(name string) {
 		if done[name] {
 			return
 		}
 		done[name] = true // also breaks dependency cycles, which the planner rejects
 		for _, m := range sorted {
 			if m.Name == name {
-				for _, before := range m.After {
-					put(before)
+				for _, dependency := range m.After {
+					visit(dependency)
 				}
 			}
 		}
@@ -92,15 +103,15 @@ func sortModules(all []module.Module) (order []*module.Module) {
 		}
 	}
 	for _, m := range sorted {
-		put(m.Name)
+		visit(m.Name)
 	}
 	return order
 }
 
-// Declaration returns a node's declaration: the resources of its placements in
-// dependency order, and the health checks of those that are not paused. A resource that two placements declare
-// identically appears once. It returns an error if they declare it differently, or if
-// the node is unknown or decommissioned.
+// Declaration returns a node's declaration: the resources of its placements in dependency order, and
+// the health checks of the placements that are not paused. A resource that two placements declare
+// identically appears once. Declaration returns an error if they declare it differently, or if the
+// node is unknown or decommissioned.
 func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
 	n, err := r.activeNode(nodeID)
 	if err != nil {
@@ -121,30 +132,31 @@ func (r *Renderer) activeNode(nodeID string) (*api.BlueprintNode, error) {
 	return n, nil
 }
 
-// Validate returns the error with which the agent would reject the node's declaration.
-// The placements in without are left out.
-func (r *Renderer) Validate(nodeID string, without map[string]bool) error {
+// Validate returns the error with which the agent would reject the node's declaration, or nil. It
+// leaves out the placements whose IDs are set in omitted, which may be nil.
+func (r *Renderer) Validate(nodeID string, omitted map[string]bool) error {
 	n, err := r.activeNode(nodeID)
 	if err != nil {
 		return err
 	}
-	d, err := r.render(n, without)
+	d, err := r.render(n, omitted)
 	if err != nil {
 		return err
 	}
 	return d.ValidateForDelivery()
 }
 
-func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resource.Declaration, error) {
+// render returns the declaration of node n, without the placements whose IDs are set in omitted.
+func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resource.Declaration, error) {
 	placements, size := r.sortedPlacements(n), 0
 	for _, p := range placements {
 		size += len(currentResources(r.modules[key{p.Module, p.Version}], p))
 	}
 	d := resource.Declaration{Generation: n.Generation, Resources: make([]resource.Resource, 0, size)}
-	there := make(map[resource.Ref]int, size)
-	owner := make([]string, 0, size) // the placement's name for each of d.Resources
+	positions := make(map[resource.Ref]int, size)
+	declaredBy := make([]string, 0, size) // for each of d.Resources, the name of its placement
 	for _, p := range placements {
-		if without[p.ID] {
+		if omitted[p.ID] {
 			continue
 		}
 		m := r.modules[key{p.Module, p.Version}]
@@ -154,21 +166,25 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if h := m.Health; h.ProbesPort() && !p.DeclaredStopped() {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
-		if own := (resource.Declaration{Confirm: m.Confirm}); own.ConfirmTimeout() > d.ConfirmTimeout() {
-			d.Confirm = m.Confirm
+		if single := (resource.Declaration{Confirm: m.Confirm}); single.ConfirmTimeout() > d.ConfirmTimeout() {
+			d.Confirm = m.Confirm // the longest period applies to the whole declaration
 		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
-		if err == nil && !p.DeclaredStopped() {
-			err = r.appendCommands(&d, n, p, m)
-		}
 		if err != nil {
-			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
+			return d, placementError(n, p, err)
+		}
+		if !p.DeclaredStopped() {
+			if err := r.appendCommands(&d, n, p, m); err != nil {
+				return d, placementError(n, p, err)
+			}
 		}
 		r.fillGuest(p, filled)
 		markWorkloads(filled, p.DeclaredStopped(), m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
-		for i := 0; r.undone[p.Module] != nil && i < len(filled); i++ {
-			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
+		if undone := r.undone[p.Module]; undone != nil {
+			for i := range filled {
+				d.Revocations = append(d.Revocations, undone.Revocations(p.Version, filled[i].Access(p.Module))...)
+			}
 		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running, Restart: p.RestartedIn})
@@ -178,41 +194,55 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		}
 		for i := range filled {
 			ref := filled[i].Ref()
-			if k, twice := there[ref]; !twice {
-				there[ref], owner = len(d.Resources), append(owner, p.Name)
+			k, isShared := positions[ref]
+			switch {
+			case !isShared:
+				positions[ref] = len(d.Resources)
+				declaredBy = append(declaredBy, p.Name)
 				d.Resources = append(d.Resources, filled[i])
 				pinSecrets(&d, &filled[i], p.Secrets)
-			} else if !module.SameResource(&d.Resources[k], &filled[i]) {
-				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[k], p.Name, ref)
-			} else {
+			case module.SameResource(&d.Resources[k], &filled[i]):
 				shareWorkload(&d.Resources[k], &filled[i])
+			default:
+				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, declaredBy[k], p.Name, ref)
 			}
 		}
 	}
-	d.Resources = directoriesFirst(d.Resources, there)
+	d.Resources = directoriesFirst(d.Resources, positions)
 	limited, _ := d.WithoutRevoked(d.Revocations)
 	return *limited, nil
+}
+
+func placementError(n *api.BlueprintNode, p *api.BlueprintPlacement, err error) error {
+	return fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 }
 
 // IsExclusive reports whether p must not run twice, by its own version or the desired one.
 func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return isExclusiveIn(r.b, p) }
 
-// markWorkloads sets the instructions for stopping the workloads among a placement's resources.
-// They follow from m, the placement's own version, like the rest of its declaration. A service that a replica
-// or a pinned placement has adopted leaves with it, or it would be one copy more than was asked for.
+// markWorkloads sets Stopped and Exclusive on the services, containers and virtual machines among a
+// placement's resources. m is the version that the placement runs, not the desired one.
 func markWorkloads(all []resource.Resource, stopped bool, m *module.Module) {
-	counted := m.Copies() > 0
-	for i := 0; (stopped || counted) && i < len(all); i++ {
+	hasFixedCount := m.Copies() > 0 // the module has replicas or is pinned
+	if !stopped && !hasFixedCount {
+		return
+	}
+	for i := range all {
 		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
-			adopted := r.Service != nil && r.Adopt && r.Resolve != resource.ResolveKeep
-			r.Stopped, r.Exclusive = stopped, m.IsExclusive() || counted && adopted
+			r.Stopped = stopped
+			// An adopted service must stop when its placement leaves the node. Otherwise the fleet would run one
+			// copy more than the module asks for.
+			isAdopted := r.Service != nil && r.Adopt && r.Resolve != resource.ResolveKeep
+			r.Exclusive = m.IsExclusive() || hasFixedCount && isAdopted
 		}
 	}
 }
 
-// shareWorkload updates r, which other also declares. It runs while either needs it.
+// shareWorkload merges other, a second declaration of the same resource, into r. The resource is
+// stopped or exclusive only if both declarations say so.
 func shareWorkload(r, other *resource.Resource) {
-	r.Stopped, r.Exclusive = r.Stopped && other.Stopped, r.Exclusive && other.Exclusive
+	r.Stopped = r.Stopped && other.Stopped
+	r.Exclusive = r.Exclusive && other.Exclusive
 }
 
 // pinSecrets records which versions of its secrets a file must be delivered with.
@@ -236,10 +266,10 @@ func runningRefs(all []resource.Resource) (refs []resource.Ref) {
 	return refs
 }
 
-// directoriesFirst moves directories and disks, with their dependencies, ahead of the
-// resources inside them, because the agent rejects a resource declared before its
-// directory. The order is otherwise unchanged. at maps each resource to its index.
-func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resource.Resource {
+// directoriesFirst moves directories and disks, with their dependencies, ahead of the resources
+// inside them, because the agent rejects a resource declared before its directory. The order is
+// otherwise unchanged. positions maps each resource to its index in all.
+func directoriesFirst(all []resource.Resource, positions map[resource.Ref]int) []resource.Resource {
 	directories := map[string]int{}
 	for i := range all {
 		if all[i].Kind().HoldsPaths() && !all[i].Absent {
@@ -250,65 +280,73 @@ func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resour
 		return all
 	}
 	out, done := make([]resource.Resource, 0, len(all)), make([]bool, len(all))
-	var put func(i int)
-	put = func(i int) {
+	var visit func(i int)
+	visit = func(i int) {
 		if done[i] {
 			return
 		}
 		done[i] = true
 		if p := all[i].Path(); path.IsAbs(p) {
 			for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
-				if k, is := directories[dir]; is {
-					put(k)
+				if k, found := directories[dir]; found {
+					visit(k)
 				}
 			}
 		}
 		for _, refs := range [][]resource.Ref{all[i].After, all[i].RestartOn(), all[i].ReloadOn()} {
 			for _, ref := range refs {
-				if k, is := at[ref]; is {
-					put(k)
+				if k, found := positions[ref]; found {
+					visit(k)
 				}
 			}
 		}
 		out = append(out, all[i])
 	}
 	for i := range all {
-		put(i)
+		visit(i)
 	}
 	return out
 }
 
 // sortedPlacements returns the node's running and paused placements in declaration order.
 func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
-	place := map[key]int{}
+	rank := map[key]int{}
 	for i, m := range r.order {
-		place[key{m.Name, m.Version}] = i
+		rank[key{m.Name, m.Version}] = i
 	}
 	for i := range n.Placements {
 		p := &n.Placements[i]
-		if _, known := place[key{p.Module, p.Version}]; p.InDeclaration() && known {
+		if _, known := rank[key{p.Module, p.Version}]; p.InDeclaration() && known {
 			all = append(all, p)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *api.BlueprintPlacement) int {
-		return cmp.Or(cmp.Compare(place[key{a.Module, a.Version}], place[key{b.Module, b.Version}]), cmp.Compare(a.Number, b.Number), strings.Compare(a.Name, b.Name))
+		return cmp.Or(
+			cmp.Compare(rank[key{a.Module, a.Version}], rank[key{b.Module, b.Version}]),
+			cmp.Compare(a.Number, b.Number),
+			strings.Compare(a.Name, b.Name),
+		)
 	})
 	return all
 }
 
-// Refs returns the resources that a placement may have on its node: those it declares
-// now, and those it declares in any phase of a live move.
-func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (now, besides []resource.Ref, err error) {
+// Refs returns the resources that a placement may have on its node. current lists those that it
+// declares now. If its module declares other resources during a live move, anyPhase lists the
+// resources of all phases of the move; otherwise it is nil.
+func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (current, anyPhase []resource.Ref, err error) {
 	m := r.modules[key{p.Module, p.Version}]
 	if m == nil {
 		return nil, nil, fmt.Errorf("node %s, placement %s: its module %s version %d is not in the blueprint", n.ID, p.Name, p.Module, p.Version)
 	}
 	value := r.templateValues(n, p)
-	if now, err = fillRefs(currentResources(m, p), value); err != nil || !m.HasMoveResources() {
-		return now, nil, err
+	if current, err = fillRefs(currentResources(m, p), value); err != nil {
+		return nil, nil, err
 	}
-	besides, err = fillRefs(slices.Concat(m.Resources, m.HandOver.Leaving, m.HandOver.Arriving), value)
-	return now, besides, err
+	if !m.HasMoveResources() {
+		return current, nil, nil
+	}
+	anyPhase, err = fillRefs(slices.Concat(m.Resources, m.HandOver.Leaving, m.HandOver.Arriving), value)
+	return current, anyPhase, err
 }
 
 func fillRefs(all []resource.Resource, value module.Value) ([]resource.Ref, error) {
@@ -335,7 +373,7 @@ func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 // the destination of a live move declare different lists.
 func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
-	case p.Guest != "": // see fillGuest
+	case p.Guest != "": // a migrating guest keeps its resources, and fillGuest adds the instruction
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
 		return m.HandOver.Leaving
 	case m.Moves == module.Live && p.State == api.PlacementReserved && p.Replaces != "":
@@ -347,16 +385,17 @@ func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Re
 // templateValues returns the template variable lookup for a placement.
 func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
 	return func(name string) (string, bool) {
-		if of, what, is := module.SplitListName(name); is {
-			return r.memberList(p, of, what), true
+		if group, field, isList := module.SplitListName(name); isList {
+			return r.memberList(p, group, field), true
 		}
 		value, pinned := p.Inputs[name]
 		if module.IsNodeVariable(name) {
 			if !pinned {
 				value = n.Variables[name]
 			}
-			if own, isValue := strings.CutPrefix(name, module.ValuePrefix); value == "" && isValue {
-				value, found := r.modules[key{p.Module, p.Version}].Values[own]
+			// A value that the node does not override comes from the module's defaults.
+			if valueName, isValue := strings.CutPrefix(name, module.ValuePrefix); value == "" && isValue {
+				value, found := r.modules[key{p.Module, p.Version}].Values[valueName]
 				return value, found
 			}
 			return value, value != ""
@@ -402,32 +441,34 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 	}
 }
 
-// memberList formats one field of a group's members, as placement p sees them.
-func (r *Renderer) memberList(p *api.BlueprintPlacement, group, what string) string {
+// memberList returns the value of a list variable, such as peers.addresses, for placement p. If p
+// has pinned the group in its Inputs, the list has the members from that time, not the current ones.
+func (r *Renderer) memberList(p *api.BlueprintPlacement, group, field string) string {
 	if r.members == nil {
 		r.members = Members(r.b.Nodes)
 	}
-	id, members := group, r.members[group]
+	cacheKey, members := group, r.members[group]
 	if group == module.Peers {
 		members = r.members[p.Module]
 	}
 	if group == module.Admitted {
-		id = group + " " + p.Module
-		if _, known := r.members[id]; !known {
-			r.members[id] = Admitted(p.Module, r.b.Nodes, func(name string, version int64) *module.Module { return r.modules[key{name, version}] })
+		cacheKey = group + " " + p.Module
+		if _, known := r.members[cacheKey]; !known {
+			find := func(name string, version int64) *module.Module { return r.modules[key{name, version}] }
+			r.members[cacheKey] = Admitted(p.Module, r.b.Nodes, find)
 		}
-		members = r.members[id]
+		members = r.members[cacheKey]
 	}
 	if digest, pinned := p.Inputs[group]; pinned {
-		id, members = "@"+digest, r.b.Groups[digest]
+		cacheKey, members = "@"+digest, r.b.Groups[digest]
 	}
 	if group == module.Peers {
-		return formatMembers(what, members, p.ID)
+		return formatMembers(field, members, p.ID) // not cached, because each placement leaves itself out
 	}
-	text, cached := r.lists[id+"."+what]
+	text, cached := r.lists[cacheKey+"."+field]
 	if !cached {
-		text = formatMembers(what, members, "")
-		r.lists[id+"."+what] = text
+		text = formatMembers(field, members, "")
+		r.lists[cacheKey+"."+field] = text
 	}
 	return text
 }
@@ -439,29 +480,29 @@ func endpoint(address string, port int) string {
 	return address + ":" + strconv.Itoa(port)
 }
 
-// formatMembers formats a list of a module's placements for a template, omitting the
-// one whose ID is exclude.
-func formatMembers(what string, all []api.GroupMember, exclude string) string {
+// formatMembers formats one field of each member for a template, and omits the member whose ID is
+// exclude. field is "names", "endpoints", "addresses", "placements" or "hosts".
+func formatMembers(field string, all []api.GroupMember, exclude string) string {
 	var words []string
 	for _, m := range all {
 		switch {
 		case m.ID == exclude:
-		case what == "names":
+		case field == "names":
 			words = append(words, m.Name)
-		case m.Address == "": // no address yet
-		case what == "endpoints":
+		case m.Address == "": // the remaining fields need an address, and the member has none yet
+		case field == "endpoints":
 			if m.Port != 0 {
 				words = append(words, endpoint(m.Address, m.Port))
 			}
-		case what == "addresses":
+		case field == "addresses":
 			words = append(words, m.Address)
-		case what == "placements":
+		case field == "placements":
 			words = append(words, strings.TrimSpace(strings.Join([]string{m.Name, m.ID, m.Node, m.Address, m.Disk}, " ")))
 		default:
 			words = append(words, m.Address+" "+m.Name)
 		}
 	}
-	if what == "hosts" || what == "placements" {
+	if field == "hosts" || field == "placements" {
 		return strings.Join(words, "\n")
 	}
 	return strings.Join(words, ",")

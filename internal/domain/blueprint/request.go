@@ -7,7 +7,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Request is a blueprint that records an operator's request, for the planner to carry out.
+// A Request is a blueprint that records an operator's request about one placement, such as a
+// restart. The planner carries the request out later.
 type Request struct {
 	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
 	Node      string
@@ -15,14 +16,18 @@ type Request struct {
 	Changed   bool // false if the request was already recorded
 }
 
-// RecordRequest records a request for the placement with the given ID. parent may be nil. The error is an *api.Problem.
+// RecordRequest returns a copy of parent that records a request for the placement with the given ID.
+// parent may be nil. The error is an *api.Problem.
 func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) (Request, error) {
 	r := withWritablePlacement(parent, id)
 	p := r.Placement
 	if p == nil || p.HasEnded() {
 		return r, api.Problemf(api.CodeNotFound, "no active placement has the ID %.64q; see muster module placements", id)
 	}
-	set := func(flag *bool, value bool) { *flag, r.Changed = value, r.Changed || *flag != value }
+	set := func(flag *bool, value bool) {
+		r.Changed = r.Changed || *flag != value
+		*flag = value
+	}
 	g, refusal := r.Blueprint.Guest(p.Guest), ""
 	switch what {
 	case api.RequestMove:
@@ -40,14 +45,18 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 		if what == api.RequestCancelRestart {
 			flag, noun = &p.RestartRequested, api.RequestRestart
 		}
-		if set(flag, false); !r.Changed {
+		set(flag, false)
+		if !r.Changed {
 			return r, api.Problemf(api.CodeConflict, "cannot cancel the %s of %s: none is waiting; see muster module explain %[2]s", noun, p.Name)
 		}
 	case api.RequestStop, api.RequestStart:
 		if g == nil {
-			refusal = "only guests are stopped and started one by one; muster module rm " + p.Module + " stops all replicas of a service, " +
-				"and a drain moves one off its node"
-		} else if set(&g.Stopped, what == api.RequestStop); g.Stopped {
+			refusal = "only guests are stopped and started one by one; " +
+				"muster module rm " + p.Module + " stops all replicas of a service, and a drain moves one off its node"
+			break
+		}
+		set(&g.Stopped, what == api.RequestStop)
+		if g.Stopped {
 			p.MoveRequested, p.RestartRequested = false, false
 		}
 	default:
@@ -59,6 +68,7 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 	return r, nil
 }
 
+// moveRefusal returns why the placement cannot be moved, or "".
 func (r Request) moveRefusal() string {
 	if m := VersionIn(r.Blueprint, r.Placement); m == nil || m.Place.Replicas == 0 {
 		return "only replicas move; change the labels or pins that select its node"
@@ -66,6 +76,7 @@ func (r Request) moveRefusal() string {
 	return r.stateRefusal()
 }
 
+// restartRefusal returns why the placement cannot be restarted, or "".
 func (r Request) restartRefusal(renderer *Renderer) string {
 	if refusal := r.stateRefusal(); refusal != "" {
 		return refusal
@@ -74,7 +85,8 @@ func (r Request) restartRefusal(renderer *Renderer) string {
 	if err != nil {
 		return "the declaration of its node is invalid; see muster rollout plan"
 	}
-	if !slices.ContainsFunc(d.WorkloadOf(r.Placement.ID), func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }) {
+	isOwnProgram := func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }
+	if !slices.ContainsFunc(d.WorkloadOf(r.Placement.ID), isOwnProgram) {
 		return "it runs no service, container or guest of its own"
 	}
 	return ""
@@ -93,11 +105,15 @@ func (r Request) stateRefusal() string {
 	return ""
 }
 
-// withWritablePlacement returns a copy of parent in which one placement and the guests may be modified.
-// The result is zero if there is no such placement.
+// withWritablePlacement returns a copy of parent in which the placement with the given ID, and all
+// guests, may be modified. The result is zero if parent is nil or has no such placement.
 func withWritablePlacement(parent *api.Blueprint, id string) Request {
-	for i := 0; parent != nil && i < len(parent.Nodes); i++ {
-		if at := slices.IndexFunc(parent.Nodes[i].Placements, func(p api.BlueprintPlacement) bool { return p.ID == id }); at >= 0 {
+	if parent == nil {
+		return Request{}
+	}
+	hasID := func(p api.BlueprintPlacement) bool { return p.ID == id }
+	for i := range parent.Nodes {
+		if at := slices.IndexFunc(parent.Nodes[i].Placements, hasID); at >= 0 {
 			b := new(*parent)
 			b.Nodes, b.Guests = slices.Clone(b.Nodes), slices.Clone(b.Guests)
 			n := &b.Nodes[i]

@@ -9,12 +9,13 @@ import (
 // A ModuleRestart is a blueprint that records the request to restart a module's placements, or its cancellation.
 type ModuleRestart struct {
 	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
-	Changed   []Request      // the requests that the parent lacks
+	Changed   []Request      // one for each placement whose request was recorded or canceled
 	Result    api.ModuleRestart
 }
 
-// RecordModuleRestart is RecordRequest for each placement of a module that can be restarted or, with cancel,
-// whose restart is waiting. parent may be nil. The error is an *api.Problem.
+// RecordModuleRestart returns a copy of parent that records a request to restart each placement of
+// the named module that can be restarted. If cancel is true, it instead withdraws the requests that
+// are still waiting. parent may be nil. The error is an *api.Problem.
 func RecordModuleRestart(parent *api.Blueprint, name string, cancel bool) (ModuleRestart, error) {
 	if parent == nil {
 		parent = new(api.Blueprint)
@@ -27,15 +28,18 @@ func RecordModuleRestart(parent *api.Blueprint, name string, cancel bool) (Modul
 		case cancel && !p.RestartRequested:
 			continue
 		case cancel:
-			p.RestartRequested, m.Changed = false, append(m.Changed, r)
+			p.RestartRequested = false
+			m.Changed = append(m.Changed, r)
 		case !p.RestartRequested:
 			if refusal := r.restartRefusal(renderer); refusal != "" {
 				m.Result.Skipped = append(m.Result.Skipped, api.SkippedPlacement{Name: p.Name, Reason: refusal})
 				continue
 			}
-			p.RestartRequested, m.Changed = true, append(m.Changed, r)
+			p.RestartRequested = true
+			m.Changed = append(m.Changed, r)
 		}
-		m.Result.Placements = append(m.Result.Placements, api.RestartTarget{ID: p.ID, Name: p.Name, Guest: p.Guest, RestartedIn: p.RestartedIn})
+		target := api.RestartTarget{ID: p.ID, Name: p.Name, Guest: p.Guest, RestartedIn: p.RestartedIn}
+		m.Result.Placements = append(m.Result.Placements, target)
 	}
 	switch {
 	case len(m.Result.Placements) > 0:
@@ -49,7 +53,8 @@ func RecordModuleRestart(parent *api.Blueprint, name string, cancel bool) (Modul
 	return m, api.Problemf(api.CodeNotFound, "cannot restart module %.64s: it has no placement; see muster module explain %.64s", name, name)
 }
 
-// writablePlacementsOf returns the active placements of a module in b, and copies what b shares of them with its parent.
+// writablePlacementsOf returns the active placements of the named module in b. It first copies the
+// lists that hold them, so that they can be modified without changing b's parent.
 func writablePlacementsOf(b *api.Blueprint, name string) (all []Request) {
 	b.Nodes = slices.Clone(b.Nodes)
 	isActive := func(p api.BlueprintPlacement) bool { return p.Module == name && !p.HasEnded() && !p.IsIncoming() }

@@ -12,17 +12,20 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Restore returns a child of target that has the placements of the older blueprint old,
-// and a report of the changes. Each changed node gets a generation above
-// floors[nodeID], the newest that its agent may have received.
+// Restore returns a child of target that has the placements of the older blueprint old, and a report
+// of the changes. id, at and reason become the child's ID, creation time and reason. Each changed
+// node gets a generation above floors[nodeID], the newest that its agent may have received.
 //
-// Restore preserves current facts: nodes that joined later or are out of service are
-// unchanged, and no placement is assumed gone without confirmation. It neither removes a
-// placement that needs an evacuation, nor brings back one that was evacuated or forgotten. It does not
-// move an exclusive placement, because that takes a stop and a start in separate blueprints.
+// Restore preserves current facts. Nodes that joined later or are out of service are unchanged, and
+// no placement is assumed gone without confirmation. Restore neither removes a placement that needs
+// an evacuation, nor brings back a placement that was evacuated or forgotten. It does not move a
+// placement that must not run twice, because that takes a stop and a start in separate blueprints.
 func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
 	b, report := restore(old, target, id, at, reason, floors, nil)
-	restored := map[string]limit{} // the older versions' limits count as well as the desired ones'
+
+	// Find the exclusive modules that would now run one copy too many, by the limits of either the
+	// desired or the restored versions. Then restore again, leaving those modules as they are.
+	restored := map[string]copyLimit{}
 	for i := range old.Modules {
 		if l, exclusive := limitOf(&old.Modules[i]); exclusive {
 			restored[old.Modules[i].Name] = l
@@ -44,38 +47,56 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	return b, report
 }
 
-// restore is Restore, leaving the placements of the modules in fixed as they are.
+// restore is like Restore, but does not check for exclusive placements. It leaves the placements of
+// the modules named in fixed as they are in target.
 func restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64, fixed []string) (api.Blueprint, api.PlanReport) {
-	r := &restorer{fixed: fixed, floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
-	r.report.Parent, r.report.Blueprint = target.ID, id
-	then := r.old.nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, Guests: target.Guests, DNS: cmp.Or(target.DNS, old.DNS),
-		LastOverlayAddress: target.LastOverlayAddress}
+	r := &restorer{
+		fixed:  fixed,
+		floors: floors,
+		bumped: map[string]bool{},
+		report: api.PlanReport{Parent: target.ID, Blueprint: id},
+		old:    NewRenderer(old),
+		target: NewRenderer(target),
+		at:     at,
+	}
+	b := api.Blueprint{
+		ID:                 id,
+		Parent:             target.ID,
+		CreatedAt:          at,
+		Reason:             reason,
+		Nodes:              slices.Clone(target.Nodes),
+		Rollouts:           target.Rollouts,
+		Guests:             target.Guests,
+		DNS:                cmp.Or(target.DNS, old.DNS),
+		LastOverlayAddress: target.LastOverlayAddress,
+	}
 	r.noteGuests(old, target)
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
-		switch was := then[n.ID]; {
+		switch oldNode := r.old.nodes[n.ID]; {
 		case n.State != api.NodeInService && n.State != api.NodeInitializing:
 			r.reportNote(n, "node %s is %s; leaving it unchanged", title, n.State)
-		case was == nil:
+		case oldNode == nil:
 			r.reportNote(n, "node %s joined later; leaving it unchanged", title)
-		case !slices.EqualFunc(r.intendedPlacements(was), r.intendedPlacements(n), sameIntent):
-			r.restoreNode(was, n)
+		case !slices.EqualFunc(r.intendedPlacements(oldNode), r.intendedPlacements(n), sameIntent):
+			r.restoreNode(oldNode, n)
 		}
 	}
 	r.cancelOrphanedMoves(&b)
 	r.outdateAnswers(&b)
-	b.Modules, b.Groups = UsedModules(&b, old.Modules, target.Modules), UsedGroups(b.Nodes, old.Groups, target.Groups)
+	b.Modules = UsedModules(&b, old.Modules, target.Modules)
+	b.Groups = UsedGroups(b.Nodes, old.Groups, target.Groups)
 	r.keepKeysRevoked(&b)
 	VersionShared(target, &b, nil)
 	return b, r.report
 }
 
+// A restorer holds the state of one call of restore.
 type restorer struct {
-	fixed  []string // names of modules
-	floors map[string]int64
-	bumped map[string]bool // nodes that have a new generation
+	fixed  []string         // names of the modules that are not restored
+	floors map[string]int64 // by node ID, the newest generation that the agent may have received
+	bumped map[string]bool  // nodes that have a new generation
 	report api.PlanReport
 
 	old, target *Renderer
@@ -98,46 +119,53 @@ func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.Blueprint
 			all = append(all, p)
 		}
 	}
-	return byID(all)
+	return sortedByID(all)
 }
 
-// isFixed reports whether p stays as the target has it. Guests always do.
+// isFixed reports whether the restore leaves p as it is in the target. It never changes a guest's
+// placement.
 func (r *restorer) isFixed(p *api.BlueprintPlacement) bool {
 	return p.Guest != "" || slices.Contains(r.fixed, p.Module)
 }
 
 // sameIntent reports whether two placements are the same, ignoring their progress.
 func sameIntent(a, b api.BlueprintPlacement) bool {
-	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.IsSuspended() == b.IsSuspended()
+	sameVersion := a.ID == b.ID && a.Version == b.Version
+	sameDisks := a.Disk == b.Disk && a.Transient == b.Transient
+	return sameVersion && sameDisks && a.IsSuspended() == b.IsSuspended()
 }
 
-// restoreNode restores the placements that a node had and removes those added since.
-func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
+// restoreNode gives node n the placements that it had in the older blueprint, where it is oldNode,
+// and removes the placements that were added since.
+func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 	title := api.NodeTitle(n.ID, n.Hostname, "")
-	next := r.bumpGeneration(n)
+	generation := r.bumpGeneration(n)
 	var all []api.BlueprintPlacement
-	back := map[string]bool{}
-	for _, p := range r.intendedPlacements(was) {
-		now := counterpart(n, &p)
-		if r.wasHandedOver(&p, now) {
+	restored := map[string]bool{} // by placement ID
+	for _, p := range r.intendedPlacements(oldNode) {
+		current := counterpart(n, &p)
+		if r.wasHandedOver(&p, current) {
 			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
 			continue
 		}
+		// Decisions about data and requests to the application from that time no longer apply.
 		p.Abandoned, p.AbandonedFor, p.AbandonedPath = false, 0, false
-		if p.Evacuation, p.StopCheck = nil, nil; now != nil {
-			p.ID, p.Name, p.Evacuation = now.ID, now.Name, now.Evacuation
+		p.Evacuation, p.StopCheck = nil, nil
+		if current != nil {
+			p.ID, p.Name, p.Evacuation = current.ID, current.Name, current.Evacuation
 		}
-		back[p.ID] = true
-		if now != nil && !now.HasEnded() && sameIntent(p, *now) {
-			all = append(all, *now)
+		restored[p.ID] = true
+		if current != nil && !current.HasEnded() && sameIntent(p, *current) {
+			all = append(all, *current)
 			continue
 		}
 		p.Replaces = ""
-		restoreRunState(&p, now, next)
-		p.Progress, p.Flaps, p.MoveRequested, p.RestartRequested, p.RestartedIn = nil, nil, false, false, 0
-		p.Unverified = &api.Verification{}  // the planner starts the clock
-		if p.Secrets != nil && now != nil { // older secret values may have been deleted
-			p.Secrets = now.Secrets
+		restoreRunState(&p, current, generation)
+		p.Progress, p.Flaps = nil, nil
+		p.MoveRequested, p.RestartRequested, p.RestartedIn = false, false, 0
+		p.Unverified = &api.Verification{}      // the planner sets StartedAt
+		if p.Secrets != nil && current != nil { // older secret values may have been deleted
+			p.Secrets = current.Secrets
 		} else {
 			p.Secrets = nil
 		}
@@ -145,114 +173,145 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		all = append(all, p)
 	}
 	for _, p := range n.Placements {
-		if back[p.ID] {
+		if restored[p.ID] {
 			continue
 		}
-		if r.isFixed(&p) {
-			all = append(all, p)
-			continue
+		if !r.isFixed(&p) {
+			r.removeAddedLater(n, &p)
 		}
-		m := r.target.modules[key{p.Module, p.Version}]
-		if live := p.Since > 0 && !p.HasEnded(); live && m.Evacuates() {
-			r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can evacuate it", p.Name, title)
-			all = append(all, p)
-			continue
-		} else if live && m.Commands().Forget != nil {
-			p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
-		}
-		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) // so that it is listed
-		if p.StopCheck = nil; p.InDeclaration() {
-			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
-			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
-		} else if p.IsSuspended() {
-			p.State = api.PlacementRemoved
-			r.reportDone(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
-		}
-		lifecycle.AdvancePlacement(&p, lifecycle.RemovePlacement)
 		all = append(all, p)
 	}
-	if len(was.Variables) > 0 {
-		variables := maps.Clone(was.Variables)
+
+	// The restored versions may use labels or values that the current ones do not.
+	if len(oldNode.Variables) > 0 {
+		variables := maps.Clone(oldNode.Variables)
 		maps.Copy(variables, n.Variables)
 		n.Variables = variables
 	}
-	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
+	n.Placements = all
+	n.IDCounter = max(n.IDCounter, oldNode.IDCounter)
 }
 
-// restoreRunState takes a placement from its current state to what the older blueprint intended, as of
-// generation next. p is its entry in the older blueprint, and now its counterpart, or nil.
-func restoreRunState(p, now *api.BlueprintPlacement, next int64) {
-	if now == nil {
-		now = &api.BlueprintPlacement{RunState: api.RunUnstarted}
+// removeAddedLater ends p, a writable placement of node n that the older blueprint does not have. It
+// leaves p unchanged if p would have to be evacuated first.
+func (r *restorer) removeAddedLater(n *api.BlueprintNode, p *api.BlueprintPlacement) {
+	title := api.NodeTitle(n.ID, n.Hostname, "")
+	m := r.target.modules[key{p.Module, p.Version}]
+	hasStarted := p.Since > 0 && !p.HasEnded()
+	if hasStarted && m.Evacuates() {
+		r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can evacuate it", p.Name, title)
+		return
+	}
+	if hasStarted && m.Commands().Forget != nil {
+		p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
+	}
+	if !p.HasEnded() && HasData(p, m) {
+		p.Abandoned = true // so that its data is listed as left behind
+	}
+	p.StopCheck = nil
+	if p.InDeclaration() {
+		p.State, p.Replaces = api.PlacementRemoved, ""
+		p.AsOf = r.bumpGeneration(n)
+		r.reportDone(n, p, "%s on %s is removed: it was added later", p.Name, title)
+	} else if p.IsSuspended() {
+		p.State = api.PlacementRemoved
+		r.reportDone(n, p, "%s on %s is canceled: it was reserved later", p.Name, title)
+	}
+	lifecycle.AdvancePlacement(p, lifecycle.RemovePlacement)
+}
+
+// restoreRunState sets the state and generations of p, a placement copied from the older blueprint.
+// It starts from the run state of current, the same placement in the target, and moves to running or
+// suspended as the older blueprint intended. current may be nil. generation is that of the node's
+// new declaration.
+func restoreRunState(p, current *api.BlueprintPlacement, generation int64) {
+	if current == nil {
+		current = &api.BlueprintPlacement{RunState: api.RunUnstarted}
 	}
 	event := lifecycle.RestoreActive
 	if p.IsSuspended() {
 		event = lifecycle.RestoreSuspended
 	}
-	p.State, p.RunState, p.Since, p.AsOf = api.PlacementReserved, now.RunState, next, 0
+	p.State, p.RunState = api.PlacementReserved, current.RunState
+	p.Since, p.AsOf = generation, 0
 	lifecycle.AdvancePlacement(p, event)
 	switch {
 	case p.IsStopping():
-		p.Since, p.AsOf = now.Since, next
+		p.Since, p.AsOf = current.Since, generation
 	case p.RunState == api.RunUnstarted:
 		p.Since = 0
-	case now.Declared():
-		p.State = now.State
+	case current.Declared():
+		p.State = current.State
 	}
 }
 
-// wasHandedOver reports whether p, of the older blueprint, has since ended after an evacuation or with a
-// forget command. now is its counterpart, or nil.
-func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
-	if now != nil && (!now.HasEnded() || now.Retained) {
+// wasHandedOver reports whether p, a placement of the older blueprint, has since ended and its
+// module has an evacuate or forget command. The application then no longer counts it as a member, so
+// it must not return. current is the same placement in the target, or nil.
+func (r *restorer) wasHandedOver(p, current *api.BlueprintPlacement) bool {
+	if current != nil && (!current.HasEnded() || current.Retained) {
 		return false
 	}
 	hasCommand := func(m *module.Module) bool { return m.Evacuates() || m.Commands().Forget != nil }
-	return hasCommand(r.old.modules[key{p.Module, p.Version}]) || now != nil && now.Forget != nil ||
+	if current != nil && current.Forget != nil {
+		return true
+	}
+	return hasCommand(r.old.modules[key{p.Module, p.Version}]) ||
 		slices.ContainsFunc(r.target.b.Modules, func(m module.Module) bool { return m.Name == p.Module && hasCommand(&m) })
 }
 
-// keepKeysRevoked revokes the SSH keys that a module's older versions in b give and its current version
-// does not. An agent remembers only the revocations that it has applied.
+// keepKeysRevoked keeps the restored blueprint b from granting SSH keys again that a module's
+// current version has removed. It records those keys on the module's rollout. The agents cannot be
+// relied on for this, because each remembers only the revocations that it has applied.
 func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 	b.Rollouts = slices.Clone(b.Rollouts)
 	for i := range b.Rollouts {
 		rollout := &b.Rollouts[i]
-		var left *module.Module // the desired version, unless an earlier restore has replaced it everywhere
+		// The current version is the rollout's, unless an earlier restore has replaced that everywhere. So
+		// take the newest version in the target that is not newer than the rollout's.
+		var current *module.Module
 		for _, m := range r.target.modules {
-			if m.Name == rollout.Module && m.Version <= rollout.To.Version && (left == nil || m.Version > left.Version) {
-				left = m
+			if m.Name != rollout.Module || m.Version > rollout.To.Version {
+				continue
+			}
+			if current == nil || m.Version > current.Version {
+				current = m
 			}
 		}
-		if left == nil {
+		if current == nil {
 			continue
 		}
-		was, given := rollout.Undone, Keys(left)
+		previous, olderKeys := rollout.Undone, Keys(current)
 		for k := range b.Modules {
-			if m := &b.Modules[k]; m.Name == left.Name && m.Version < left.Version {
-				given = append(given, Keys(m)...)
+			if m := &b.Modules[k]; m.Name == current.Name && m.Version < current.Version {
+				olderKeys = append(olderKeys, Keys(m)...)
 			}
 		}
-		u := Undo(was, left, given)
+		u := Undo(previous, current, olderKeys)
 		if len(u.RevokedKeys) == 0 {
 			continue
 		}
 		rollout.Undone = &u
 		for k := range b.Nodes {
 			n := &b.Nodes[k]
-			changes := func(p api.BlueprintPlacement) bool {
-				return p.Module == left.Name && p.InDeclaration() && RevokesDifferently(was, &u, VersionIn(b, &p))
+			keysChange := func(p api.BlueprintPlacement) bool {
+				return p.Module == current.Name && p.InDeclaration() && RevokesDifferently(previous, &u, VersionIn(b, &p))
 			}
-			if n.State != api.NodeDecommissioned && slices.ContainsFunc(n.Placements, changes) {
+			if n.State != api.NodeDecommissioned && slices.ContainsFunc(n.Placements, keysChange) {
 				r.bumpGeneration(n)
 			}
 		}
 	}
 }
 
-// outdateAnswers keeps the planner from relying on what applications said before the restore.
+// outdateAnswers discards the ok_to_stop checks in b and marks its evacuations as outdated, if the
+// restore has changed any node. The applications' answers were about the placements before the
+// restore.
 func (r *restorer) outdateAnswers(b *api.Blueprint) {
-	for i := 0; len(r.bumped) > 0 && i < len(b.Nodes); i++ {
+	if len(r.bumped) == 0 {
+		return
+	}
+	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		for at, p := range n.Placements {
 			if p.StopCheck == nil && (p.Evacuation == nil || p.Evacuation.Request == 0) {
@@ -272,16 +331,18 @@ func (r *restorer) outdateAnswers(b *api.Blueprint) {
 	}
 }
 
-// counterpart returns the node's current version of p: the placement with the same ID
-// or, for a per-node or per-disk module, its successor.
+// counterpart returns the placement of node n that corresponds to p, a placement of an older
+// blueprint, or nil. That is the placement with the same ID. For a per-node or per-disk module, it
+// may also be a later placement of the module on the same node and disk.
 func counterpart(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.BlueprintPlacement) {
 	for i := range n.Placements {
-		now := &n.Placements[i]
-		switch {
-		case now.ID == p.ID:
-			return now
-		case p.Kind != api.PlacementService && now.Module == p.Module && now.Disk == p.Disk && !now.HasEnded():
-			found = now
+		current := &n.Placements[i]
+		if current.ID == p.ID {
+			return current
+		}
+		sameSlot := current.Module == p.Module && current.Disk == p.Disk
+		if sameSlot && p.Kind != api.PlacementService && !current.HasEnded() {
+			found = current
 		}
 	}
 	return found
@@ -291,7 +352,8 @@ func counterpart(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.Bl
 // allocating it on first use.
 func (r *restorer) bumpGeneration(n *api.BlueprintNode) int64 {
 	if !r.bumped[n.ID] {
-		n.Generation, r.bumped[n.ID] = max(n.Generation, r.floors[n.ID])+1, true
+		n.Generation = max(n.Generation, r.floors[n.ID]) + 1
+		r.bumped[n.ID] = true
 	}
 	return n.Generation
 }
@@ -308,15 +370,17 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 	}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
-		own := false
+		isCopied := false
 		for at, p := range n.Placements {
 			if p.State != api.PlacementMoving || replaced[p.ID] || p.Guest != "" {
 				continue
 			}
-			if !own {
-				n.Placements, own = slices.Clone(n.Placements), true
+			if !isCopied {
+				n.Placements, isCopied = slices.Clone(n.Placements), true
 			}
-			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.bumpGeneration(n) // the source of a live move gets a different declaration
+			n.Placements[at].State = api.PlacementPlaced
+			// The source of a live move declares other resources, so the node needs a new declaration.
+			n.Placements[at].Since = r.bumpGeneration(n)
 			r.reportDone(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}
 	}

@@ -11,34 +11,39 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A LostState is what a node may be running after the database went back in time. A node has one
-// until it turns out to have lost nothing, has applied a declaration of this database, or is fenced.
+// A LostState describes what a node may be running after the database was restored from an older
+// backup. A node has a LostState until its workloads turn out to match the restored database, it has
+// applied a declaration from that database, or it is fenced.
 type LostState struct {
-	// Workloads are those that its agent says it runs, apart from the node's own.
+	// Workloads are the workloads that the agent reports as running, except for those in the node's own
+	// declaration.
 	Workloads []resource.Ref
-	// Unknown means that it may run anything else as well.
+	// Unknown means that the node may be running anything else as well.
 	Unknown bool
-	// Accepted means that an admin has accepted the rollback, and Released that the node may since
-	// have received the database's declaration.
+	// Accepted means that an admin has accepted the restored state for this node. Released means that
+	// the node may since have received a declaration from the restored database.
 	Accepted, Released bool
 }
 
-// Has reports whether the node says that it runs the workload, and has not been told to stop it.
+// Has reports whether the node has reported that it runs the workload, and cannot have received a
+// declaration since that stops it.
 func (s LostState) Has(ref resource.Ref) bool {
 	return !s.Released && slices.Contains(s.Workloads, ref)
 }
 
-// Strays finds copies of exclusive placements that a blueprint does not know of. The nil value has
-// none. It is not safe for concurrent use.
+// Strays finds stray copies of placements that must not run twice. A stray copy is a workload that a
+// node may be running although the blueprint, restored from an older backup, does not place it
+// there. A nil *Strays finds none. It is not safe for concurrent use.
 type Strays struct {
 	r        *Renderer
 	lost     map[string]LostState
-	nodes    []string                  // sorted; those that may run something unknown to the blueprint
-	refs     map[string][]resource.Ref // by node ID: the workloads that no placement accounts for
-	patterns map[*module.Module][]*regexp.Regexp
+	nodes    []string                            // sorted IDs of the nodes that may run a stray copy
+	refs     map[string][]resource.Ref           // by node ID: the workloads that no placement accounts for
+	patterns map[*module.Module][]*regexp.Regexp // caches patternsOf
 }
 
-// FindStrays compares the lost states of nodes, by ID, with b, which may be nil.
+// FindStrays compares what nodes may be running, given by node ID, with their placements in b. b may
+// be nil. It returns nil if lost is empty.
 func FindStrays(b *api.Blueprint, lost map[string]LostState) *Strays {
 	if len(lost) == 0 {
 		return nil
@@ -46,25 +51,42 @@ func FindStrays(b *api.Blueprint, lost map[string]LostState) *Strays {
 	if b == nil {
 		b = &api.Blueprint{}
 	}
-	s := &Strays{r: NewRenderer(b), lost: lost, refs: map[string][]resource.Ref{}, patterns: map[*module.Module][]*regexp.Regexp{}}
+	s := &Strays{
+		r:        NewRenderer(b),
+		lost:     lost,
+		refs:     map[string][]resource.Ref{},
+		patterns: map[*module.Module][]*regexp.Regexp{},
+	}
 	for _, id := range slices.Sorted(maps.Keys(lost)) {
-		refs, n := slices.Clone(lost[id].Workloads), s.r.Node(id)
-		for at := 0; n != nil && len(refs) > 0 && at < len(n.Placements); at++ {
-			if p := &n.Placements[at]; MayRun(p) {
-				now, besides, _ := s.r.Refs(n, p) // a placement that cannot be rendered accounts for nothing
-				refs = slices.DeleteFunc(refs, func(ref resource.Ref) bool {
-					return slices.Contains(now, ref) || slices.Contains(besides, ref)
-				})
-			}
-		}
-		if len(refs) > 0 || lost[id].Unknown {
-			s.nodes, s.refs[id] = append(s.nodes, id), refs
+		if refs := s.unplacedWorkloads(id); len(refs) > 0 || lost[id].Unknown {
+			s.nodes = append(s.nodes, id)
+			s.refs[id] = refs
 		}
 	}
 	return s
 }
 
-// Having returns the nodes that say they run a workload, although no placement puts it there.
+// unplacedWorkloads returns the workloads that a node reports and that none of its placements
+// accounts for.
+func (s *Strays) unplacedWorkloads(nodeID string) []resource.Ref {
+	refs := slices.Clone(s.lost[nodeID].Workloads)
+	n := s.r.Node(nodeID)
+	if n == nil {
+		return refs
+	}
+	for at := range n.Placements {
+		if p := &n.Placements[at]; len(refs) > 0 && MayRun(p) {
+			current, anyPhase, _ := s.r.Refs(n, p) // a placement that cannot be rendered accounts for nothing
+			refs = slices.DeleteFunc(refs, func(ref resource.Ref) bool {
+				return slices.Contains(current, ref) || slices.Contains(anyPhase, ref)
+			})
+		}
+	}
+	return refs
+}
+
+// Having returns the IDs of the nodes that report running the workload, although the blueprint does
+// not place it on them.
 func (s *Strays) Having(ref resource.Ref) []string {
 	if s == nil {
 		return nil
@@ -72,11 +94,12 @@ func (s *Strays) Having(ref resource.Ref) []string {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(id string) bool { return !slices.Contains(s.refs[id], ref) })
 }
 
-// Blocker returns the ID of another node that may run a stray copy of the exclusive placement p, so
-// that node n must not start it, or "". modules adds versions to those of the blueprint.
+// Blocker returns the ID of another node that may be running a stray copy of p, so that node n must
+// not start p. It returns "" if there is none. modules holds versions to consider besides those in
+// the blueprint.
 //
-// A service or container that belongs to no known module may be a lost version of any. A node that
-// already runs p starts nothing, and nor does the destination of a live migration.
+// Nothing blocks p if n already runs it, or if p is the destination of a live migration, because
+// neither starts another copy.
 func (s *Strays) Blocker(n *api.BlueprintNode, p *api.BlueprintPlacement, modules ...*module.Module) string {
 	if s == nil || len(s.nodes) == 0 || p.IsIncoming() {
 		return ""
@@ -91,6 +114,8 @@ func (s *Strays) Blocker(n *api.BlueprintNode, p *api.BlueprintPlacement, module
 		if p.Guest != "" {
 			return slices.ContainsFunc(versions, func(m *module.Module) bool { return ref == GuestRef(m, p.Number) })
 		}
+		// A service or container that belongs to no known module may be from a version of this module that
+		// the restore has lost.
 		return s.belongsTo(ref, versions) || ref.Kind() != resource.KindVM && !s.belongsTo(ref, s.r.order)
 	}
 	for _, id := range s.nodes {
@@ -101,7 +126,7 @@ func (s *Strays) Blocker(n *api.BlueprintNode, p *api.BlueprintPlacement, module
 	return ""
 }
 
-// runs reports whether node n says that it runs all the workloads of p in version m.
+// runs reports whether node n reports running all the workloads that p has in module version m.
 func (s *Strays) runs(n *api.BlueprintNode, p *api.BlueprintPlacement, m *module.Module) bool {
 	if p.Guest != "" {
 		return s.lost[n.ID].Has(GuestRef(m, p.Number))
@@ -115,22 +140,27 @@ func (s *Strays) runs(n *api.BlueprintNode, p *api.BlueprintPlacement, m *module
 	}
 	return !slices.ContainsFunc(programsOf(m), func(r *resource.Resource) bool {
 		ref, err := module.FillRef(r, value)
-		return err != nil || !s.lost[n.ID].Has(ref)
+		if err != nil {
+			return true // a workload whose name is unknown counts as not running
+		}
+		return !s.lost[n.ID].Has(ref)
 	})
 }
 
-// GuestRef returns the virtual machine of one guest of m, or "".
+// GuestRef returns the reference to the virtual machine of the guest with the given number in module
+// m. It returns "" if m has no valid virtual machine.
 func GuestRef(m *module.Module, number int) resource.Ref {
 	if m.Guest() == nil {
 		return ""
 	}
 	v, err := m.GuestOf(number)
-	if err != nil { // Validate reports it
+	if err != nil { // Module.Validate reports the error
 		return ""
 	}
 	return resource.NewRef(resource.KindVM, v.Name)
 }
 
+// programsOf returns the services, containers and virtual machines that m keeps running.
 func programsOf(m *module.Module) (all []*resource.Resource) {
 	for i := range m.Resources {
 		if r := &m.Resources[i]; r.KeepsRunning() && r.Ref().RunsProgram() {
@@ -147,8 +177,10 @@ func (s *Strays) belongsTo(ref resource.Ref, modules []*module.Module) bool {
 	})
 }
 
-// patternsOf returns what the names of a module's workloads can expand to.
+// patternsOf returns one regular expression for each workload of m. It matches the workload's
+// reference in any placement, whatever values the template variables in its name have.
 func (s *Strays) patternsOf(m *module.Module) []*regexp.Regexp {
+	// These control characters stand in for the variables until the rest of the name is quoted.
 	const anySuffix, anyText = "\x01", "\x02"
 	all, known := s.patterns[m]
 	if known {
