@@ -10,50 +10,69 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// An operator's decision to abandon data is stored in the blueprint, on the placements that it names.
-// The planner never makes one, and withdraws one that is no longer needed.
+// To abandon data is to let a placement leave or change although its data has no known copy. Only an
+// operator can decide that. The decision is stored in the blueprint, on the placements that it
+// names. The planner withdraws a decision that is no longer needed.
 
-// Abandonments returns the data that changing the input from before to after gives up, because its
-// placements must leave without a copy, or get a version or labels that drop it. Like Impacts, it omits
-// what an earlier change has caused.
+// Abandonments returns the data that is given up if the input changes from before to after. A
+// placement gives up data if it must leave its node without a copy, or if a new version or label
+// drops or moves the data. Like Impacts, Abandonments omits what an earlier change has already
+// caused.
 func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	b := before.Parent
 	if b == nil {
 		return nil
 	}
-	was, now := newFleetRules(before), newFleetRules(after)
-	p := &plan{defs: versionsOf(b)}
-	replicas := map[string][]site{} // of the modules that are scaled down
-	unselected := map[string]bool{}
+	oldRules, newRules := newFleetRules(before), newFleetRules(after)
+	versions := versionsOf(b)
+	scaledDown := map[string][]site{} // the replicas of each module whose replica count is lowered
+	unselected := map[string]bool{}   // IDs of the placements that their module's labels or pins no longer select
 	for i := range b.Nodes {
-		for at := range b.Nodes[i].Placements {
-			pl := &b.Nodes[i].Placements[at]
-			old, next := was.modules[pl.Module], now.modules[pl.Module]
-			if next == nil || now.nodes[b.Nodes[i].ID] == nil || !next.HoldsData() && !p.versionOf(pl).HoldsData() {
+		n := &b.Nodes[i]
+		for at := range n.Placements {
+			pl := &n.Placements[at]
+			old, next := oldRules.modules[pl.Module], newRules.modules[pl.Module]
+			if next == nil || newRules.nodes[n.ID] == nil {
+				continue // a removed module retains its data, and a node that has left the fleet has none
+			}
+			running := versions[key{pl.Module, pl.Version}]
+			if !next.HoldsData() && !running.HoldsData() {
 				continue
 			}
-			n := &b.Nodes[i]
-			if drops := droppedData(pl, p.versionOf(pl), next); drops != "" && (old == nil || old.Version != next.Version) {
+
+			// The placement stays, but a new version or label may make it stop using its data.
+			isNewVersion := old == nil || old.Version != next.Version
+			if drops := droppedData(pl, running, next); drops != "" && isNewVersion {
 				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Version: next.Version, Drops: drops})
 			}
-			if drops := movedByLabels(pl, p.versionOf(pl), was.nodes[n.ID], now.nodes[n.ID]); drops != "" {
+			if drops := movedByLabels(pl, running, oldRules.nodes[n.ID], newRules.nodes[n.ID]); drops != "" {
 				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Path: true, Drops: drops})
 			}
-			if old == nil || pl.HasEnded() || !next.HoldsData() || next.ChecksCopies() && pl.Guest == "" {
+
+			// The placement may have to leave its node.
+			if old == nil || pl.HasEnded() || !next.HoldsData() {
 				continue
 			}
-			place := placementSite{n.ID, pl.Disk}
-			if pl.Guest == "" && was.matches(old, place) && !now.matches(next, place) && blueprint.HasData(pl, p.versionOf(pl)) {
-				all, unselected[pl.ID] = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)}), true
+			if pl.Guest == "" { // a guest takes its disks along when it migrates
+				if next.ChecksCopies() {
+					continue // the planner waits for evidence of a copy
+				}
+				place := placementSite{n.ID, pl.Disk}
+				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.HasData(pl, running) {
+					all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)})
+					unselected[pl.ID] = true
+				}
 			}
 			if next.Place.Replicas < old.Place.Replicas {
-				replicas[pl.Module] = append(replicas[pl.Module], site{&node{in: now.nodes[n.ID], now: *n}, at})
+				replica := site{&node{in: newRules.nodes[n.ID], now: *n}, at}
+				scaledDown[pl.Module] = append(scaledDown[pl.Module], replica)
 			}
 		}
 	}
-	for _, name := range sortedKeys(replicas) {
-		for _, s := range now.surplus(name, replicas[name]) {
-			if pl := s.placement(); !unselected[pl.ID] && blueprint.HasData(pl, p.versionOf(pl)) {
+	for _, name := range sortedKeys(scaledDown) {
+		for _, s := range newRules.surplus(name, scaledDown[name]) {
+			pl := s.placement()
+			if !unselected[pl.ID] && blueprint.HasData(pl, versions[key{pl.Module, pl.Version}]) {
 				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.now, pl)})
 			}
 		}
@@ -61,15 +80,21 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	return all
 }
 
-// movedByLabels names the data of pl, a placement of version m, whose path changes with its node's labels.
+// movedByLabels names data of pl, a placement of version m, whose path would change because its
+// node's labels change from before to after. It returns "" if there is none. before may be nil.
 func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *Node) string {
+	if before == nil || pl.HasEnded() {
+		return ""
+	}
 	inputs := map[string]string{}
 	for name := range pl.Inputs {
 		label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
 		value := after.Labels[label]
-		// A placement keeps the last value of a label that it cannot do without.
-		if isLabel && before != nil && !pl.HasEnded() && value != before.Labels[label] &&
-			(value != "" || !slices.Contains(m.RequiredLabels(), label)) {
+		if !isLabel || value == before.Labels[label] {
+			continue
+		}
+		// If a required label is deleted, the placement keeps its last value, so the path stays.
+		if value != "" || !slices.Contains(m.RequiredLabels(), label) {
 			inputs[name] = value
 		}
 	}
@@ -77,13 +102,15 @@ func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *
 	return data
 }
 
-// surplus chooses the replicas that a scale-down ends: those that are abandoned, have never run or
-// must leave anyway, and then the highest numbers. Guests go by their numbers alone.
+// surplus chooses the replicas, among all those of the named module, that a scale-down ends. It
+// first takes replicas that are abandoned or have never run, then those that must leave their node
+// anyway, and then those with the highest numbers. It chooses guests by their numbers alone.
 func (f fleetRules) surplus(name string, all []site) []site {
 	m, live := f.modules[name], map[string]bool{}
 	for _, s := range all {
 		live[s.placement().ID] = true
 	}
+	// A replica and its replacement count as one.
 	all = slices.DeleteFunc(all, func(s site) bool { return live[s.placement().Replaces] })
 	rank := func(s site) int {
 		switch pl := s.placement(); {
@@ -101,32 +128,41 @@ func (f fleetRules) surplus(name string, all []site) []site {
 	return all[:max(0, len(all)-m.Place.Replicas)]
 }
 
-// Releasable returns the data of a module that r selects and an operator can give up now: what was
-// left behind, and what keeps a placement from leaving, from its update or from a new path.
-func Releasable(in Input, name string, r api.ReleaseDataRequest) (all []blueprint.Abandonment) {
+// Releasable returns the data of the named module that request selects and that an operator can give
+// up now. That is data which ended placements have left behind, and data that blocks a placement's
+// removal, its update, or a change of the data's path. A request that selects the whole module gets
+// only the data that was left behind.
+func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []blueprint.Abandonment) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	k := p.moduleState(name)
 	surplus := p.countSurplus(k)
-	for _, at := range k.all {
-		if _, pl := p.at(at); pl.Abandoned && !pl.HasEnded() && pl.Guest == "" { // the planner chooses among guests
+	for _, r := range k.all {
+		// An abandoned replica already accounts for one of the surplus. An abandoned guest does not, because
+		// the planner chooses guests by their numbers.
+		if _, pl := p.at(r); pl.Abandoned && !pl.HasEnded() && pl.Guest == "" {
 			surplus--
 		}
 	}
-	for _, at := range k.all {
-		n, pl := p.at(at)
+	namesPlacement := request.Placement != ""
+	for _, r := range k.all {
+		n, pl := p.at(r)
 		a := blueprint.Abandonment{PlacementData: blueprint.DataOf(&n.now, pl)}
 		switch {
-		case r.Placement != "" && r.Placement != pl.ID, r.Node != "" && r.Node != n.now.ID, r.Disk != "" && r.Disk != pl.Disk:
+		case namesPlacement && request.Placement != pl.ID,
+			request.Node != "" && request.Node != n.now.ID,
+			request.Disk != "" && request.Disk != pl.Disk: // not selected
 		case pl.LeftData():
 			all = append(all, a)
-		case r == api.ReleaseDataRequest{}, k.desired == nil, n.in == nil, !p.isProtected(k, pl):
-		case !p.needsEvacuation(pl) && (pl.Guest == "" && p.isUnwanted(n, pl, k.desired) || surplus > 0 && r.Placement != ""):
+		case request == api.ReleaseDataRequest{}, k.desired == nil, n.in == nil, !p.isProtected(k, pl):
+		case !p.needsEvacuation(pl) && pl.Guest == "" && p.isUnwanted(n, pl, k.desired), // it must leave its node
+			!p.needsEvacuation(pl) && namesPlacement && surplus > 0: // the operator chooses it for a scale-down
 			all = append(all, a)
-		case r.Placement != "" && droppedData(pl, p.versionOf(pl), k.desired) != "":
+		case namesPlacement && droppedData(pl, p.versionOf(pl), k.desired) != "":
 			a.Version = k.desired.Version
 			all = append(all, a)
-		case r.Placement != "" && pl.InDeclaration():
-			if variables, _ := movedData(pl, p.versionOf(pl), p.currentInputs(n, p.versionOf(pl))); len(variables) > 0 {
+		case namesPlacement && pl.InDeclaration():
+			m := p.versionOf(pl)
+			if variables, _ := movedData(pl, m, p.currentInputs(n, m)); len(variables) > 0 {
 				a.Path = true
 				all = append(all, a)
 			}
@@ -150,19 +186,22 @@ func (p *plan) countSurplus(k *moduleState) (count int) {
 	return count - k.desired.Place.Replicas
 }
 
-// withdrawAbandonments protects the placements again that no longer have to leave, so that a
-// decision cannot be used for a later, unrelated removal.
+// withdrawAbandonments protects abandoned data again once its placement no longer has to leave, or
+// the version that drops the data is no longer desired. Otherwise an operator's old decision could
+// permit a later, unrelated removal.
 func (p *plan) withdrawAbandonments() {
 	for _, k := range p.order {
 		if !k.hasAbandoned || k.desired == nil {
 			continue
 		}
-		surplus := p.countSurplus(k) > 0
+		hasSurplus := p.countSurplus(k) > 0
 		for _, r := range k.all {
 			n, pl := p.at(r)
-			lapsed := pl.Abandoned && !pl.HasEnded() && !surplus && !n.keepsPlacements() && (pl.Guest != "" || !p.isUnwanted(n, pl, k.desired))
+			isAbandoned := pl.Abandoned && !pl.HasEnded()
+			mayStay := isAbandoned && !hasSurplus && !n.keepsPlacements()
 			switch {
-			case lapsed:
+			// A guest that must leave its node migrates with its disks, so only a scale-down needs the decision.
+			case mayStay && (pl.Guest != "" || !p.isUnwanted(n, pl, k.desired)):
 				n.editPlacement(r.at).Abandoned = false
 				p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: it no longer has to leave", pl.Name, n.title())
 			case pl.AbandonedFor != 0 && pl.AbandonedFor != k.desired.Version:

@@ -5,26 +5,37 @@ import (
 	"time"
 )
 
-// addressDamping is the minimum time between two changes of a node's address, in
-// multiples of the fleet's minimum healthy time. Each change can restart the node's
-// peers, and an agent can report any number of them.
+// addressDamping is the minimum time between two changes of a node's address, in multiples of the
+// fleet's minimum healthy time. Each change can restart placements on other nodes that use the
+// address, and a faulty agent could report a new address at any rate.
 const addressDamping = 4
 
-// updateAddresses gives each node its current address and hostname. A node whose new
-// address is still another node's in the blueprint waits; the others are unaffected.
+// dampingInterval returns the minimum time between two changes of a node's address or overlay key.
+func (p *plan) dampingInterval() time.Duration {
+	return addressDamping * time.Duration(p.in.Budget.MinHealthySeconds) * time.Second
+}
+
+// isTooSoon reports whether less than dampingInterval has passed since the last change, and then
+// asks for another plan when it has. It ignores a last change that is dated in the future.
+func (p *plan) isTooSoon(lastChange time.Time) bool {
+	return !lastChange.After(p.in.CreatedAt) && !p.hasPassed(lastChange.Add(p.dampingInterval()))
+}
+
+// updateAddresses gives each node its current address and hostname. A node has to wait if another
+// node still has its new address in the blueprint.
 func (p *plan) updateAddresses() {
-	interval := addressDamping * time.Duration(p.in.Budget.MinHealthySeconds) * time.Second
+	interval := p.dampingInterval()
 	var changing []*node
-	holders := map[string]*node{} // nodes that keep an address that is no longer theirs
+	holders := map[string]*node{} // by address: the nodes that must keep an old address for now
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.in != nil && n.in.Address == n.now.Address && n.in.Hostname == n.now.Hostname {
 			continue
 		}
-		switch due := n.now.AddressAt.Add(interval); {
+		switch {
 		case n.keepsPlacements() && !n.added:
 			holders[n.now.Address] = n
-		case !n.isGone() && !n.now.AddressAt.IsZero() && due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due):
+		case !n.isGone() && !n.now.AddressAt.IsZero() && p.isTooSoon(n.now.AddressAt):
 			holders[n.now.Address] = n
 			p.reportNote(subject{node: n.now.ID}, "node %s keeps address %s for now: it last changed less than %v ago", n.title(), cmp.Or(n.now.Address, "(none)"), interval)
 		default:
@@ -32,14 +43,23 @@ func (p *plan) updateAddresses() {
 		}
 	}
 	delete(holders, "")
+
+	// A node that has to wait keeps its old address, which can block another node in turn. So repeat
+	// until no further node is blocked. Blocked nodes become nil in changing.
 	for blocked := len(holders) > 0; blocked; {
 		blocked = false
 		for i, n := range changing {
-			if n == nil || holders[n.in.Address] == nil || holders[n.in.Address].isGone() {
+			if n == nil {
 				continue
 			}
-			p.reportWait(subject{node: n.now.ID}, "node %s does not get address %s yet: %s still has it in the blueprint", n.title(), n.in.Address, holders[n.in.Address].title())
-			if changing[i], blocked = nil, true; n.now.Address != "" {
+			holder := holders[n.in.Address]
+			if holder == nil || holder.isGone() {
+				continue
+			}
+			p.reportWait(subject{node: n.now.ID}, "node %s does not get address %s yet: %s still has it in the blueprint", n.title(), n.in.Address, holder.title())
+			changing[i] = nil
+			blocked = true
+			if n.now.Address != "" {
 				holders[n.now.Address] = n
 			}
 		}
@@ -51,11 +71,15 @@ func (p *plan) updateAddresses() {
 	}
 }
 
+// setAddress copies the node's address and hostname from the input to the blueprint. If damp is
+// true, it records when an earlier address was replaced, so that the next change has to wait.
 func (p *plan) setAddress(n *node, damp bool) {
 	if damp && n.now.Address != "" {
 		n.now.AddressAt = p.in.CreatedAt
 	}
-	if n.now.Hostname, n.now.Address, n.changed = n.in.Hostname, n.in.Address, true; !n.added {
+	n.now.Hostname, n.now.Address = n.in.Hostname, n.in.Address
+	n.changed = true
+	if !n.added {
 		p.reportDone(subject{node: n.now.ID}, "node %s now has address %s", n.title(), cmp.Or(n.in.Address, "(none)"))
 	}
 }

@@ -7,11 +7,13 @@ import (
 	"muster.internal/api/module"
 )
 
-// A node that is already failing says little about a new version. It is the canary only if no other
-// node can be, and a failure there does not hold up the others.
+// A failure on a node that was already failing says little about a new version. Such a node becomes
+// the canary only if no other node can, and a failure there does not hold up the rollout on other
+// nodes.
 
-// isFailing reports whether something on the node other than the given module is known not to work.
-// A placement that is starting or migrating is not expected to be healthy yet.
+// isFailing reports whether something on the node is known not to work, apart from the placements of
+// the named module. A placement that is starting or migrating counts only if its resources could not
+// be applied, because it is not expected to be healthy yet.
 func (n *node) isFailing(name string) bool {
 	s := n.seen()
 	if s == nil {
@@ -22,9 +24,12 @@ func (n *node) isFailing(name string) bool {
 		if seen.Healthy && !seen.Failing || seen.Locked {
 			continue
 		}
-		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.ID == seen.ID && pl.Module != name && pl.Declared() &&
-				(seen.Failed || pl.Unverified == nil && !pl.InMigration() && !wasMigrating(seen))
+		if n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+			if pl.ID != seen.ID || pl.Module == name || !pl.Declared() {
+				return false
+			}
+			shouldBeHealthy := pl.Unverified == nil && !pl.InMigration() && !wasMigrating(seen)
+			return seen.Failed || shouldBeHealthy
 		}) {
 			return true
 		}
@@ -32,22 +37,25 @@ func (n *node) isFailing(name string) bool {
 	return s.OwnFailed
 }
 
-// markAlreadyFailing records on a writable placement that has just been started that its node was failing.
+// markAlreadyFailing records that the node of pl was already failing when pl was started. pl must be
+// writable and unverified.
 func markAlreadyFailing(pl *api.BlueprintPlacement) {
 	pl.Unverified = new(*pl.Unverified)
 	pl.Unverified.AlreadyFailing = true
 }
 
-// noteFailingNode calls markAlreadyFailing if the node is failing. A placement that worked there until
-// now is evidence about its new revision all the same.
+// noteFailingNode calls markAlreadyFailing on pl, which has just been started, if the node is
+// failing. It does not if pl worked on that node until this restart, because a failure then does
+// point to the new revision.
 func (n *node) noteFailingNode(pl *api.BlueprintPlacement) {
 	if pl.Unverified != nil && !pl.Unverified.Restarted && n.isFailing(pl.Module) {
 		markAlreadyFailing(pl)
 	}
 }
 
-// clearAlreadyFailing undoes markAlreadyFailing once the node has recovered, so that a later failure counts.
-// A placement that has failed meanwhile, or was restarted after a failure of its own, must be up first.
+// clearAlreadyFailing undoes markAlreadyFailing once the node has recovered, so that a later failure
+// of the placement counts against its rollout. If the placement has itself failed, before or after
+// its start, it must be up first.
 func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	pl := &n.now.Placements[at]
 	v := *pl.Unverified
@@ -57,7 +65,8 @@ func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	if !n.up[at] && (v.Restarted || p.verificationFailure(m, n, at) != "") {
 		return
 	}
-	for i := range n.now.Placements { // one that failed may only have been restarted
+	// isFailing ignores a failed placement once it is restarted, so also wait for the others to be up.
+	for i := range n.now.Placements {
 		if other := &n.now.Placements[i]; other.Module != m.Name && other.Declared() && !n.isAvailable(other, i) {
 			return
 		}
@@ -67,13 +76,18 @@ func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	p.reportDone(n.subjectOf(pl), "a failure of %s on %s counts again: its node has recovered", pl.Name, n.title())
 }
 
-// failedAsExpected reports whether a placement has failed on a node that was failing before.
+// failedAsExpected reports whether the node's placement at the given index has failed verification,
+// on a node that was already failing when the placement started.
 func (p *plan) failedAsExpected(k *moduleState, n *node, at int) bool {
 	v := n.now.Placements[at].Unverified
-	return v != nil && v.AlreadyFailing && n.isReachable() && p.verificationFailure(k.desired, n, at) != ""
+	if v == nil || !v.AlreadyFailing {
+		return false
+	}
+	return n.isReachable() && p.verificationFailure(k.desired, n, at) != ""
 }
 
-// hasSoundNode reports whether a module's revision can be tried on a node that is not failing.
+// hasSoundNode reports whether a module's desired revision can be tried on a reachable node that is
+// not failing.
 func (p *plan) hasSoundNode(k *moduleState) bool {
 	for i := range p.nodes {
 		n, m := &p.nodes[i], k.desired
@@ -86,22 +100,33 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 		if at >= 0 && !n.isDoubtful(at) && !p.failedAsExpected(k, n, at) {
 			return true
 		}
-		if at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == nil {
+		runsEverywhere := m.Place.EachNode || m.Place.EachDisk
+		if at < 0 && runsEverywhere && p.misfitReason(n, m) == nil {
 			return true
 		}
 	}
 	return false
 }
 
-// mayLackSpare reports whether a module's outdated placements all serve, and may not be allowed
-// to restart until it has more. A new placement must then be the canary.
+// mayLackSpare reports whether a module's outdated placements are all serving, and its minimum or
+// its ok_to_stop command may forbid restarting any of them until it has more placements. A new
+// placement must then be the canary.
 func (k *moduleState) mayLackSpare() bool {
-	least := k.pace().Minimum
-	return k.progress.serving >= k.progress.outdated && (least > 0 && k.available <= least || k.desired.Commands().OKToStop != nil)
+	if k.progress.serving < k.progress.outdated {
+		return false
+	}
+	minimum := k.pace().Minimum
+	isAtMinimum := minimum > 0 && k.available <= minimum
+	return isAtMinimum || k.desired.Commands().OKToStop != nil
 }
 
-// awaitsSoundCanary reports whether failing nodes must leave the canary to the others. The others
-// are offered it first, and one that waits only for probes may yet take it.
+// awaitsSoundCanary reports whether a failing node must not become the canary now. That is so while
+// a working node could still become the canary and only waits for a probe, and once a canary has
+// already failed on a failing node.
 func (k *moduleState) awaitsSoundCanary() bool {
-	return !k.canaryPassed() && (k.probes > 0 || k.evidence != nil && k.evidence.waiting > 0 || k.progress.expected > 0)
+	if k.canaryPassed() {
+		return false
+	}
+	awaitsProbes := k.probes > 0 || k.evidence != nil && k.evidence.waiting > 0
+	return awaitsProbes || k.progress.expected > 0
 }

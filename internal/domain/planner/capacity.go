@@ -19,7 +19,7 @@ func (p *plan) computeCapacity() {
 		return
 	}
 	p.capacityComputed = true
-	var last *module.Module
+	var last *module.Module // saves a lookup when consecutive placements have the same version
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if s := n.seen(); s != nil {
@@ -69,36 +69,43 @@ func (n *node) unmanagedReason() rejection {
 	return nil
 }
 
-// eligibility is ineligibleReason, and has all its rules. deferred means that only a cordon, a drain or
-// a critical condition is in the way, so that the node gets a module for each node once that ends.
+// eligibility returns why the node cannot take a new placement of module m, or nil if it can.
+// deferred means that only a cordon, a drain or a critical hardware condition is in the way, so that
+// the node gets a per-node or per-disk module once that ends.
 func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	if reason := n.unmanagedReason(); reason != nil {
 		return reason, false
 	}
 	kind := kindOf(m)
-	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
+	// Base and per-disk modules are placed before the node enters service, and on cordoned nodes.
+	isEarly := kind == api.PlacementBase || kind == api.PlacementPerDisk
 	// A node may stay cordoned or drained for weeks, and needs its accounts and its firewall meanwhile.
 	configuresHost := m.RunsWhileDrained()
-	accepts, drained, avoided := false, false, n.avoided
+	var accepts, drained bool
+	avoided := n.avoided
 	switch n.in.Policy {
 	case api.PolicyInService:
 		accepts = true
 	case api.PolicyNoProvision:
-		accepts, deferred = early || configuresHost, true
-		avoided = !early && !n.in.FaultySince.IsZero() // avoidFaulty passes over a cordoned node
+		accepts = isEarly || configuresHost
+		deferred = true
+		// avoidFaulty does not mark cordoned nodes, so check for a critical condition here.
+		avoided = !isEarly && !n.in.FaultySince.IsZero()
 	case api.PolicyQuiesce:
 		drained = n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced && !n.rebooting
-		accepts, deferred = drained && configuresHost, true
+		accepts = drained && configuresHost
+		deferred = true
 	}
 	ready := drained || n.in.State == api.NodeInService
+	readyEarly := isEarly && n.in.State == api.NodeInitializing
 	switch {
 	case !accepts:
 		return closedByPolicy.with(describePolicy(n.in.Policy)), deferred && n.in.Seen != nil
-	case !ready && !(early && n.in.State == api.NodeInitializing):
+	case !ready && !readyEarly:
 		return notInService.with(n.in.State.Describe()), false
 	case n.in.Seen == nil:
 		return inventoryMissing, false
-	case avoided && kind != api.PlacementBase: // it still needs its accounts and its firewall
+	case avoided && kind != api.PlacementBase: // even a faulty node needs its base modules
 		return criticalCondition, true
 	}
 	return nil, false
@@ -146,18 +153,19 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
 	return nil
 }
 
-// shortage returns what the node lacks for a placement whose demand grows from had to need, or nil.
-// A size that its inventory omits is unknown, and nothing fits into that.
+// shortage returns which capacity the node lacks for a placement whose demand grows from had to
+// need, or nil if the placement fits. A total of zero in the node's inventory means that the size is
+// unknown, and no demand fits an unknown size.
 func (n *node) shortage(had, need module.Capacity) rejection {
 	var total module.Capacity
 	if s := n.seen(); s != nil {
 		total = s.Capacity
 	}
-	lacks := func(total int64, what, figure string) rejection {
+	lacks := func(total int64, shortOf, unknown string) rejection {
 		if total == 0 {
-			return sizeUnknown.with(figure)
+			return sizeUnknown.with(unknown)
 		}
-		return capacityShort.with(what)
+		return capacityShort.with(shortOf)
 	}
 	switch left := n.free.Plus(had).Minus(need); {
 	case left.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
@@ -170,8 +178,8 @@ func (n *node) shortage(had, need module.Capacity) rejection {
 	return nil
 }
 
-// capacityShortfall returns the resource that the node is short of or the conflict that
-// excludes m, or nil if m fits.
+// capacityShortfall returns why a new placement of m does not fit on the node, or nil if it does. It
+// checks free capacity, conflicts, ports and disks. The caller must have called computeCapacity.
 func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != nil {
 		return reason
@@ -187,7 +195,8 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 	}
 	durable := ""
 	if m.Requests.DurableMiB > 0 {
-		if durable = p.findDisk(n, m, module.DurableDisk, ""); durable == "" {
+		durable = p.findDisk(n, m, module.DurableDisk, "")
+		if durable == "" {
 			return p.noDiskReason(n, m, module.DurableDisk, durableDiskMissing)
 		}
 	}
@@ -200,7 +209,8 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 // findDisk returns the ID of a usable disk with room for a placement of m, other than exclude, or
 // "". It prefers the fewest placements, then the lowest ID.
 func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude string) string {
-	best, fewest, use := "", 0, p.diskUse(m, role)
+	use := p.diskUse(m, role)
+	best, fewest := "", 0
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
 		if d.ID == exclude || !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
@@ -210,15 +220,17 @@ func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude
 		if free < use.MiB || p.diskHolder(n, d, m, use, "") != nil {
 			continue
 		}
-		if best == "" || count < fewest || count == fewest && d.ID < best {
+		winsTie := count == fewest && d.ID < best
+		if best == "" || count < fewest || winsTie {
 			best, fewest = d.ID, count
 		}
 	}
 	return best
 }
 
-// freePort returns the lowest port in r that no placement on the node may still use, and no own
-// container publishes, or 0.
+// freePort returns the lowest port in r that is free on the node, or 0 if there is none. A port is
+// taken by a placement until that is confirmed gone, and by a container in the node's own
+// declaration.
 func (n *node) freePort(r *module.PortRange) int {
 	taken := map[int]bool{}
 	for at := range n.now.Placements {
@@ -234,11 +246,13 @@ func (n *node) freePort(r *module.PortRange) int {
 	return 0
 }
 
+// diskUsage returns the MiB on disk d that no placement has requested, and the number of placements
+// that use the disk.
 func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	free = d.SizeMiB
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if pl.Gone() || pl.Disk != d.ID && pl.Transient != d.ID {
+		if pl.Gone() || !isOnDisk(pl, d.ID) {
 			continue
 		}
 		count++
@@ -251,12 +265,16 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	return free, count
 }
 
+// isOnDisk reports whether the disk with the given ID is the durable or the transient disk of pl.
+func isOnDisk(pl *api.BlueprintPlacement, id string) bool { return pl.Disk == id || pl.Transient == id }
+
 // conflictReason returns what on node n uses a resource or port that m needs, or nil.
 func (p *plan) conflictReason(n *node, m *module.Module) rejection {
-	conflicts := p.conflictsOf(m)
-	for at := 0; len(conflicts) > 0 && at < len(n.now.Placements); at++ {
-		if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
-			return moduleConflict.with(pl.Module, conflicts[pl.Module])
+	if conflicts := p.conflictsOf(m); len(conflicts) > 0 {
+		for at := range n.now.Placements {
+			if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
+				return moduleConflict.with(pl.Module, conflicts[pl.Module])
+			}
 		}
 	}
 	if len(n.in.Own) == 0 {
@@ -265,7 +283,8 @@ func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	if ref, port := n.in.Own.PortConflict(m, 0); ref != "" {
 		return ownPortConflict.with(port, ref)
 	}
-	// Names that depend on the placement match nothing here; findInvalid checks those.
+	// Every variable becomes "?", so a name that depends on the placement matches nothing here.
+	// findInvalid checks such names once the declaration is rendered.
 	for _, list := range m.ResourceLists() {
 		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true }) // validated by Parse
 		if c := blueprint.FindConflict(n.in.Own, m.Name, filled); c != nil {
@@ -275,26 +294,28 @@ func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	return nil
 }
 
-// conflictsOf returns the modules that cannot share a node with m, each with something
-// that both use.
+// conflictsOf returns the modules that cannot share a node with m. It maps the name of each to a
+// resource, path or port that both modules use.
 func (p *plan) conflictsOf(m *module.Module) map[string]string {
-	if p.conflicts == nil {
-		p.conflicts = map[string]map[string]string{}
-		type holder struct{ module, want string }
-		holders := map[string][]holder{}
-		keys := slices.SortedFunc(maps.Keys(p.defs), func(a, b key) int {
-			return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
-		})
-		for _, k := range keys {
-			for _, h := range p.defs[k].Occupies() {
-				for _, o := range holders[h.Name] {
-					if o.module != k.name && (h.Want == "" || h.Want != o.want) {
-						p.addConflict(o.module, k.name, h.Name)
-						p.addConflict(k.name, o.module, h.Name)
-					}
+	if p.conflicts != nil {
+		return p.conflicts[m.Name]
+	}
+	p.conflicts = map[string]map[string]string{}
+	type holder struct{ module, want string }
+	holders := map[string][]holder{} // by the name of what they occupy
+	keys := slices.SortedFunc(maps.Keys(p.defs), func(a, b key) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
+	})
+	for _, v := range keys {
+		for _, use := range p.defs[v].Occupies() {
+			for _, other := range holders[use.Name] {
+				canShare := use.Want != "" && use.Want == other.want // both want it in the same state
+				if other.module != v.name && !canShare {
+					p.addConflict(other.module, v.name, use.Name)
+					p.addConflict(v.name, other.module, use.Name)
 				}
-				holders[h.Name] = append(holders[h.Name], holder{k.name, h.Want})
 			}
+			holders[use.Name] = append(holders[use.Name], holder{v.name, use.Want})
 		}
 	}
 	return p.conflicts[m.Name]
@@ -307,27 +328,34 @@ func (p *plan) addConflict(a, b, what string) {
 	p.conflicts[a][b] = cmp.Or(p.conflicts[a][b], what)
 }
 
-// createPlacement adds a new placement of version m, which is k.desired or k.starts, to
-// node i.
+// createPlacement adds a new placement of version m, which is k.desired or k.starts, to node i. The
+// caller presets fields such as Disk, Guest and Replaces in pl. The placement is declared as
+// running, unless pl is preset as suspended or startBlocker objects.
 func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.BlueprintPlacement) *api.BlueprintPlacement {
 	n := &p.nodes[i]
-	if pl.Secrets = k.startRevision.Secrets; m == k.desired {
+	pl.ID = n.nextID(p.in.Seed, k.name)
+	pl.Module, pl.Version = k.name, m.Version
+	pl.Kind, pl.State = blueprint.KindOf(m), api.PlacementReserved
+	pl.Secrets = k.startRevision.Secrets
+	if m == k.desired {
 		pl.Secrets = k.target.Secrets
 	}
-	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed, k.name), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
-	if m.Place.Replicas > 0 {
-		if pl.Guest == "" {
-			pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return !o.HasEnded() })
-			pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
-		}
-		if m.Requests.DurableMiB > 0 {
-			pl.Disk = p.findDisk(n, m, module.DurableDisk, "")
-		}
-	} else {
-		pl.Name = k.name + "-" + shortID(cmp.Or(map[bool]string{true: pl.Disk}[m.Place.EachDisk], n.now.ID))
-		if m.Requests.DurableMiB > 0 && pl.Disk == "" {
-			pl.Disk = p.findDisk(n, m, module.DurableDisk, "")
-		}
+	isReplica := m.Place.Replicas > 0
+	switch {
+	case isReplica && pl.Guest != "": // it has the name and number of its guest
+	case isReplica:
+		pl.Number = k.nextNumber(p)
+		pl.First = !p.anyPlacement(k.all, func(other *api.BlueprintPlacement) bool { return !other.HasEnded() })
+		pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
+	case m.Place.EachDisk && pl.Disk != "":
+		pl.Name = k.name + "-" + shortID(pl.Disk)
+	default:
+		pl.Name = k.name + "-" + shortID(n.now.ID)
+	}
+
+	// Allocate its disks and its port.
+	if m.Requests.DurableMiB > 0 && (isReplica || pl.Disk == "") {
+		pl.Disk = p.findDisk(n, m, module.DurableDisk, "")
 	}
 	if m.Requests.TransientMiB > 0 {
 		pl.Transient = p.findDisk(n, m, module.TransientDisk, pl.Disk)
@@ -336,6 +364,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 		pl.Port = n.freePort(m.Ports)
 	}
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
+
 	n.changed = true
 	mayStart := !pl.IsSuspended() && p.startBlocker(k, n, &pl).reason == ""
 	pl.RunState = api.RunUnstarted
@@ -345,13 +374,19 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 		n.noteFailingNode(&pl)
 		k.markChanged(i)
 	}
+
+	// Add it to the node, whose list may still be shared with the parent blueprint.
+	at := len(n.now.Placements)
 	if !n.copied {
-		n.now.Placements, n.copied = append(make([]api.BlueprintPlacement, 0, len(n.now.Placements)+1), n.now.Placements...), true
+		n.now.Placements = append(make([]api.BlueprintPlacement, 0, at+1), n.now.Placements...)
+		n.copied = true
 	}
-	n.now.Placements, n.up = append(n.now.Placements, pl), append(n.up, false)
-	k.all = append(k.all, ref{i, len(n.now.Placements) - 1})
-	n.free, n.total = n.free.Minus(m.Demand()), n.total+1
-	return &n.now.Placements[len(n.now.Placements)-1]
+	n.now.Placements = append(n.now.Placements, pl)
+	n.up = append(n.up, false)
+	k.all = append(k.all, ref{i, at})
+	n.free = n.free.Minus(m.Demand())
+	n.total++
+	return &n.now.Placements[at]
 }
 
 // nextNumber allocates the lowest unused replica number.

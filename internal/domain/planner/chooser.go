@@ -11,19 +11,18 @@ import (
 	"muster.internal/api/module"
 )
 
-// A chooser picks the node for a module's next replica. It prefers connected nodes.
-// Among those it picks the value of the module's spread label (such as a rack) with the
-// fewest replicas that are not being removed. Among those nodes it prefers the fewest
-// such replicas, then the fewest replicas, then no critical condition, then the fewest
-// placements, then the lowest ID. It scans the nodes once and keeps heaps, so placing many
+// A chooser picks the node for a module's next replica. It prefers connected nodes. Among those, it
+// picks the value of the module's spread label (such as a rack) that has the fewest staying
+// replicas, which are those that do not have to leave their node. Within that group,
+// candidate.compare decides. A chooser scans the nodes once and keeps heaps, so placing many
 // replicas costs little more than placing one.
 type chooser struct {
 	p               *plan
 	k               *moduleState
 	m               *module.Module // the version to place
 	connectedOnly   bool
-	reject          func(*node) rejection // may be nil
-	allowColocation bool
+	reject          func(*node) rejection // a further check, which replaces the one for stale data; may be nil
+	allowColocation bool                  // a node may have several replicas
 	groups          groups
 	byLabel         map[string]*group
 }
@@ -32,48 +31,70 @@ type chooser struct {
 // are spread over.
 type group struct {
 	label   string
-	staying int
+	staying int // replicas on these nodes that do not have to leave
 	nodes   candidates
 }
 
-// A candidate is a node that can take another replica.
+// A candidate is a node that can take another replica. Lower values are better in every field.
 type candidate struct {
-	node, staying, count, total int
-	offline                     int // 1 if the node is disconnected
-	faulty                      int // 1 if it has a critical condition, and the limit keeps it open
-	failing                     int // 1 if it is failing, and no replica has been verified yet
+	node    int // index of the node
+	staying int // its replicas of the module that do not have to leave
+	count   int // all its replicas of the module
+	total   int // its placements of all modules
+	offline int // 1 if the node is disconnected
+	faulty  int // 1 if it has a critical condition, but avoidFaulty has reached its limit
+	failing int // 1 if other placements are failing on it, and the canary has not passed
 }
 
+// compare returns a negative number if c is the better node for a new replica.
 func (c candidate) compare(o candidate) int {
-	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count),
-		cmp.Compare(c.faulty, o.faulty), cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total),
-		cmp.Compare(c.node, o.node))
+	return cmp.Or(
+		cmp.Compare(c.offline, o.offline),
+		cmp.Compare(c.staying, o.staying),
+		cmp.Compare(c.count, o.count),
+		cmp.Compare(c.faulty, o.faulty),
+		cmp.Compare(c.failing, o.failing),
+		cmp.Compare(c.total, o.total),
+		cmp.Compare(c.node, o.node),
+	)
 }
 
+// newChooser returns a chooser for replicas of version m. staying lists the module's replicas that
+// keep their nodes. See chooser for connectedOnly and reject.
 func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) rejection) *chooser {
 	p.computeCapacity()
-	c := &chooser{p: p, k: k, m: m, connectedOnly: connectedOnly, reject: reject, byLabel: map[string]*group{}, allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode()}
-	stay := make([]int, len(p.nodes))
+	c := &chooser{
+		p:               p,
+		k:               k,
+		m:               m,
+		connectedOnly:   connectedOnly,
+		reject:          reject,
+		allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode(),
+		byLabel:         map[string]*group{},
+	}
+	stayingOnNode := make([]int, len(p.nodes))
 	for _, r := range staying {
 		c.groupOf(&p.nodes[r.node]).staying++
-		stay[r.node]++
+		stayingOnNode[r.node]++
 	}
 	count := c.replicaCounts()
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if c.rejectReason(n, count[i]) == nil {
-			g := c.groupOf(n)
-			g.nodes = append(g.nodes, candidate{node: i, staying: stay[i], count: count[i], total: n.total})
-			if n.in.Disconnected {
-				g.nodes[len(g.nodes)-1].offline = 1
-			}
-			if !n.in.FaultySince.IsZero() {
-				g.nodes[len(g.nodes)-1].faulty = 1
-			}
-			if !k.canaryPassed() && n.isFailing(k.name) {
-				g.nodes[len(g.nodes)-1].failing = 1
-			}
+		if c.rejectReason(n, count[i]) != nil {
+			continue
 		}
+		entry := candidate{node: i, staying: stayingOnNode[i], count: count[i], total: n.total}
+		if n.in.Disconnected {
+			entry.offline = 1
+		}
+		if !n.in.FaultySince.IsZero() {
+			entry.faulty = 1
+		}
+		if !k.canaryPassed() && n.isFailing(k.name) {
+			entry.failing = 1
+		}
+		g := c.groupOf(n)
+		g.nodes = append(g.nodes, entry)
 	}
 	for _, g := range c.byLabel {
 		if len(g.nodes) > 0 {
@@ -97,6 +118,7 @@ func (c *chooser) replicaCounts() []int {
 	return count
 }
 
+// groupOf returns the group for the node's value of the spread label, creating it if needed.
 func (c *chooser) groupOf(n *node) *group {
 	label := ""
 	if s := c.k.desired.Place.Spread; s != "" && n.in != nil {
@@ -122,11 +144,12 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 	if reason := c.p.unmetRequirement(n, c.m); reason != nil {
 		return reason
 	}
+	// Only a guest that moves has c.reject. It brings its own disks, so stale data is no risk to it.
 	if c.reject != nil {
 		if reason := c.reject(n); reason != nil {
 			return reason
 		}
-	} else if reason := n.staleDataReason(c.k.name); reason != nil { // a guest that moves brings its own data
+	} else if reason := n.staleDataReason(c.k.name); reason != nil {
 		return reason
 	}
 	if count > 0 && !c.allowColocation {
@@ -135,7 +158,7 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 	return c.p.capacityShortfall(n, c.m)
 }
 
-// next returns the best node, or false if there is none.
+// next returns the index of the best node, or false if there is none.
 func (c *chooser) next() (int, bool) {
 	if len(c.groups) == 0 {
 		return 0, false
@@ -153,14 +176,20 @@ func (c *chooser) crowdsGroup(n *node) bool {
 func (c *chooser) commitChoice() {
 	g := c.groups[0]
 	best := &g.nodes[0]
-	g.staying, best.staying, best.count, best.total = g.staying+1, best.staying+1, best.count+1, best.total+1
+	g.staying++
+	best.staying++
+	best.count++
+	best.total++
 	if c.rejectReason(&c.p.nodes[best.node], best.count) == nil {
 		heap.Fix(&g.nodes, 0)
-	} else if heap.Pop(&g.nodes); len(g.nodes) == 0 {
-		heap.Pop(&c.groups)
-		return
+	} else {
+		heap.Pop(&g.nodes)
 	}
-	heap.Fix(&c.groups, 0)
+	if len(g.nodes) == 0 {
+		heap.Pop(&c.groups)
+	} else {
+		heap.Fix(&c.groups, 0)
+	}
 }
 
 // explainShortage summarizes why no node can take another replica.
@@ -190,6 +219,7 @@ func (p *plan) summarizeRejections(reason func(node int) rejection) string {
 	return fmt.Sprintf("0/%d nodes available: %s", len(p.nodes), strings.Join(fields, ", "))
 }
 
+// candidates is a heap with the best node first.
 type candidates []candidate
 
 func (h candidates) Len() int           { return len(h) }
@@ -202,11 +232,17 @@ func (h *candidates) Pop() any {
 	return x
 }
 
+// groups is a heap with the best group first. None of the groups is empty.
 type groups []*group
 
 func (h groups) Len() int { return len(h) }
 func (h groups) Less(i, k int) bool {
-	return cmp.Or(cmp.Compare(h[i].nodes[0].offline, h[k].nodes[0].offline), cmp.Compare(h[i].staying, h[k].staying), h[i].nodes[0].compare(h[k].nodes[0])) < 0
+	a, b := h[i], h[k]
+	return cmp.Or(
+		cmp.Compare(a.nodes[0].offline, b.nodes[0].offline),
+		cmp.Compare(a.staying, b.staying),
+		a.nodes[0].compare(b.nodes[0]),
+	) < 0
 }
 func (h groups) Swap(i, k int) { h[i], h[k] = h[k], h[i] }
 func (h *groups) Push(x any)   { *h = append(*h, x.(*group)) }

@@ -10,10 +10,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// After the database went back in time, a held node may have a guest that moved there since. That
-// is only its own word, so the guest becomes its placement only when an admin accepts the node.
+// After the database is restored from a backup, a node may have a guest that migrated to it after
+// the backup was made. Only that node's report says so, and nodes are not trusted. The blueprint
+// therefore gives the guest to the node only when an admin accepts the node.
 
-// A GuestClaim is a held node's word that it has a guest which the blueprint has elsewhere.
+// A GuestClaim is a held node's report that it has a guest which the blueprint places on another node.
 type GuestClaim struct {
 	Node, Guest string // the node's ID and the guest's name
 	// Doubt says why the claim cannot be decided yet, or is "".
@@ -31,49 +32,75 @@ func GuestClaims(in Input) (all []GuestClaim) {
 	return all
 }
 
-// claimant returns the only held node that says it has g and could host it, or nil. A claim to a
-// guest that runs where the blueprint has it is void.
+// claimant returns the held node that reports having guest g and could host it. It returns nil if
+// there is no such node or more than one, or if the guest is still declared as running elsewhere and
+// nothing shows that it has left. doubt is why the claim cannot be decided yet, or "".
 func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
 	if p.strays == nil || k.desired.Guest() == nil || g.Retired {
 		return nil, ""
 	}
-	m, owner, vm := k.desired, p.ownerOf(g), blueprint.GuestRef(k.desired, g.Number)
+	owner := p.ownerOf(g)
+	vm := blueprint.GuestRef(k.desired, g.Number)
 	for _, id := range p.strays.Having(vm) {
-		switch other := p.findNode(id); {
-		case other == nil || other == owner.n || !p.in.Lost[id].Has(vm) || !p.couldHost(other, m):
-		case n != nil:
-			return nil, ""
-		default:
-			n = other
+		other := p.findNode(id)
+		if other == nil || other == owner.n {
+			continue
 		}
+		if !p.in.Lost[id].Has(vm) || !p.couldHost(other, k.desired) {
+			continue
+		}
+		if n != nil {
+			return nil, "" // two nodes claim the guest
+		}
+		n = other
 	}
-	for i := 0; n != nil && i < len(k.all); i++ {
-		other, pl := p.at(k.all[i])
-		switch lost, isLost := p.in.Lost[other.now.ID]; {
-		case pl.Guest != g.ID || !blueprint.MayRun(pl):
+	if n == nil {
+		return nil, ""
+	}
+
+	// Check each placement of the guest that the blueprint believes may be running.
+	for _, r := range k.all {
+		other, pl := p.at(r)
+		if pl.Guest != g.ID || !blueprint.MayRun(pl) {
+			continue
+		}
+		lost, hasLostState := p.in.Lost[other.now.ID]
+		reportedAbsent := hasLostState && !slices.Contains(lost.Workloads, vm)
+		mayHaveStartedSince := lost.Released && pl.Declared()
+		switch {
 		case lost.Unknown:
 			doubt = p.strayWait(other.now.ID).String()
-		case pl.InMigration() && (site{other, k.all[i].at}).guestState() == resource.GuestStopped:
-		case isLost && !slices.Contains(lost.Workloads, vm) && !(lost.Released && pl.Declared()) && !other.keepsPlacements():
+		case pl.InMigration() && (site{other, r.at}).guestState() == resource.GuestStopped:
+		// This end of a migration does not run the guest.
+		case reportedAbsent && !mayHaveStartedSince && !other.keepsPlacements():
+		// The guest has left this node, as the claim implies.
 		case pl.Declared():
-			return nil, ""
+			return nil, "" // the guest runs where the blueprint has it
 		default:
-			doubt = p.copyWait(k.all[i]).String()
+			doubt = p.copyWait(r).String()
 		}
 	}
 	return n, doubt
 }
 
-// couldHost reports whether module m selects node n, which has what its guests need.
+// couldHost reports whether node n meets the requirements of m, and has a disk for its guest if it
+// needs one.
 func (p *plan) couldHost(n *node, m *module.Module) bool {
-	if n.isFrozen() || n.isGone() || n.keepsPlacements() || n.fallback.modules[m.Name] || n.seen() == nil {
+	if n.isFrozen() || n.isGone() || n.seen() == nil {
+		return false
+	}
+	if n.mustKeepModule(m.Name) {
 		return false
 	}
 	p.computeCapacity()
-	return p.unmetRequirement(n, m) == nil && (m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != "")
+	if p.unmetRequirement(n, m) != nil {
+		return false
+	}
+	return m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != ""
 }
 
-// acceptClaim gives g to its claimant, if an admin is accepting that node. It reports whether it did.
+// acceptClaim gives guest g to the node that claims it, if an admin is accepting that node now. It
+// reports whether it did.
 func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 	n, doubt := p.claimant(k, g)
 	if n == nil || doubt != "" || !slices.Contains(p.in.Accepting, n.now.ID) {
@@ -88,14 +115,17 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 		p.stopPlacement(forDiscard, owner.ref(), "it has moved to "+n.title())
 	}
 	for _, r := range k.all {
-		if other, pl := p.at(r); pl.Guest == g.ID { // claimant has checked that none of them runs
+		// claimant has checked that none of the guest's old placements is running.
+		if other, pl := p.at(r); pl.Guest == g.ID {
 			pl = other.editPlacement(r.at)
 			pl.Retained = false
 			p.advanceRunState(other, pl, lifecycle.WriteOffPlacement)
 		}
 	}
 	g.Lost, g.Booted = "", true
-	s := p.assignGuest(k, g, n.index, m, false) // it runs, so a stop must be confirmed
+	// The guest is already running there. Declare it as running, so that a later stop waits for the
+	// agent's confirmation.
+	s := p.assignGuest(k, g, n.index, m, false)
 	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
 	return true
 }

@@ -11,16 +11,17 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// confirmProgress advances placements according to what the agents report: reserved
-// ones become placed and removed ones become gone. It never moves one backwards,
-// because the reports may be stale.
+// confirmProgress advances a node's placements according to what its agent reports: reserved
+// placements become placed, and removed placements become gone. It never moves a placement
+// backwards, because the reports may be stale.
 func (p *plan) confirmProgress(n *node) {
 	p.dropCleaned(n)
 	p.dropLeftData(n)
 	n.up = make([]bool, len(n.now.Placements))
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if n.up[at] = n.isAvailable(pl, at); pl.Unverified != nil && pl.Declared() && !n.isGone() {
+		n.up[at] = n.isAvailable(pl, at)
+		if pl.Unverified != nil && pl.Declared() && !n.isGone() {
 			p.verifyPlacement(n, at)
 		}
 		if n.up[at] && pl.State != api.PlacementReserved {
@@ -43,7 +44,8 @@ func (p *plan) confirmProgress(n *node) {
 	}
 }
 
-// IsFinished reports whether a placement is gone, is forgotten by its application, and has left no data.
+// IsFinished reports whether a placement is confirmed gone, awaits no forget command, and has left
+// no data behind.
 func IsFinished(pl *api.BlueprintPlacement) bool {
 	return pl.Gone() && pl.Forget == nil && !pl.LeftData()
 }
@@ -53,32 +55,34 @@ func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
 	return IsFinished(pl) && p.in.Cleaned[pl.ID]
 }
 
-// dropCleaned removes placements that are gone and cleaned up.
+// dropCleaned drops the node's placements that are gone and cleaned up from the blueprint.
 func (p *plan) dropCleaned(n *node) {
-	clean := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) }
-	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, clean) {
+	isCleaned := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) }
+	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, isCleaned) {
 		return
 	}
-	var left []api.BlueprintPlacement
+	var kept []api.BlueprintPlacement
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !clean(*pl) {
-			left = append(left, *pl)
+		if pl := &n.now.Placements[at]; !isCleaned(*pl) {
+			kept = append(kept, *pl)
 		} else {
 			p.reportDone(n.subjectOf(pl), "%s on %s is cleaned up and dropped from the blueprint", pl.Name, n.title())
 		}
 	}
-	n.now.Placements, n.copied, n.changed = left, true, true
+	n.now.Placements = kept
+	n.copied, n.changed = true, true
 }
 
-// markPlaced marks a reserved placement as placed.
+// markPlaced marks a reserved placement as placed, because it has come up. The destination of a live
+// move also needs a new declaration then, and so waits if its node's declaration cannot change.
 func (p *plan) markPlaced(n *node, at int) {
 	m := p.versionOf(&n.now.Placements[at])
-	arrived := m.HasMoveResources() && n.now.Placements[at].Replaces != ""
-	if arrived && n.keepsPlacements() {
+	endsLiveMove := m.HasMoveResources() && n.now.Placements[at].Replaces != ""
+	if endsLiveMove && n.keepsPlacements() {
 		return
 	}
 	pl := n.editPlacement(at)
-	if arrived {
+	if endsLiveMove {
 		pl.Since = n.bumpGeneration() // switch from the resources used during a live move to the module's own
 	}
 	pl.State = api.PlacementPlaced
@@ -96,25 +100,29 @@ func (p *plan) confirmGone(n *node, at int) {
 		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
-	if n.in.Policy == api.PolicyGracefulRemove && p.abandonNetworkRemoval(n, at) { // it needs that network to leave the fleet
+	// A node that has reverted the removal of its network needs that network to finish leaving the fleet.
+	if n.in.Policy == api.PolicyGracefulRemove && p.abandonNetworkRemoval(n, at) {
 		return
 	}
-	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // a stop is never reverted
+	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // an agent reverts removals, but never stops
 		about := n.subjectOf(pl).because(api.PlanChangeReverted)
-		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
+		text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r)
+		if r.Retrying {
 			p.reportWait(about, "%s", text)
 		} else {
 			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.now.ID), "%s; to try again", text)
 		}
 		return
 	}
-	// Nothing replaces the placement of a removed module, so another may take over its workloads.
-	if left := s.findPlacement(pl.ID, at); left != nil && (!left.Shared || p.moduleState(pl.Module).desired != nil) {
-		text := fmt.Sprintf("%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(left.Reason))
-		if left.CanGiveUp == "" {
+	// Wait while the agent still reports the placement. The exception is a removed module whose
+	// workloads something else on the node has taken over: no replacement will start, so they cannot run
+	// twice.
+	if leftover := s.findPlacement(pl.ID, at); leftover != nil && (!leftover.Shared || p.moduleState(pl.Module).desired != nil) {
+		text := fmt.Sprintf("%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(leftover.Reason))
+		if leftover.CanGiveUp == "" {
 			p.reportWait(n.subjectOf(pl), "%s", text)
 		} else {
-			command := resource.GiveUpCommand(n.now.ID, left.CanGiveUp)
+			command := resource.GiveUpCommand(n.now.ID, leftover.CanGiveUp)
 			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command, "%s; if that cannot be repaired, give it up", text)
 		}
 		return
@@ -141,14 +149,16 @@ func (p *plan) handleExpunged(n *node) {
 	}
 }
 
+// expungeNode ends the placements of a node that has left the fleet, and decommissions the node and
+// its departing disks in the blueprint.
 func (p *plan) expungeNode(n *node) {
-	left := n.in.Policy == api.PolicyGracefulRemove // the agent has already removed everything
+	wasRemoved := n.in.Policy == api.PolicyGracefulRemove // the agent has already removed everything
 	for at := range n.now.Placements {
 		switch pl := &n.now.Placements[at]; {
 		case pl.Gone():
 			continue
 		case pl.HasEnded():
-		case left && !blueprint.HasData(pl, p.versionOf(pl)):
+		case wasRemoved && !blueprint.HasData(pl, p.versionOf(pl)):
 			p.reportDone(n.subjectOf(pl), "%s on %s is removed: its node has left the fleet", pl.Name, n.title())
 			p.endPlacement(n, at, api.PlacementRemoved)
 		default:
@@ -157,7 +167,7 @@ func (p *plan) expungeNode(n *node) {
 		p.releaseIfFenced(n, at)
 	}
 	for i := range n.now.Disks {
-		if d := &n.now.Disks[i]; !d.Ready {
+		if !n.now.Disks[i].Ready {
 			n.editDisk(i).Ready = true
 		}
 	}
@@ -171,22 +181,26 @@ func (p *plan) expungeNode(n *node) {
 	}
 }
 
-// markLost records the unplanned loss of a placement.
+// markLost records the unplanned loss of a placement. how completes the report's sentence, as in "is
+// lost with its node".
 func (p *plan) markLost(n *node, at int, how string) {
 	pl := n.editPlacement(at)
 	p.reportDone(n.subjectOf(pl), "%s on %s is lost %s", pl.Name, n.title(), how)
 	p.endPlacement(n, at, api.PlacementLost)
 }
 
-// endPlacement removes a placement from its node's declaration.
+// endPlacement gives a placement its final state, removed or lost, and takes it out of its node's
+// declaration.
 func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	declared := pl.Declared()
-	pl.State, pl.Unverified, pl.AbandonedFor, pl.AbandonedPath = state, nil, 0, false
+	wasDeclared := pl.Declared()
+	pl.State, pl.Unverified = state, nil
+	pl.AbandonedFor, pl.AbandonedPath = 0, false
+	// Abandoned data stays listed only if it remains on a node of the fleet.
 	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.isGone()
 	switch {
-	case declared:
+	case wasDeclared:
 		pl.AsOf = n.bumpGeneration()
 		p.moduleState(pl.Module).markChanged(n.index)
 	case pl.DeclaredStopped():
@@ -194,7 +208,8 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	}
 	event := lifecycle.RemovePlacement
 	if pl.RunState == api.RunPaused && (n.isGone() || !n.isReachable()) {
-		event = lifecycle.DiscardPlacement // it stays stopped on a node that cannot confirm its removal
+		// The placement is known to be stopped, so do not wait for a node that cannot confirm its removal.
+		event = lifecycle.DiscardPlacement
 	}
 	p.advanceRunState(n, pl, event)
 	p.endTasks(n, pl)
@@ -229,17 +244,19 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 	return p.findDisk(n, m, module.TransientDisk, pl.Disk)
 }
 
-// switchTransient restarts a placement with another transient disk.
-func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) (w stopWait) {
+// switchTransient restarts a placement with another transient disk, or returns what the restart
+// waits for. reason is the explanation for the report.
+func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) stopWait {
 	if !n.now.Placements[at].IsSuspended() {
-		w = p.requestStop(stop{cause: cause, n: n, at: []int{at}})
-	}
-	if w.reason == "" {
-		pl := n.editPlacement(at)
-		if pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk); pl.DeclaredStopped() {
-			n.bumpGeneration()
+		if w := p.requestStop(stop{cause: cause, n: n, indexes: []int{at}}); w.reason != "" {
+			return w
 		}
-		p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)
 	}
-	return w
+	pl := n.editPlacement(at)
+	pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk)
+	if pl.DeclaredStopped() { // it is not restarted, but its declaration changes
+		n.bumpGeneration()
+	}
+	p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)
+	return stopWait{}
 }

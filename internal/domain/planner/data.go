@@ -13,17 +13,17 @@ import (
 // This file is the gate for giving up data. A placement that has data is removed only on evidence of
 // a copy, or after an operator has abandoned it (abandon.go). blueprint.DataGivenUp checks the result.
 
-// dataBlocker returns why removing the given placements of a module, all on node n, could give up
-// data that has no copy, or "". No override skips this check.
-func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
-	if reason := p.handOverBlocker(k, n, at...); reason != "" {
+// dataBlocker returns why removing a module's placements at the given indexes of node n could give
+// up data that has no copy, or "". No override skips this check.
+func (p *plan) dataBlocker(k *moduleState, n *node, indexes ...int) string {
+	if reason := p.handOverBlocker(k, n, indexes...); reason != "" {
 		return reason
 	}
-	asked := false
-	for _, i := range at {
-		switch pl := &n.now.Placements[i]; {
-		case p.needsEvacuation(pl): // the application knows better than a count of placements
-			asked = true
+	isEvacuated := false
+	for _, at := range indexes {
+		switch pl := &n.now.Placements[at]; {
+		case p.needsEvacuation(pl): // its evacuate command has succeeded, which is the evidence of a copy
+			isEvacuated = true
 		case !p.isProtected(k, pl):
 		case k.desired == nil:
 			return "its module is being removed"
@@ -32,12 +32,12 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 		case p.lacksEvidence(k, pl):
 			return p.needRelease(n, pl, noEvidence)
 		default:
-			if reason := p.copyBlocker(k, n, pl, at); reason != "" {
+			if reason := p.copyBlocker(k, n, pl, indexes); reason != "" {
 				return reason
 			}
 		}
 	}
-	if asked {
+	if isEvacuated { // the command's result must be recent
 		return p.confirmAnswers(n)
 	}
 	return ""
@@ -47,29 +47,40 @@ const noEvidence = "it holds data, and its module has no caught_up check or evac
 
 // isProtected reports whether pl has data that no operator has given up.
 func (p *plan) isProtected(k *moduleState, pl *api.BlueprintPlacement) bool {
+	if !blueprint.HasData(pl, p.versionOf(pl)) {
+		return false
+	}
+	// An operator who has accepted a desired version that keeps no data has given up all of it.
 	m := k.desired
-	return blueprint.HasData(pl, p.versionOf(pl)) && (m == nil || m.HoldsData() || pl.AbandonedFor != m.Version)
+	return m == nil || m.HoldsData() || pl.AbandonedFor != m.Version
 }
 
-// lacksEvidence reports whether nothing could show that another placement of a desired module has
-// the data of pl. A replacement would start empty.
+// lacksEvidence reports whether pl has protected data, and its module has neither an evacuate
+// command nor a caught_up check to show that another placement has a copy. A replacement would start
+// empty. The module must be desired.
 func (p *plan) lacksEvidence(k *moduleState, pl *api.BlueprintPlacement) bool {
 	return p.isProtected(k, pl) && !p.needsEvacuation(pl) && !k.desired.ChecksCatchUp()
 }
 
-// copyBlocker returns why no placement besides the given ones is known to have caught up with pl, or "".
+// copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a
+// copy of the data of pl. Otherwise it returns what the removal of pl waits for. leaving holds the
+// indexes of the placements on node n that would be removed together; they do not count as copies.
 func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
 	if isPinnedTo(k.desired, n) {
 		return p.needRelease(n, pl, "it holds data and is pinned to this node; pin "+k.name+" elsewhere")
 	}
-	isChecked := func(r ref) bool {
-		other, o := p.at(r)
-		return (other != n || !slices.Contains(leaving, r.at)) && p.isReliable(k, other, r.at) && p.versionOf(o).ChecksCatchUp()
+	hasCheckedCopy := func(r ref) bool {
+		otherNode, other := p.at(r)
+		if otherNode == n && slices.Contains(leaving, r.at) {
+			return false
+		}
+		return p.isReliable(k, otherNode, r.at) && p.versionOf(other).ChecksCatchUp()
 	}
-	switch others, reason := p.countOthers(k, n, forDeparture, leaving, 1); {
-	case others > 0 && reason == "" && !slices.ContainsFunc(k.all, isChecked):
+	othersUp, reason := p.countOthers(k, n, forDeparture, leaving, 1)
+	switch {
+	case othersUp > 0 && reason == "" && !slices.ContainsFunc(k.all, hasCheckedCopy):
 		return "it holds data and no other placement has a version with the caught_up check yet"
-	case others > 0:
+	case othersUp > 0:
 		return reason
 	case k.desired.Place.Replicas == 0:
 		return p.needRelease(n, pl, "it holds data and no other placement is up")
@@ -79,7 +90,8 @@ func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, 
 	return p.needRelease(n, pl, "it holds data and no other replica is up; set the module's moves to surge")
 }
 
-// needRelease reports, once in a plan, that pl waits for an operator to give up its data. It returns reason.
+// needRelease reports that pl waits for an operator to give up its data, unless this pass has
+// already reported that. It returns reason, for the caller to pass on.
 func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) string {
 	if p.unreleased == nil {
 		p.unreleased = map[string]bool{}
@@ -96,7 +108,8 @@ func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) s
 	return reason
 }
 
-// dropBlocker returns why pl may not get version m, which drops some of its data, or nil.
+// dropBlocker returns a rejection if updating pl to version m would drop data that no operator has
+// given up, and otherwise nil.
 func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejection {
 	if dropped := droppedData(pl, p.versionOf(pl), m); dropped != "" {
 		return versionDropsData.with(dropped, api.ReleaseCommand(pl.ID))
@@ -104,7 +117,8 @@ func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejecti
 	return nil
 }
 
-// droppedData names what pl would lose by changing from version old to m, unless an operator has accepted that.
+// droppedData names data that pl would lose by changing from version old to m. It returns "" if
+// there is none, or if an operator has accepted the loss.
 func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	if pl.Version == m.Version || pl.AbandonedFor == m.Version || !blueprint.HasData(pl, old) {
 		return ""
@@ -112,15 +126,16 @@ func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	return m.DroppedData(pl.Inputs, old, pl.Inputs)
 }
 
-// movedData returns the variables that would change the path of the data of pl, a placement of version
-// m, if it got inputs. It also names that data.
+// movedData returns the pinned variables whose new value in inputs would change the path of the data
+// of pl, a placement of version m. data names an example of what would move.
 func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]string) (variables []string, data string) {
 	for name, old := range pl.Inputs {
 		if value, isUsed := inputs[name]; isUsed && value != old && blueprint.HasData(pl, m) {
 			changed := maps.Clone(pl.Inputs)
 			changed[name] = value
 			if dropped := m.DroppedData(changed, m, pl.Inputs); dropped != "" {
-				variables, data = append(variables, name), max(data, dropped)
+				variables = append(variables, name)
+				data = max(data, dropped) // independent of the order of the map
 			}
 		}
 	}
@@ -128,28 +143,34 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 	return variables, data
 }
 
-// keepDataPath undoes the changes in inputs that would make placement r look for its data in another
-// place, unless an operator has accepted that.
+// keepDataPath resets the variables in inputs whose new values would make placement r look for its
+// data in another place, unless an operator has accepted that. It also withdraws such an acceptance
+// once the path no longer changes.
 func (p *plan) keepDataPath(r ref, inputs map[string]string) {
 	n, pl := p.at(r)
-	switch variables, data := movedData(pl, p.versionOf(pl), inputs); {
+	variables, data := movedData(pl, p.versionOf(pl), inputs)
+	switch {
 	case len(variables) > 0 && !pl.AbandonedPath:
 		for _, name := range variables {
 			inputs[name] = pl.Inputs[name]
 		}
-		p.needRelease(n, pl, fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
-			api.JoinList(variables), data))
+		reason := fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
+			api.JoinList(variables), data)
+		p.needRelease(n, pl, reason)
 	case len(variables) == 0 && pl.AbandonedPath && !n.keepsPlacements():
 		n.editPlacement(r.at).AbandonedPath = false
 		p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
 	}
 }
 
-// retainedBlocker returns which data of a removed module blocks the removal of a disk, or "". An empty
-// disk means the whole node. An approved erasure may follow the removal.
+// retainedBlocker returns why the data that a removed module has left on a disk of node n blocks the
+// removal of that disk, or "". If disk is "", it checks the whole node. The data has to block the
+// removal because the disk may be erased afterwards.
 func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.Retained && (disk == "" || pl.Disk == disk) && blueprint.HasData(pl, p.versionOf(pl)) {
+		pl := &n.now.Placements[at]
+		isSelected := disk == "" || pl.Disk == disk
+		if pl.Retained && isSelected && blueprint.HasData(pl, p.versionOf(pl)) {
 			p.needRelease(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
 			if first == "" {
 				first = "it has data that " + pl.Name + " left behind"
@@ -159,17 +180,23 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 	return first
 }
 
-// unpinnedData returns a placement that is no longer pinned and must not be replaced by an empty one, or nil.
+// unpinnedData returns a placement of a pinned module that is on a node which is no longer pinned,
+// and whose data has no provable copy. A placement on the newly pinned node would start empty. It
+// returns nil if there is none.
 func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
-	for i := 0; len(k.desired.Place.Pinned) > 0 && i < len(k.all); i++ {
-		if n, pl := p.at(k.all[i]); !pl.HasEnded() && p.lacksEvidence(k, pl) && !isPinnedTo(k.desired, n) {
+	if len(k.desired.Place.Pinned) == 0 {
+		return nil, nil
+	}
+	for _, r := range k.all {
+		if n, pl := p.at(r); !pl.HasEnded() && p.lacksEvidence(k, pl) && !isPinnedTo(k.desired, n) {
 			return n, pl
 		}
 	}
 	return nil, nil
 }
 
-// staleDataReason returns why a new placement of a module could pick up old data on node n, or nil.
+// staleDataReason returns a rejection if an earlier placement of the named module has left data on
+// the node, which a new placement could pick up. Otherwise it returns nil.
 func (n *node) staleDataReason(name string) rejection {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.LeftData() && pl.Module == name {
@@ -179,18 +206,22 @@ func (n *node) staleDataReason(name string) rejection {
 	return nil
 }
 
-// reuseData stops listing the data that a module left in the slot to which pl has returned. No other
-// placement has taken over meanwhile, so the data is not stale.
+// reuseData stops listing the abandoned data of an earlier placement as left behind, because the new
+// placement pl of the same module now uses it on the same node and disk. That data is not stale,
+// since no placement elsewhere has replaced the earlier one.
 func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
 	for at := range n.now.Placements {
-		if old := &n.now.Placements[at]; old.HasEnded() && old.Abandoned && old.Module == pl.Module && old.Disk == pl.Disk {
+		old := &n.now.Placements[at]
+		sameSlot := old.Module == pl.Module && old.Disk == pl.Disk
+		if sameSlot && old.HasEnded() && old.Abandoned {
 			n.editPlacement(at).Abandoned = false
 			p.reportDone(n.subjectOf(pl), "%s finds the data that it left on %s", pl.Name, n.title())
 		}
 	}
 }
 
-// dropLeftData stops listing data whose node or disk has left the fleet.
+// dropLeftData stops listing the data that ended placements have left behind, once its node or disk
+// has left the fleet.
 func (p *plan) dropLeftData(n *node) {
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
@@ -198,11 +229,14 @@ func (p *plan) dropLeftData(n *node) {
 			continue
 		}
 		d := n.disk(pl.Disk)
-		if !n.isGone() && (pl.Disk == "" || d != nil && d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned) {
+		diskInFleet := d != nil && d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned
+		if !n.isGone() && (pl.Disk == "" || diskInFleet) {
 			continue
 		}
 		pl = n.editPlacement(at)
-		if blueprint.HasData(pl, p.versionOf(pl)) { // its module may return without it, and must then forget it
+		// If the module is deployed again, this placement cannot return. Treat it as lost, so that the
+		// module's forget command runs for it.
+		if blueprint.HasData(pl, p.versionOf(pl)) {
 			pl.State = api.PlacementLost
 			p.endTasks(n, pl)
 		}

@@ -9,11 +9,11 @@ import (
 	"muster.internal/api/module"
 )
 
-// keepDependencies keeps a removed module desired, and so protected by its minimum, while
-// a desired module depends on it, even if only in a version that is being replaced or
-// that a rollback would restore.
+// keepDependencies keeps a removed module desired, and so protected by its minimum, while a desired
+// module depends on it. That includes a dependency of an older version that is still being replaced,
+// or that a rollback would restore.
 func (p *plan) keepDependencies() {
-	var live map[string][]int64
+	var live map[string][]int64 // computed on first use
 	for pending := sortedKeys(p.moduleStates); len(pending) > 0; pending = pending[1:] {
 		k, rollout := p.moduleStates[pending[0]], p.moduleRollouts[pending[0]]
 		for _, m := range p.versionsOf(k) {
@@ -34,13 +34,15 @@ func (p *plan) keepDependencies() {
 				default:
 					continue
 				}
-				p.moduleState(name).desired, pending = p.currentVersion(name), append(pending, name)
+				p.moduleState(name).desired = p.currentVersion(name)
+				pending = append(pending, name) // its own dependencies must stay too
 			}
 		}
 	}
 }
 
-// mayRestore reports whether a rollback of r, which may be nil, can bring a version back or is about to.
+// mayRestore reports whether a rollback of rollout r could still bring the given version back, or
+// has just begun to. r may be nil.
 func mayRestore(r *api.Rollout, version int64) bool {
 	if r == nil || r.From.Version != version {
 		return false
@@ -54,7 +56,10 @@ func (p *plan) versionsOf(k *moduleState) []*module.Module {
 		return nil
 	}
 	all := []*module.Module{k.desired}
-	for i := 0; p.in.Parent != nil && i < len(p.in.Parent.Modules); i++ {
+	if p.in.Parent == nil {
+		return all
+	}
+	for i := range p.in.Parent.Modules {
 		if m := &p.in.Parent.Modules[i]; m.Name == k.name {
 			all = append(all, m)
 		}
@@ -66,7 +71,10 @@ func (p *plan) versionsOf(k *moduleState) []*module.Module {
 // may be nil.
 func liveVersions(b *api.Blueprint) map[string][]int64 {
 	live := map[string][]int64{}
-	for i := 0; b != nil && i < len(b.Nodes); i++ {
+	if b == nil {
+		return live
+	}
+	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			if pl := &b.Nodes[i].Placements[at]; !pl.HasEnded() && !slices.Contains(live[pl.Module], pl.Version) {
 				live[pl.Module] = append(live[pl.Module], pl.Version)
@@ -76,25 +84,27 @@ func liveVersions(b *api.Blueprint) map[string][]int64 {
 	return live
 }
 
-// sortModules orders the modules so that dependencies come first, and reports cycles.
+// sortModules fills p.order with the modules, dependencies first. It refuses and leaves out a module
+// that closes a dependency cycle.
 func (p *plan) sortModules() {
 	const visiting, done = 1, 2
 	state := map[string]int{}
+	// visit returns false if the module is already being visited, which means that there is a cycle.
 	var visit func(k *moduleState) bool
 	visit = func(k *moduleState) bool {
 		if state[k.name] != 0 {
 			return state[k.name] == done
 		}
 		state[k.name] = visiting
-		round := false
+		inCycle := false
 		if k.desired != nil {
-			for _, before := range k.desired.After {
-				if o := p.moduleStates[before]; o != nil && !visit(o) {
-					round = true
+			for _, dependency := range k.desired.After {
+				if o := p.moduleStates[dependency]; o != nil && !visit(o) {
+					inCycle = true
 				}
 			}
 		}
-		if round {
+		if inCycle {
 			p.reportRefusal(subject{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.desired.After, ", "))
 		} else {
 			p.order = append(p.order, k)
@@ -102,20 +112,15 @@ func (p *plan) sortModules() {
 		state[k.name] = done
 		return true
 	}
-	names := make([]string, 0, len(p.moduleStates))
-	for name := range p.moduleStates {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range sortedKeys(p.moduleStates) {
 		visit(p.moduleStates[name])
 	}
 }
 
-// readiness is whether a module has been up, so that others may depend on it.
+// readiness records whether a module has been up. Modules that depend on it are placed only then.
 type readiness struct {
 	ready   bool
-	stopped *ref // a placement that stays stopped until an operator resumes its node, or nil
+	stopped *ref // if not ready: a placement that stays stopped until an operator resumes its node, or nil
 }
 
 // readinessOf returns a module's readiness, computing it on first use.
@@ -129,21 +134,22 @@ func (p *plan) readinessOf(k *moduleState) *readiness {
 		case pl.State == api.PlacementPlaced || n.up[r.at]: // a moving placement may never have been up
 			k.readiness.ready = true
 			return k.readiness
-		case k.readiness.stopped == nil && pl.IsSuspended() && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove):
+		case k.readiness.stopped != nil || n.in == nil:
+		case pl.IsSuspended() && n.in.isDrainedOrRemoved():
 			k.readiness.stopped = &r
 		}
 	}
 	return k.readiness
 }
 
-// blockedByDependency reports whether one of module m's dependencies has never been up,
-// and lists m as waiting in the plan report. If the dependency is not a desired module,
-// it lists m as refused instead.
-func (p *plan) blockedByDependency(m *module.Module, at subject, what string) bool {
+// blockedByDependency reports whether one of module m's dependencies has never been up, and then
+// adds a wait to the plan report. If the dependency is not a desired module, it adds a refusal
+// instead. what names the blocked placements in that line, as in "web on node1".
+func (p *plan) blockedByDependency(m *module.Module, about subject, what string) bool {
 	for _, name := range m.After {
 		k := p.moduleStates[name]
 		if k == nil || k.desired == nil && len(k.all) == 0 {
-			p.reportRefusal(at, "cannot place %s: it depends on %s, which is not a desired module", what, name)
+			p.reportRefusal(about, "cannot place %s: it depends on %s, which is not a desired module", what, name)
 			return true
 		}
 		switch r := p.readinessOf(k); {
@@ -151,10 +157,10 @@ func (p *plan) blockedByDependency(m *module.Module, at subject, what string) bo
 			continue
 		case r.stopped != nil:
 			n, pl := p.at(*r.stopped)
-			at.node = cmp.Or(at.node, n.now.ID)
-			p.reportWait(at, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
+			about.node = cmp.Or(about.node, n.now.ID)
+			p.reportWait(about, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
 		default:
-			p.reportWait(at, "%s is pending: it depends on %s, which is not up yet", what, name)
+			p.reportWait(about, "%s is pending: it depends on %s, which is not up yet", what, name)
 		}
 		return true
 	}

@@ -12,9 +12,9 @@ import (
 
 // This file shows operators the rollouts and the budget as the planner sees them.
 
-// DescribeRollout returns the progress of rollout r in the target blueprint, and what
-// the next plan says about it. If the blueprint no longer has r, there are no details.
-// r may also be the result of NextRollout.
+// DescribeRollout returns the progress of rollout r in the target blueprint, and what the next plan
+// reports about it. If the blueprint no longer has r, the result has no details. r may also be a
+// rollout without an ID, from NextRollout.
 func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
 	if r.ID == "" {
 		return describeCurrent(in, r)
@@ -27,15 +27,17 @@ func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
 	return api.RolloutDetail{Rollout: r}
 }
 
-// DescribeUnrecorded describes a removed module that has returned to its placements, which takes
-// no rollout, as a completed rollout without an ID. It reports whether name is one.
+// DescribeUnrecorded describes a module that was removed and then deployed again, and so has
+// returned to its old placements without a rollout. The result looks like a completed rollout
+// without an ID. found is false if the named module is not in that situation.
 func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	k := p.moduleStates[name]
 	if k == nil || k.desired == nil || p.moduleRollouts[name] != nil {
 		return d, false
 	}
-	if k.target = p.desiredRevision(k.desired); p.needsRollout(k) {
+	k.target = p.desiredRevision(k.desired)
+	if p.needsRollout(k) {
 		return d, false
 	}
 	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: k.target})
@@ -54,7 +56,8 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 	if k.desired == nil {
 		return r, false
 	}
-	if k.rollout, k.target = p.moduleRollouts[name], p.desiredRevision(k.desired); !p.needsRollout(k) {
+	k.rollout, k.target = p.moduleRollouts[name], p.desiredRevision(k.desired)
+	if !p.needsRollout(k) {
 		return r, false
 	}
 	p.startRollout(k)
@@ -62,6 +65,8 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 	return *k.rollout, true
 }
 
+// describeCurrent returns the details of rollout r. It runs the planner to learn the next steps and
+// waits.
 func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	d := api.RolloutDetail{Rollout: r}
 	if r.Kind == api.RolloutReboot {
@@ -69,30 +74,46 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		return d
 	}
 	_, report := Plan(in)
-	about := func(lines []api.PlanLine) []api.PlanLine {
+	forModule := func(lines []api.PlanLine) []api.PlanLine {
 		return slices.DeleteFunc(lines, func(l api.PlanLine) bool { return l.Module != r.Module })
 	}
-	d.Next, d.Waits, d.Refused = about(report.Done), about(report.Waits), about(report.Refused)
+	d.Next, d.Waits, d.Refused = forModule(report.Done), forModule(report.Waits), forModule(report.Refused)
 	p := loadPlan(&in, newInvalidDeclarations())
 	k := p.moduleState(r.Module)
 	k.target = r.To
-	for _, at := range k.all {
-		if n, pl := p.at(at); !pl.HasEnded() {
-			progress, reason := p.placementProgress(k, at)
-			d.Placements = append(d.Placements, api.RolloutPlacement{ID: pl.ID, Name: pl.Name, NodeID: n.now.ID, Node: n.title(), Version: pl.Version, Progress: progress, Reason: reason})
-			if seen := n.currentState(at.at); seen != nil && seen.Kept && k.isUpdated(pl) && progress != api.ProgressDeferred {
-				d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
-			}
+	for _, placement := range k.all {
+		n, pl := p.at(placement)
+		if pl.HasEnded() {
+			continue
+		}
+		progress, reason := p.placementProgress(k, placement)
+		d.Placements = append(d.Placements, api.RolloutPlacement{
+			ID:       pl.ID,
+			Name:     pl.Name,
+			NodeID:   n.now.ID,
+			Node:     n.title(),
+			Version:  pl.Version,
+			Progress: progress,
+			Reason:   reason,
+		})
+		if !k.isUpdated(pl) || progress == api.ProgressDeferred {
+			continue
+		}
+		// A resource that the agent leaves different from its declaration needs a person.
+		if seen := n.currentState(placement.at); seen != nil && seen.Kept {
+			d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
 		}
 	}
 	slices.SortFunc(d.Placements, func(a, b api.RolloutPlacement) int { return strings.Compare(a.Name, b.Name) })
 	return d
 }
 
-// placementProgress returns how far revision k.target has come on one placement.
+// placementProgress returns how far one placement is in the rollout of revision k.target. reason
+// says why it is not up or is deferred.
 func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementProgress, reason string) {
 	n, pl := p.at(r)
-	m, updated, up := p.versionOf(pl), k.isUpdated(pl), n.up[r.at]
+	m := p.versionOf(pl)
+	updated, up := k.isUpdated(pl), n.up[r.at]
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}
@@ -108,7 +129,8 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {
 			return api.ProgressUnhealthy, failure
-		} else if up {
+		}
+		if up {
 			return api.ProgressVerifying, ""
 		}
 	case up:
@@ -136,20 +158,22 @@ func DescribeBudget(in Input) api.BudgetStatus {
 		if n.rebooting {
 			reason = "rebooting"
 		}
-		s.Unavailable = append(s.Unavailable, api.UnavailableNode{ID: n.now.ID, Node: n.title(), Domain: n.in.Labels[in.Budget.Domain], Reason: reason})
+		s.Unavailable = append(s.Unavailable,
+			api.UnavailableNode{ID: n.now.ID, Node: n.title(), Domain: n.in.Labels[in.Budget.Domain], Reason: reason})
 	}
 	for _, name := range sortedKeys(p.moduleStates) {
 		if k := p.moduleStates[name]; k.desired != nil {
-			s.Modules = append(s.Modules, api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.pace().Minimum})
+			s.Modules = append(s.Modules,
+				api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.pace().Minimum})
 		}
 	}
 	return s
 }
 
-// DescribeOwnConflicts returns a refusal for each node whose declaration omits one of its
-// own resources because a placement conflicts with it. A conflict is normally prevented,
-// but can arise from a declaration made during a plan, or from a restored blueprint.
-// Finding it renders the node's placements, which is too slow for every plan.
+// DescribeOwnConflicts returns a refusal for each node whose declaration omits one of the node's own
+// resources because a placement conflicts with it. Conflicts are normally prevented, but can arise
+// if an operator declares resources while a plan is running, or restores a blueprint. Finding them
+// means rendering each node's placements, which is too slow to do in every plan.
 func DescribeOwnConflicts(in Input) (all []api.PlanLine) {
 	if in.Parent == nil {
 		return nil
@@ -157,13 +181,14 @@ func DescribeOwnConflicts(in Input) (all []api.PlanLine) {
 	r := blueprint.NewRenderer(in.Parent)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		share := r.Node(n.ID)
-		if share == nil || n.State == api.NodeDecommissioned {
+		planned := r.Node(n.ID)
+		if planned == nil || n.State == api.NodeDecommissioned {
 			continue
 		}
-		if c := r.OwnConflict(n.ID, n.Own, share.Placements); c != nil {
-			all = append(all, api.PlanLine{Node: n.ID, Text: fmt.Sprintf("node %s does not get its own %s or what depends on it: %v; declare the node without it, or change the module",
-				api.NodeTitle(n.ID, n.Hostname, n.Serial), c.Own, c)})
+		if c := r.OwnConflict(n.ID, n.Own, planned.Placements); c != nil {
+			text := fmt.Sprintf("node %s does not get its own %s or what depends on it: %v; "+
+				"declare the node without it, or change the module", api.NodeTitle(n.ID, n.Hostname, n.Serial), c.Own, c)
+			all = append(all, api.PlanLine{Node: n.ID, Text: text})
 		}
 	}
 	return all

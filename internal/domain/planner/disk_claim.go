@@ -10,22 +10,23 @@ type diskUseKey struct {
 	role module.DiskRole
 }
 
-// diskUse is m.DiskUse, which is too slow to repeat for every disk of the fleet.
+// diskUse returns m.DiskUse(role). It caches the result, because computing it for every disk of the
+// fleet would be too slow.
 func (p *plan) diskUse(m *module.Module, role module.DiskRole) module.DiskUse {
-	key := diskUseKey{m, role}
-	use, known := p.diskUses[key]
+	cacheKey := diskUseKey{m, role}
+	use, known := p.diskUses[cacheKey]
 	if !known {
 		if p.diskUses == nil {
 			p.diskUses = map[diskUseKey]module.DiskUse{}
 		}
 		use = m.DiskUse(role)
-		p.diskUses[key] = use
+		p.diskUses[cacheKey] = use
 	}
 	return use
 }
 
-// diskHolder returns what keeps a placement of m from using disk d like this, or nil. It ignores the
-// placement with the ID except.
+// diskHolder returns what already uses disk d in a way that excludes the given use by a placement of
+// m, or nil. It ignores the placement with the ID except.
 func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, except string) rejection {
 	if own := n.in.ownDisk(d.ID); own != nil {
 		return takenByOwn.with(own.Ref)
@@ -46,14 +47,18 @@ func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse
 		case !use.Excludes(other):
 		case !pl.Gone():
 			return takenByModule.with(pl.Module)
-		case leftData && (use.Whole || other.Whole): // otherwise its file system can be mounted in another place
+		// Data that another module has left behind matters only if one of the two takes the whole disk.
+		// Otherwise the disk's file system can simply be mounted in another place.
+		case leftData && (use.Whole || other.Whole):
 			return takenByLeftData.with(pl.Module)
 		}
 	}
 	return nil
 }
 
-// diskUpdateBlocker returns why pl cannot use its disks as version m would, or nil.
+// diskUpdateBlocker returns why pl cannot be updated to version m, if m would use one of the
+// placement's disks in a way that conflicts with another user of that disk. Otherwise it returns
+// nil.
 func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) rejection {
 	for role, id := range []string{module.DurableDisk: pl.Disk, module.TransientDisk: pl.Transient} {
 		d, use := n.disk(id), p.diskUse(m, module.DiskRole(role))
@@ -67,8 +72,9 @@ func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.
 	return nil
 }
 
-// noDiskReason returns the reason why a node has no disk for m, and adds that it has one that is failing
-// or taken. It names no disk, because equal reasons are counted together.
+// noDiskReason extends reason, which says that the node has no disk for m, if the node has a disk
+// that is only failing or taken. It names no disk, so that nodes with equal reasons can be counted
+// together.
 func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, reason rejection) rejection {
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]

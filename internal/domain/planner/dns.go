@@ -10,28 +10,29 @@ import (
 )
 
 // This file keeps the fleet's DNS records in step with the health of the placements.
-// dns_withdraw.go takes a placement out of them before a planned stop.
+// dns_withdraw.go takes a placement out of DNS before a planned stop.
 
 const (
-	// reconnectGrace is how long agents get to reconnect after the control plane was cut off from
-	// all of them, before their absence counts.
+	// reconnectGrace is how long agents get to reconnect after the control plane was cut off from all of
+	// them. Only after that is a disconnected node taken to be down.
 	reconnectGrace = time.Minute
-	// Every change of the answers ends a poll of every server, so a large fleet collects changes for
-	// changeCostPerServer times their number.
+	// Every change of the records is sent to every DNS server. A large fleet therefore batches changes
+	// for changeCostPerServer times the number of servers.
 	changeCostPerServer = time.Millisecond
 	minChangeInterval   = time.Second // a shorter interval is not worth a wait
 	maxChangeInterval   = 30 * time.Second
 )
 
-// A zone is the working state of the DNS records during one plan.
+// A zone is the working state of the DNS records during one pass.
 type zone struct {
-	was, now api.DNSZone // the records of now are in records until the plan ends
-	records  map[string]*record
+	was      api.DNSZone        // the zone of the parent blueprint
+	now      api.DNSZone        // the new zone; finishZone fills in its Records
+	records  map[string]*record // by placement ID
 	byModule map[string][]*record
-	servers  []ref // declared placements of the modules that serve the zone
+	servers  []ref // running placements of the modules that serve the zone
 	ttl      time.Duration
-	maxWait  time.Duration // how long those servers can delay a stop
-	desired  bool          // one of those modules is desired
+	maxWait  time.Duration // the longest that a withdrawal from DNS can delay a stop
+	desired  bool          // a module that serves the zone is desired
 }
 
 // isServed reports whether a desired module serves the zone on some node. z may be nil.
@@ -42,9 +43,9 @@ type record struct {
 	api.DNSRecord
 	ref
 	condition condition
-	needed    bool   // a step of this plan is waiting for its withdrawal
-	reason    string // why this plan unpublished it
-	failed    bool   // that was a failure of the placement or its connection
+	needed    bool   // a step of this pass is waiting for the record's withdrawal
+	reason    string // why this pass unpublished the record
+	failed    bool   // it was unpublished because the placement failed or its node disconnected
 }
 
 // A condition is what a placement's health means for its record.
@@ -52,13 +53,13 @@ type condition int
 
 const (
 	conditionHealthy   condition = iota
-	conditionUnchanged           // healthy when last probed; an apply that changes it causes this briefly
+	conditionUnchanged           // healthy when last probed, but its node is held or is applying a change to it
 	conditionRestarting
 	conditionDisconnected
 	conditionDown
 )
 
-// isLive reports whether clients are sent to the placement, and it serves them.
+// isLive reports whether the record is published, and its placement is believed to be serving.
 func (r *record) isLive() bool { return r.Published && r.condition <= conditionUnchanged }
 
 // loadZone loads the parent blueprint's records and updates them. It does nothing in a fleet
@@ -75,11 +76,15 @@ func (p *plan) loadZone() {
 	if p.in.Parent != nil && p.in.Parent.DNS != nil {
 		z.was = *p.in.Parent.DNS
 	}
-	p.zone, z.now, z.records = z, z.was, make(map[string]*record, len(z.was.Records))
+	p.zone = z
+	z.now = z.was
+	z.records = make(map[string]*record, len(z.was.Records))
 	for _, r := range z.was.Records {
 		z.records[r.Placement] = &record{DNSRecord: r}
 	}
 	p.findServers()
+
+	// If no node at all is connected, the control plane itself is probably cut off.
 	z.now.Isolated = true
 	for i := range p.nodes {
 		if n := &p.nodes[i]; n.isAlive() && !n.isGone() {
@@ -95,13 +100,14 @@ func (p *plan) loadZone() {
 
 // findServers finds the placements that serve the zone, and how long they can delay a stop.
 func (p *plan) findServers() {
-	z, names := p.zone, map[string]bool{}
+	z := p.zone
 	if z == nil {
 		return
 	}
-	for k, m := range p.defs {
-		if m.DNS != nil && p.moduleStates[k.name] != nil {
-			names[k.name] = true
+	names := map[string]bool{} // of the modules that serve DNS in some version
+	for v, m := range p.defs {
+		if m.DNS != nil && p.moduleStates[v.name] != nil {
+			names[v.name] = true
 		}
 	}
 	var ttl time.Duration
@@ -112,11 +118,14 @@ func (p *plan) findServers() {
 		for _, r := range k.all {
 			_, pl := p.at(r)
 			if m := p.defs[key{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {
-				z.servers, ttl = append(z.servers, r), max(ttl, m.DNS.TTLTime())
+				z.servers = append(z.servers, r)
+				ttl = max(ttl, m.DNS.TTLTime())
 			}
 		}
 	}
-	if z.ttl = max(z.ttl, ttl); len(z.servers) > 0 {
+	z.ttl = max(z.ttl, ttl)
+	if len(z.servers) > 0 {
+		// confirmDeadline allows for two change intervals, and the withdrawal may first wait for one.
 		z.maxWait = confirmTimeout + 3*z.changeInterval() + ttl
 	}
 }
@@ -128,9 +137,10 @@ func (p *plan) refreshRecords() {
 	z.byModule = map[string][]*record{}
 	for _, name := range sortedKeys(p.moduleStates) {
 		var all []*record
-		for _, at := range p.moduleStates[name].all {
-			if r := p.refreshRecord(at); r != nil {
-				all, current[r.Placement] = append(all, r), r
+		for _, placement := range p.moduleStates[name].all {
+			if r := p.refreshRecord(placement); r != nil {
+				all = append(all, r)
+				current[r.Placement] = r
 			}
 		}
 		z.byModule[name] = all
@@ -139,33 +149,38 @@ func (p *plan) refreshRecords() {
 	z.records = current
 }
 
-// refreshRecord returns the record of a placement, or nil if it has none. A module without a port
-// that runs on every node has none: it would only name the nodes, and make the zone grow with them.
-func (p *plan) refreshRecord(at ref) *record {
-	n, pl := p.at(at)
+// refreshRecord updates and returns the record of a placement, or returns nil if the placement has none.
+func (p *plan) refreshRecord(placement ref) *record {
+	n, pl := p.at(placement)
 	m := p.versionOf(pl)
 	address := n.now.Address
 	if address == "" && n.in != nil {
 		address = n.in.Loopback
 	}
-	if m == nil || !pl.Declared() || address == "" || m.Place.EachNode && m.ServicePort(pl.Port) == 0 {
+	if m == nil || !pl.Declared() || address == "" {
 		return nil
+	}
+	port := m.ServicePort(pl.Port)
+	if m.Place.EachNode && port == 0 {
+		return nil // such records would only name the nodes, and make the zone grow with the fleet
 	}
 	r := p.zone.records[pl.ID]
 	if r == nil {
 		r = &record{DNSRecord: api.DNSRecord{Placement: pl.ID, Module: pl.Module, Since: pl.Since}}
 	}
-	r.ref, r.Name, r.Address, r.Port = at, pl.Name, address, m.ServicePort(pl.Port)
-	if v := pl.Unverified; r.Since != pl.Since && v != nil && v.Restarted { // a hand-over changes Since without a restart
+	r.ref = placement
+	r.Name, r.Address, r.Port = pl.Name, address, port
+	// A new Since alone does not mean a restart, because the end of a live move also changes it.
+	if r.Since != pl.Since && isUnverifiedRestart(pl) {
 		r.Restarting, r.Withdrawal = true, nil
 	}
 	r.Since = pl.Since
 	switch {
 	case r.Port == 0:
 		r.condition, r.Restarting = conditionDown, false
-	case n.now.State == api.NodeQuiesced: // it may be switched off at any time
+	case n.now.State == api.NodeQuiesced: // a drained node may be switched off at any time
 		r.condition = conditionDown
-	case n.up[at.at]:
+	case n.up[placement.at]:
 		r.condition, r.Restarting = conditionHealthy, false
 	case !n.isAlive():
 		r.condition = conditionDisconnected
@@ -173,7 +188,7 @@ func (p *plan) refreshRecord(at ref) *record {
 		r.condition = conditionUnchanged
 	case r.Restarting && pl.Unverified != nil && !p.hasMissed(pl.Unverified.StartedAt, startupGrace):
 		r.condition = conditionRestarting
-	case n.isServing(at.at) && !r.Restarting:
+	case n.isServing(placement.at) && !r.Restarting:
 		r.condition = conditionUnchanged
 	default:
 		r.condition = conditionDown
@@ -181,50 +196,60 @@ func (p *plan) refreshRecord(at ref) *record {
 	return r
 }
 
-// publish decides which of a module's records are published.
+// publish decides which of a module's records are published. It publishes healthy placements and
+// removes failed ones. It removes a restarting or disconnected placement only if another one is
+// serving.
 func (p *plan) publish(all []*record) {
-	failed := false
-	// A flapping placement that is published for lack of a steady one would return with its next recovery.
-	noneSteady := !slices.ContainsFunc(all, func(r *record) bool {
+	hasStable := slices.ContainsFunc(all, func(r *record) bool {
 		_, pl := p.at(r.ref)
 		return (r.isLive() || r.condition == conditionHealthy) && !p.isDamped(pl)
 	})
+	anyFailed := false
 	for _, r := range all {
 		switch n, pl := p.at(r.ref); {
 		case r.condition == conditionDown:
-			if r.Withdrawal = nil; r.Published && !(noneSteady && r.Port != 0 && n.now.State != api.NodeQuiesced && p.isDamped(pl)) {
-				failed = true
+			r.Withdrawal = nil
+			// If the module has no stable placement, keep a flapping one published. Its next recovery would
+			// publish it again anyway, and each change is sent to every DNS server.
+			mayKeep := !hasStable && r.Port != 0 && n.now.State != api.NodeQuiesced
+			if r.Published && !(mayKeep && p.isDamped(pl)) {
+				anyFailed = true
 				p.unpublish(r)
 			}
 		case r.condition != conditionHealthy || r.Withdrawal != nil:
 		case !r.Published:
 			r.Published = !p.isFlapping(r)
-		case n.in.Seen.findPlacement(pl.ID, r.at).Failing: // so that the verdict takes seconds
+		case n.in.Seen.findPlacement(pl.ID, r.at).Failing:
+			// Its last probe failed. Ask for more at once, so that it is found unhealthy within seconds.
 			p.requestProbe(n)
 		}
 	}
+
 	if !slices.ContainsFunc(all, (*record).isLive) {
-		// Any healthy placement is better than none, and so is a published one whose state is unknown.
+		// Clients would have nowhere to go. Publish every healthy placement, even a flapping one, and keep
+		// those whose state is unknown. If a placement has just failed, also cancel the withdrawals.
 		for _, r := range all {
-			if r.condition == conditionHealthy && (r.Withdrawal == nil || failed) {
+			if r.condition == conditionHealthy && (r.Withdrawal == nil || anyFailed) {
 				r.Published, r.Withdrawal = true, nil
 			}
 		}
 		return
 	}
-	disconnected := func(r *record) bool { return r.Published && r.condition == conditionDisconnected }
-	dropDisconnected := slices.ContainsFunc(all, disconnected) && p.reachesAnother(all)
+
+	isDisconnected := func(r *record) bool { return r.Published && r.condition == conditionDisconnected }
+	dropDisconnected := slices.ContainsFunc(all, isDisconnected) && p.reachesAnother(all)
 	for _, r := range all {
 		if r.Published && r.condition == conditionRestarting {
 			r.Published, r.reason = false, "it is restarting"
-		} else if dropDisconnected && disconnected(r) {
+		} else if dropDisconnected && isDisconnected(r) {
 			p.unpublish(r)
 		}
 	}
 }
 
-// reachesAnother reports whether the node of a live record has just answered, and asks some
-// otherwise. Without that, a disconnected node may only mean that the control plane is cut off.
+// reachesAnother reports whether the node of one of the live records has just answered a probe. If
+// not, it probes some of those nodes. Without such an answer, a disconnected node may only mean that
+// the control plane is cut off.
 func (p *plan) reachesAnother(all []*record) bool {
 	if !p.hasPassed(p.zone.now.ReconnectedAt.Add(reconnectGrace)) {
 		return false
@@ -242,7 +267,7 @@ func (p *plan) reachesAnother(all []*record) bool {
 	return false
 }
 
-// unpublish takes a placement out of DNS that has failed or cannot be reached.
+// unpublish takes a placement that is down or disconnected out of DNS, and records the reason.
 func (p *plan) unpublish(r *record) {
 	n, pl := p.at(r.ref)
 	r.Published = false
@@ -262,7 +287,8 @@ func (p *plan) isFlapping(r *record) bool {
 	return !r.Published && p.isDamped(pl)
 }
 
-// changeInterval returns the least time between two changes of the answers.
+// changeInterval returns the minimum time between two changes of the published records, or 0 if
+// there is none.
 func (z *zone) changeInterval() time.Duration {
 	if interval := time.Duration(len(z.servers)) * changeCostPerServer; interval >= minChangeInterval {
 		return min(interval, maxChangeInterval)
@@ -288,12 +314,16 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		}
 	}
 	slices.SortFunc(z.now.Records, func(a, b api.DNSRecord) int {
-		return cmp.Or(strings.Compare(a.Module, b.Module), strings.Compare(a.Name, b.Name), strings.Compare(a.Placement, b.Placement)) // both ends of a migration have one name
+		return cmp.Or(
+			strings.Compare(a.Module, b.Module),
+			strings.Compare(a.Name, b.Name),
+			strings.Compare(a.Placement, b.Placement), // both ends of a migration have the same name
+		)
 	})
-	switch interval := z.changeInterval(); {
+	switch {
 	case slices.EqualFunc(z.was.Records, z.now.Records, sameAnswers):
-	case interval > 0 && !p.in.assumeVerified && !z.was.ChangedAt.After(p.in.CreatedAt) && !p.hasPassed(z.was.ChangedAt.Add(interval)):
-		p.reportWait(subject{}, "changes to DNS are collected: with %s, the records change at most every %v", api.Count(len(z.servers), "server"), interval)
+	case p.mustBatchZoneChanges():
+		p.reportWait(subject{}, "changes to DNS are collected: with %s, the records change at most every %v", api.Count(len(z.servers), "server"), z.changeInterval())
 		z.now.Records = z.was.Records
 	default:
 		z.now.ChangedAt = p.in.CreatedAt
@@ -308,8 +338,21 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 	return &z.now, changed
 }
 
+// mustBatchZoneChanges reports whether the published records last changed too recently to change
+// again. It ignores a last change that is dated in the future.
+func (p *plan) mustBatchZoneChanges() bool {
+	interval, changedAt := p.zone.changeInterval(), p.zone.was.ChangedAt
+	if interval == 0 || p.in.assumeVerified || changedAt.After(p.in.CreatedAt) {
+		return false
+	}
+	return !p.hasPassed(changedAt.Add(interval))
+}
+
+// sameAnswers reports whether DNS servers would give the same answers for records a and b.
 func sameAnswers(a, b api.DNSRecord) bool {
-	return a.Module == b.Module && a.Name == b.Name && a.Address == b.Address && a.Published == b.Published && (!a.Published || a.Port == b.Port)
+	sameNames := a.Module == b.Module && a.Name == b.Name && a.Address == b.Address
+	samePort := !a.Published || a.Port == b.Port // only a published placement has an SRV record
+	return sameNames && samePort && a.Published == b.Published
 }
 
 // reportRecords reports how the records differ from those of the parent blueprint.
@@ -320,23 +363,25 @@ func (p *plan) reportRecords(changed bool) {
 		before[z.was.Records[i].Placement] = &z.was.Records[i]
 	}
 	for i := range z.now.Records {
-		is := &z.now.Records[i]
-		was, r := cmp.Or(before[is.Placement], &api.DNSRecord{}), z.records[is.Placement]
+		next := &z.now.Records[i]
+		r := z.records[next.Placement]
 		if r == nil {
 			continue
 		}
+		previous := cmp.Or(before[next.Placement], &api.DNSRecord{})
 		switch n, pl := p.at(r.ref); {
-		case is.Published && !was.Published:
+		case next.Published && !previous.Published:
 			p.reportDone(n.subjectOf(pl), "%s on %s is published in DNS", pl.Name, n.title())
-		case is.Withdrawal != nil && was.Published:
-			p.reportDone(n.subjectOf(pl), "%s on %s is withdrawn from DNS for a %s", pl.Name, n.title(), is.Withdrawal.Cause)
-		case !is.Published && was.Published:
+		case next.Withdrawal != nil && previous.Published:
+			p.reportDone(n.subjectOf(pl), "%s on %s is withdrawn from DNS for a %s", pl.Name, n.title(), next.Withdrawal.Cause)
+		case !next.Published && previous.Published:
 			p.reportDone(n.subjectOf(pl), "%s on %s leaves DNS%s", pl.Name, n.title(), reasonSuffix(r.reason))
-		case is.Withdrawal != nil && was.Withdrawal != nil && !is.Withdrawal.ConfirmedAt.Equal(was.Withdrawal.ConfirmedAt):
+		case next.Withdrawal != nil && previous.Withdrawal != nil &&
+			!next.Withdrawal.ConfirmedAt.Equal(previous.Withdrawal.ConfirmedAt):
 			p.reportDone(n.subjectOf(pl), "%s on %s is out of DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
 		case r.condition == conditionHealthy && p.isFlapping(r):
 			p.reportWait(n.subjectOf(pl), "%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
-		case is.Published && r.condition == conditionDisconnected:
+		case next.Published && r.condition == conditionDisconnected:
 			p.reportNote(n.subjectOf(pl), "%s on %s stays in DNS until another placement of %s is confirmed healthy", pl.Name, n.title(), pl.Module)
 		}
 	}
@@ -347,7 +392,10 @@ func (p *plan) reportRecords(changed bool) {
 
 // addDNSStatus adds to each placement's status whether it is published in z, which may be nil.
 func addDNSStatus(placements map[string]api.PlacementStatus, z *api.DNSZone) {
-	for i := 0; z != nil && i < len(z.Records); i++ {
+	if z == nil {
+		return
+	}
+	for i := range z.Records {
 		if s, found := placements[z.Records[i].Placement]; found {
 			s.DNS = z.Records[i].Status()
 			placements[z.Records[i].Placement] = s

@@ -9,18 +9,21 @@ import (
 	"muster.internal/api"
 )
 
-// requestStop takes placements out of DNS last, once nothing else is in the way. The first request
-// withdraws the placement, which then uses the disruption budget as if it had stopped. The step asks
-// again in each plan until the TTL has passed. A withdrawal that no step asks for any more ends by
-// itself, so canceling a stop needs no code of its own.
+// Before a planned stop, a placement is withdrawn from DNS. requestStop does that last, once nothing
+// else blocks the stop. From then on the placement uses the disruption budget as if it had stopped.
+// The step that wants the stop repeats its request in each plan, until the DNS servers have dropped
+// the record and its TTL has passed. A withdrawal that no step requests any more expires, so
+// canceling a stop needs no code of its own.
 
 const (
 	// confirmTimeout is how long a DNS server that fails or hangs can delay a withdrawal.
 	confirmTimeout = 30 * time.Second
-	// confirmInterval is how often the planner looks for the servers' acknowledgements, which do not wake it.
+	// confirmInterval is how often the planner checks for the DNS servers' acknowledgements, because
+	// they do not trigger a plan.
 	confirmInterval = time.Second
-	// idleTimeout is how long a withdrawal outlasts its stop. The budget blocks a stop for a moment
-	// whenever its evidence is renewed, and that must not start the TTL again.
+	// idleTimeout is how long a withdrawal lasts after the last request for its stop. The budget blocks
+	// a stop for a moment whenever it needs fresh probes, and that must not restart the wait for the
+	// TTL.
 	idleTimeout = 2 * MaxEvidenceAge
 )
 
@@ -35,37 +38,47 @@ func (p *plan) recordOf(pl *api.BlueprintPlacement) *record {
 // isLeavingDNS reports whether a placement has been withdrawn for a stop that has not happened yet.
 func (p *plan) isLeavingDNS(pl *api.BlueprintPlacement) bool {
 	r := p.recordOf(pl)
-	return r != nil && r.Withdrawal != nil && r.Since == pl.Since && pl.Declared()
+	if r == nil || r.Withdrawal == nil {
+		return false
+	}
+	return r.Since == pl.Since && pl.Declared() // a restart changes Since
 }
 
-// isWithdrawn is like isLeavingDNS for one cause.
+// isWithdrawn reports whether a placement has been withdrawn from DNS for the given kind of stop,
+// which has not happened yet.
 func (p *plan) isWithdrawn(pl *api.BlueprintPlacement, cause api.WithdrawalCause) bool {
 	return p.isLeavingDNS(pl) && p.recordOf(pl).Withdrawal.Cause == cause
 }
 
-// isKeptOutOfDNS reports whether a placement gets no clients even if it is healthy.
+// isKeptOutOfDNS reports whether a placement is unpublished even if it is healthy, because it is
+// withdrawn or flapping.
 func (p *plan) isKeptOutOfDNS(pl *api.BlueprintPlacement) bool {
 	r := p.recordOf(pl)
 	return r != nil && (r.Withdrawal != nil || p.isFlapping(r))
 }
 
-// isDrainingDNS reports whether a node's drain or removal has begun with a withdrawal.
+// isDrainingDNS reports whether one of the node's placements has been withdrawn from DNS for the
+// node's drain or removal.
 func (p *plan) isDrainingDNS(n *node) bool {
-	return p.zone != nil && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return p.isWithdrawn(&pl, api.WithdrawForDrain) })
+	return p.zone != nil && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		return p.isWithdrawn(pl, api.WithdrawForDrain)
+	})
 }
 
-// dnsBlocker withdraws the given placements of node n from DNS. It returns why they may not be
-// stopped yet, or "".
-func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first string) {
+// dnsBlocker withdraws the placements at the given indexes of node n from DNS. It returns the first
+// reason why one of them may not be stopped yet, or "".
+func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, indexes ...int) (first string) {
 	if !p.waitsForDNS(n) {
 		return ""
 	}
-	for _, i := range at {
-		if r := p.recordOf(&n.now.Placements[i]); r != nil {
+	for _, at := range indexes {
+		if r := p.recordOf(&n.now.Placements[at]); r != nil {
 			first = cmp.Or(first, p.withdraw(r, cause))
 		}
 	}
-	if first != "" && cause == api.WithdrawForDrain && n.in != nil && !n.in.Disconnected { // as in fleetBudgetBlocker
+	// The node's drain has begun, so it uses the fleet's budget. A disconnected node never does.
+	drainHasBegun := first != "" && cause == api.WithdrawForDrain
+	if drainHasBegun && n.in != nil && !n.in.Disconnected {
 		p.markUnavailable(n)
 	}
 	return first
@@ -73,23 +86,37 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first 
 
 // waitsForDNS reports whether the placements of node n leave DNS before they stop.
 func (p *plan) waitsForDNS(n *node) bool {
-	return p.zone.isServed() && !n.isForced() && !p.in.assumeVerified && (n.isFrozen() || !n.in.Held)
+	if !p.zone.isServed() || n.isForced() || p.in.assumeVerified {
+		return false
+	}
+	// A held node receives no declaration, so a stop in the blueprint does not reach it yet.
+	return n.isFrozen() || !n.in.Held
 }
 
+// withdraw begins or continues the withdrawal of record r from DNS. It returns what the placement's
+// stop still waits for, or "" if it may stop now.
 func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 	n, k := &p.nodes[r.node], p.moduleStates[r.Module]
-	if k.desired != nil && k.isForced() || !r.Published && r.Withdrawal == nil {
+	if k.desired != nil && k.isForced() {
 		return ""
 	}
 	if r.Withdrawal == nil {
-		if others := p.zone.byModule[r.Module]; k.desired != nil && !slices.ContainsFunc(others, func(o *record) bool { return o != r && p.staysLive(o) }) {
-			if i := slices.IndexFunc(others, func(o *record) bool { return o != r && p.isReturning(o) }); i >= 0 && r.isLive() {
-				return fmt.Sprintf("%s is the last placement of %s in DNS until %s has restarted", r.Name, r.Module, others[i].Name)
+		if !r.Published {
+			return ""
+		}
+		records := p.zone.byModule[r.Module]
+		otherStaysLive := func(other *record) bool { return other != r && p.staysLive(other) }
+		if k.desired != nil && !slices.ContainsFunc(records, otherStaysLive) {
+			otherReturns := func(other *record) bool { return other != r && p.isReturning(other) }
+			if i := slices.IndexFunc(records, otherReturns); i >= 0 && r.isLive() {
+				return fmt.Sprintf("%s is the last placement of %s in DNS until %s has restarted", r.Name, r.Module, records[i].Name)
 			}
 			if cause == api.WithdrawForRestart {
 				return "" // clients have nowhere else to go, so a withdrawal would only lengthen the outage
 			}
 		}
+
+		// From now on, the placement uses the disruption budget.
 		if e := k.evidence; e != nil {
 			p.discount(e, k, n, r.at)
 			e.disrupted[r.node] = true
@@ -97,8 +124,11 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		if cause == api.WithdrawForRemoval {
 			k.countRemoval(n)
 		}
-		r.Published, r.Withdrawal = false, &api.Withdrawal{Cause: cause, At: p.in.CreatedAt}
+		r.Published = false
+		r.Withdrawal = &api.Withdrawal{Cause: cause, At: p.in.CreatedAt}
 	}
+
+	// The first step of this pass that asks takes over a withdrawal that is idle or began for another cause.
 	if w := *r.Withdrawal; !r.needed && (w.Cause != cause || !w.IdleAt.IsZero()) {
 		if w.Cause != cause && cause == api.WithdrawForRemoval {
 			k.countRemoval(n)
@@ -107,9 +137,11 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		r.Withdrawal = &w
 	}
 	r.needed = true
+
 	switch w := r.Withdrawal; {
 	case w.ConfirmedAt.IsZero():
-		if p.retryAt(p.confirmDeadline(w)); !p.zone.now.Isolated {
+		p.retryAt(p.confirmDeadline(w))
+		if !p.zone.now.Isolated {
 			p.retryAt(p.in.CreatedAt.Add(confirmInterval))
 		}
 		return fmt.Sprintf("waiting for %s to drop %s from DNS", p.describeUnconfirmed(w), r.Name)
@@ -119,16 +151,26 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 	return ""
 }
 
-// staysLive reports whether a record is live, and this plan has not stopped its placement.
+// staysLive reports whether a record is live, and this pass has neither stopped nor restarted its
+// placement.
 func (p *plan) staysLive(r *record) bool {
 	_, pl := p.at(r.ref)
-	return r.isLive() && pl.Declared() && (r.Since == pl.Since || pl.Unverified == nil)
+	return r.isLive() && pl.Declared() && !r.hasJustRestarted(pl)
+}
+
+// hasJustRestarted reports whether pl, the record's placement, has been restarted since
+// refreshRecord last ran.
+func (r *record) hasJustRestarted(pl *api.BlueprintPlacement) bool {
+	return r.Since != pl.Since && pl.Unverified != nil
 }
 
 // isReturning reports whether a placement is out of DNS only for a restart.
 func (p *plan) isReturning(r *record) bool {
 	n, pl := p.at(r.ref)
-	return pl.Declared() && n.isReachable() && (r.condition == conditionRestarting || r.Since != pl.Since && pl.Unverified != nil || p.isWithdrawn(pl, api.WithdrawForRestart))
+	if !pl.Declared() || !n.isReachable() {
+		return false
+	}
+	return r.condition == conditionRestarting || r.hasJustRestarted(pl) || p.isWithdrawn(pl, api.WithdrawForRestart)
 }
 
 // maxDNSWait returns how long a withdrawal can delay a stop.
@@ -139,7 +181,8 @@ func (p *plan) maxDNSWait() time.Duration {
 	return p.zone.maxWait
 }
 
-// confirmDeadline returns when a withdrawal stops waiting for the servers.
+// confirmDeadline returns when withdrawal w stops waiting for the DNS servers to acknowledge it. The
+// time does not run while the control plane is cut off from all nodes.
 func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	from := w.At
 	if z := &p.zone.now; z.Isolated {
@@ -150,27 +193,38 @@ func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	return p.in.Behind.Deadline(from, confirmTimeout+2*p.zone.changeInterval())
 }
 
-// unconfirmedServers returns the nodes that may still answer with the record that w withdraws, and can
-// be expected to load a newer zone.
+// unconfirmedServers returns up to limit nodes whose DNS server may still answer with the record
+// that w withdraws. It leaves out nodes that cannot be expected to load a newer zone, such as
+// unreachable ones.
 func (p *plan) unconfirmedServers(w *api.Withdrawal, limit int) (all []*node) {
 	z := p.zone
 	reconnecting := z.now.Isolated || p.in.CreatedAt.Before(z.now.ReconnectedAt.Add(reconnectGrace))
-	for i := 0; i < len(z.servers) && len(all) < limit; i++ {
-		n, pl := p.at(z.servers[i])
-		if n.isFrozen() || n.isGone() || !n.isReachable() && !reconnecting {
+	for _, server := range z.servers {
+		if len(all) >= limit {
+			break
+		}
+		n, pl := p.at(server)
+		if n.isFrozen() || n.isGone() {
 			continue
 		}
-		if s := n.in.Seen; s == nil {
-			all = append(all, n)
-		} else if p.hasLoaded(n, w) {
+		if !n.isReachable() && !reconnecting {
 			continue
-		} else if seen := s.findPlacement(pl.ID, z.servers[i].at); seen == nil || !seen.Failed || pl.State != api.PlacementReserved { // one that was never up answers nobody
-			all = append(all, n)
 		}
+		if s := n.in.Seen; s != nil {
+			if p.hasLoaded(n, w) {
+				continue
+			}
+			seen := s.findPlacement(pl.ID, server.at)
+			if seen != nil && seen.Failed && pl.State == api.PlacementReserved {
+				continue // this server has never come up, so it answers no client
+			}
+		}
+		all = append(all, n)
 	}
 	return all
 }
 
+// describeUnconfirmed names the nodes that have not acknowledged withdrawal w, if there are only a few.
 func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 	const maxNames = 3
 	nodes := p.unconfirmedServers(w, maxNames+1)
@@ -184,7 +238,8 @@ func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 	return api.JoinList(names)
 }
 
-// confirmWithdrawals starts the TTL of the withdrawals that the servers have loaded.
+// confirmWithdrawals starts the wait for the TTL of each withdrawal that all DNS servers have
+// loaded, or whose confirmDeadline has passed.
 func (p *plan) confirmWithdrawals() {
 	z := p.zone
 	for i := range z.was.Records {
@@ -193,7 +248,7 @@ func (p *plan) confirmWithdrawals() {
 			continue
 		}
 		w := *r.Withdrawal
-		if w.At.Equal(p.in.CreatedAt) { // an earlier pass of this plan began it, so no server can have loaded it
+		if w.At.Equal(p.in.CreatedAt) { // it began in an earlier pass of this plan, so no server can have loaded it
 			continue
 		}
 		if len(p.unconfirmedServers(&w, 1)) > 0 {
@@ -208,8 +263,8 @@ func (p *plan) confirmWithdrawals() {
 	}
 }
 
-// expireWithdrawals ends the withdrawals whose stop has been canceled or blocked. That counts as an
-// interruption, so a stop that is allowed only at times outlasts the TTL after a few attempts.
+// expireWithdrawals marks the withdrawals as idle that no step of this pass has requested, because
+// their stop was canceled or is blocked. It ends those that have been idle for long enough.
 func (p *plan) expireWithdrawals() {
 	z := p.zone
 	for i := range z.was.Records {
@@ -227,42 +282,47 @@ func (p *plan) expireWithdrawals() {
 	}
 }
 
-// hasExpired reports whether an idle withdrawal is over, and counts the interruption once.
+// hasExpired reports whether the idle withdrawal of record r is over. The first time that
+// idleTimeout has passed, it counts an interruption of the placement. Repeated interruptions keep
+// the placement withdrawn for longer, so a stop that the budget allows only now and then gets past
+// the TTL in the end.
 func (p *plan) hasExpired(r *record) bool {
-	due := r.Withdrawal.IdleAt.Add(idleTimeout)
+	expiredAt := r.Withdrawal.IdleAt.Add(idleTimeout)
 	if !p.hasMissed(r.Withdrawal.IdleAt, idleTimeout) {
 		return false
 	}
 	n, pl := p.at(r.ref)
-	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(due)) {
+	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(expiredAt)) {
 		p.countFlap(n, r.at)
 		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or delayed", r.Withdrawal.Cause, pl.Name, n.title())
 	}
 	return !p.isDamped(&n.now.Placements[r.at])
 }
 
-// withdrawUnwanted withdraws the placements of the named modules, which are no longer desired. It
-// returns why each module may not be removed yet. A module waits with those that depend on it.
+// withdrawUnwanted withdraws the placements of the named modules from DNS, because the modules are
+// no longer desired. It returns, by name, why a module may not be removed yet. A module also waits
+// while a module that depends on it does.
 func (p *plan) withdrawUnwanted(names []string) map[string]string {
 	if p.zone == nil {
 		return nil
 	}
 	waits := map[string]string{}
-	var hold func(name, reason string)
-	hold = func(name, reason string) {
+	var postpone func(name, reason string)
+	postpone = func(name, reason string) {
 		if reason == "" || waits[name] != "" || !slices.Contains(names, name) {
 			return
 		}
-		waits[name], p.moduleStates[name].leavingDNS = reason, true
+		waits[name] = reason
+		p.moduleStates[name].leavingDNS = true
 		if m := p.newestVersion(name); m != nil {
 			for _, dependency := range m.After {
-				hold(dependency, name+" depends on it and is leaving DNS")
+				postpone(dependency, name+" depends on it and is leaving DNS")
 			}
 		}
 	}
 	for _, name := range names {
 		for _, r := range p.moduleStates[name].all {
-			hold(name, p.stopPlacement(forWithdrawal, r, ""))
+			postpone(name, p.stopPlacement(forWithdrawal, r, ""))
 		}
 	}
 	return waits

@@ -7,13 +7,15 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
 )
 
-// inRequestOrder returns the indexes of the nodes. Those that are to be drained or removed come last, in the
-// order in which that was requested. The same ones then get the disruption budget whether the planner
-// sees the requests one by one or, as in a preview, all at once.
+// inRequestOrder returns the indexes of all nodes. Nodes that are to be drained or removed come
+// last, in the order of the requests. The same nodes then get the disruption budget whether the
+// planner sees the requests one by one or, as in a preview, all at once.
 func (p *plan) inRequestOrder() []int {
-	order, requested := make([]int, 0, len(p.nodes)), []int(nil)
+	order := make([]int, 0, len(p.nodes))
+	var requested []int
 	for i := range p.nodes {
 		if in := p.nodes[i].in; in != nil && in.awaitsBudget() {
 			requested = append(requested, i)
@@ -21,16 +23,24 @@ func (p *plan) inRequestOrder() []int {
 			order = append(order, i)
 		}
 	}
-	slices.SortStableFunc(requested, func(a, b int) int { return cmp.Compare(p.nodes[a].in.PolicySeq, p.nodes[b].in.PolicySeq) })
+	slices.SortStableFunc(requested, func(a, b int) int {
+		return cmp.Compare(p.nodes[a].in.PolicySeq, p.nodes[b].in.PolicySeq)
+	})
 	return append(order, requested...)
 }
 
-// awaitsBudget reports whether a recorded request has asked for the node's drain or removal.
+// awaitsBudget reports whether an operator has asked for the node's drain or removal, in a request
+// whose order is known.
 func (n *Node) awaitsBudget() bool {
-	return n.PolicySeq > 0 && (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove)
+	return n.PolicySeq > 0 && n.isDrainedOrRemoved()
 }
 
-// drainPurpose names what an operator has asked for, if that drains node n.
+// isDrainedOrRemoved reports whether the node's policy asks for a drain or a graceful removal.
+func (n *Node) isDrainedOrRemoved() bool {
+	return n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove
+}
+
+// drainPurpose names the operation for which node n is being drained: "drain", "patch" or "reboot".
 func (p *plan) drainPurpose(n *node) string {
 	switch {
 	case !n.rebooting:
@@ -47,16 +57,17 @@ func (p *plan) reportUndrained(n *node, reason string) {
 	forecast(p.report.Waits, "the %s of node %s will wait: %s", p.drainPurpose(n), n.title(), reason)
 }
 
-// quiesce pauses the placements that neither move off a quiescing node nor are host configuration.
-// They keep their capacity and are not replaced elsewhere.
+// quiesce advances the drain of node i. It stops the placements that neither move to another node
+// nor are host configuration, and marks the node as quiesced once they have stopped. Stopped
+// placements keep their capacity, and are not replaced elsewhere.
 func (p *plan) quiesce(i int) {
 	n := &p.nodes[i]
 	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyQuiesce {
 		return
 	}
-	still := p.stillRunning(n)
+	running := p.stillRunning(n)
 	if n.now.State == api.NodeQuiesced {
-		if still != "" { // a new version may ask to be stopped
+		if running != "" { // a new version of a module that kept running may ask to be stopped on drained nodes
 			p.requestDrain(n, p.stopsForDrain)
 		}
 		return
@@ -69,15 +80,17 @@ func (p *plan) quiesce(i int) {
 		p.reportUndrained(n, name+" is still running")
 		return
 	}
-	// The placements that keep running go down with a reboot. Their modules must agree before
-	// anything stops, and again before the node counts as quiesced.
-	asks := still == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
-	affected := func(pl *api.BlueprintPlacement) bool { return asks && runsInPlace(pl) }
-	if (still != "" || n.in.State != api.NodeQuiesced) && !p.requestDrain(n, affected) {
+	// Placements that keep running would go down with a reboot, so their modules must agree too. They
+	// are asked together with the placements that stop, and again before the node counts as quiesced.
+	// They are not asked while the node only waits for stops and moves that have already begun.
+	asksModules := running == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
+	affected := func(pl *api.BlueprintPlacement) bool { return asksModules && runsInPlace(pl) }
+	needsPermission := running != "" || n.in.State != api.NodeQuiesced
+	if needsPermission && !p.requestDrain(n, affected) {
 		return
 	}
-	if still != "" {
-		p.reportUndrained(n, still+" is still running")
+	if running != "" {
+		p.reportUndrained(n, running+" is still running")
 		return
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
@@ -86,7 +99,7 @@ func (p *plan) quiesce(i int) {
 }
 
 // runsWhileDrained reports whether a placement keeps running on a drained node. It stops if either
-// its own version or the desired one asks for that.
+// the version that it runs or the desired version asks for that.
 func (p *plan) runsWhileDrained(pl *api.BlueprintPlacement) bool {
 	desired := p.moduleState(pl.Module).desired
 	return p.versionOf(pl).RunsWhileDrained() && (desired == nil || desired.RunsWhileDrained())
@@ -97,6 +110,7 @@ func runsInPlace(pl *api.BlueprintPlacement) bool {
 	return pl.Declared() && pl.State != api.PlacementMoving
 }
 
+// stopsForDrain reports whether a placement is running, and a drain of its node has to stop it.
 func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
 	return runsInPlace(pl) && !p.runsWhileDrained(pl)
 }
@@ -104,29 +118,37 @@ func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
 // stillRunning returns the name of a placement that has to stop or leave before node n is quiesced, or "".
 func (p *plan) stillRunning(n *node) (name string) {
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; (pl.Declared() || pl.StopPending()) && (pl.DeclaredStopped() || !p.runsWhileDrained(pl)) {
+		pl := &n.now.Placements[at]
+		if blueprint.MayRun(pl) && (pl.DeclaredStopped() || !p.runsWhileDrained(pl)) {
 			name = pl.Name
 		}
 	}
 	return name
 }
 
-// isDrained reports whether the budget has already given up a node's placements for its drain.
+// isDrained reports whether the budget has allowed the node's drain, in this pass or before. Its
+// placements then no longer count as available.
 func (n *node) isDrained() bool {
-	return n.drained || n.in != nil && n.in.Policy == api.PolicyQuiesce &&
-		(n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.DeclaredStopped() && !n.keepsStopped(&pl)
-		}))
+	if n.drained {
+		return true
+	}
+	if n.in == nil || n.in.Policy != api.PolicyQuiesce {
+		return false
+	}
+	return n.now.State == api.NodeQuiesced || n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		return pl.DeclaredStopped() && !n.keepsStopped(pl)
+	})
 }
 
 // requestDrain asks to stop the matching placements of a draining node, and reports whether the budget
 // allowed it. It stops all of them or none, so that two drains cannot each hold a part of the budget
 // that the other needs.
 func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) bool {
-	w := p.requestStop(stop{cause: forDrain, n: n, at: n.selectPlacements(match)})
+	w := p.requestStop(stop{cause: forDrain, n: n, indexes: n.selectPlacements(match)})
 	if pl := w.placement; pl != nil {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), w.reason)
-		if w.reason = pl.Name + " is still running"; p.runsWhileDrained(pl) {
+		w.reason = pl.Name + " is still running"
+		if p.runsWhileDrained(pl) {
 			w.reason = pl.Name + " would stop with it"
 		}
 	}
@@ -136,57 +158,66 @@ func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) b
 	return w.reason == ""
 }
 
-// removeNode advances a graceful removal. Once the node's replicas have moved, it
-// removes the remaining placements, and decommissions the node when the agent confirms.
+// removeNode advances the graceful removal of node i. Once the node's replicas have moved, it
+// removes the remaining placements, and decommissions the node when the agent confirms that they are
+// gone.
 func (p *plan) removeNode(i int) {
 	n := &p.nodes[i]
-	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyGracefulRemove || n.now.State == api.NodeDecommissioned {
+	if n.keepsPlacements() || n.isGone() {
 		return
 	}
-	stays := func(format string, args ...any) {
+	if n.in.Policy != api.PolicyGracefulRemove || n.now.State == api.NodeDecommissioned {
+		return
+	}
+	wait := func(format string, args ...any) {
 		p.reportWait(subject{node: n.now.ID}, "node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
 		forecast(p.report.Waits, "the removal of node %s will wait: %s", n.title(), fmt.Sprintf(format, args...))
 	}
+
+	// Wait for external schedulers, retained data, replicas that are moving, and evacuations.
 	if len(n.in.Claims) > 0 {
-		stays("%s still needs it", strings.Join(n.in.Claims, ", "))
+		wait("%s still needs it", strings.Join(n.in.Claims, ", "))
 		return
 	}
 	if reason := p.retainedBlocker(n, ""); reason != "" {
-		stays("%s", reason)
+		wait("%s", reason)
 		return
 	}
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; !pl.Gone() && p.isReplica(pl) {
-			stays("%s is still on it", pl.Name)
+			wait("%s is still on it", pl.Name)
 			return
 		}
 	}
 	if reason := p.removeEvacuated(n); reason != "" {
-		stays("%s", reason)
+		wait("%s", reason)
 		return
 	}
+
+	// Remove all other placements together, and wait until they are gone.
 	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return !pl.HasEnded() })
 	if len(removing) > 0 {
-		if w := p.requestStop(stop{cause: forNodeRemoval, n: n, at: removing, why: "its node is being removed"}); w.reason != "" {
-			stays("%s", w.describe())
+		w := p.requestStop(stop{cause: forNodeRemoval, n: n, indexes: removing, why: "its node is being removed"})
+		if w.reason != "" {
+			wait("%s", w.describe())
 			return
 		}
 		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.now.Placements[at].Gone() }) {
 			p.markUnavailable(n)
 		}
 	}
-	left := ""
+	remaining := ""
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; !pl.Gone() {
-			left = pl.Name
+			remaining = pl.Name
 		}
 	}
-	if left != "" {
-		stays("waiting for the agent to remove %s", left)
+	if remaining != "" {
+		wait("waiting for the agent to remove %s", remaining)
 		return
 	}
 	if reason := p.quorumWait(n, true); reason != "" {
-		stays("%s", reason)
+		wait("%s", reason)
 		return
 	}
 	n.now.State, n.changed = api.NodeDecommissioned, true
@@ -203,6 +234,7 @@ func (p *plan) isReplica(pl *api.BlueprintPlacement) bool {
 	return m != nil && m.Place.Replicas > 0
 }
 
+// editDisk returns the node's departing disk at index i, after making it writable.
 func (n *node) editDisk(i int) *api.BlueprintDisk {
 	n.now.Disks, n.changed = slices.Clone(n.now.Disks), true
 	return &n.now.Disks[i]
@@ -214,20 +246,29 @@ func (p *plan) removeDisks(i int) {
 	if n.keepsPlacements() || n.now.State == api.NodeDecommissioned {
 		return
 	}
+
+	// Drop the disks whose removal was canceled or is complete.
 	for d := len(n.now.Disks) - 1; d >= 0; d-- {
 		id := n.now.Disks[d].ID
-		if in := n.disk(id); in != nil && (in.Policy == api.DiskPolicyInService || in.State == api.DiskDecommissioned && !n.usesDisk(id)) {
-			n.now.Disks, n.changed = slices.Delete(slices.Clone(n.now.Disks), d, d+1), true
-			what := "stays in service: its removal was canceled"
-			if in.State == api.DiskDecommissioned {
-				what = "is decommissioned and dropped from the blueprint"
-			}
-			p.reportDone(subject{node: n.now.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
+		disk := n.disk(id)
+		if disk == nil {
+			continue
 		}
+		isComplete := disk.State == api.DiskDecommissioned && !n.usesDisk(id)
+		if disk.Policy != api.DiskPolicyInService && !isComplete {
+			continue
+		}
+		n.now.Disks = slices.Delete(slices.Clone(n.now.Disks), d, d+1)
+		n.changed = true
+		what := "stays in service: its removal was canceled"
+		if disk.State == api.DiskDecommissioned {
+			what = "is decommissioned and dropped from the blueprint"
+		}
+		p.reportDone(subject{node: n.now.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
 	}
 	for d := range n.in.Disks {
-		if in := &n.in.Disks[d]; in.Policy != api.DiskPolicyInService && in.State != api.DiskDecommissioned {
-			p.removeDisk(i, in)
+		if disk := &n.in.Disks[d]; disk.Policy != api.DiskPolicyInService && disk.State != api.DiskDecommissioned {
+			p.removeDisk(i, disk)
 		}
 	}
 }
@@ -240,93 +281,97 @@ func (d *Disk) isReleased() bool {
 
 // usesDisk reports whether any placement may still have data on the disk.
 func (n *node) usesDisk(disk string) bool {
-	return slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		return !pl.Gone() && (pl.Disk == disk || pl.Transient == disk)
-	})
+	return n.anyPlacement(func(pl *api.BlueprintPlacement) bool { return !pl.Gone() && isOnDisk(pl, disk) })
 }
 
-func (p *plan) removeDisk(i int, in *Disk) {
+// removeDisk advances the removal of one disk of node i. It records the disk in the blueprint, takes
+// the placements off it, and marks it as ready to be decommissioned once the agent no longer uses
+// it.
+func (p *plan) removeDisk(i int, disk *Disk) {
 	n := &p.nodes[i]
-	d, found := slices.BinarySearchFunc(n.now.Disks, in.ID, func(d api.BlueprintDisk, id string) int { return compareID(d.ID, id) })
+	about := subject{node: n.now.ID, disk: disk.ID}
+	d, found := slices.BinarySearchFunc(n.now.Disks, disk.ID, func(d api.BlueprintDisk, id string) int {
+		return strings.Compare(d.ID, id)
+	})
 	if !found {
-		n.now.Disks, n.changed = slices.Insert(slices.Clone(n.now.Disks), d, api.BlueprintDisk{ID: in.ID}), true
-		p.reportDone(subject{node: n.now.ID, disk: in.ID}, "disk %s of %s is being removed (%s)%s", in.title(), n.title(), in.Policy, reasonSuffix(n.poolImpact(in)))
+		n.now.Disks = slices.Insert(slices.Clone(n.now.Disks), d, api.BlueprintDisk{ID: disk.ID})
+		n.changed = true
+		p.reportDone(about, "disk %s of %s is being removed (%s)%s", disk.title(), n.title(), disk.Policy, reasonSuffix(n.poolImpact(disk)))
 	}
 	if n.now.Disks[d].Ready {
 		return
 	}
-	at := subject{node: n.now.ID, disk: in.ID}
-	if p.ownBlocksRemoval(n, in) {
+	if p.ownBlocksRemoval(n, disk) {
 		return
 	}
 	if !n.now.Disks[d].Unused {
-		if reason := p.evacuateDisk(i, in); reason != "" {
-			p.reportWait(at, "disk %s of %s cannot be removed yet: %s", in.title(), n.title(), reason)
-			forecast(p.report.Waits, "the removal of disk %s of %s will wait: %s", in.title(), n.title(), reason)
+		if reason := p.evacuateDisk(i, disk); reason != "" {
+			p.reportWait(about, "disk %s of %s cannot be removed yet: %s", disk.title(), n.title(), reason)
+			forecast(p.report.Waits, "the removal of disk %s of %s will wait: %s", disk.title(), n.title(), reason)
 			return
 		}
 		leaving := n.editDisk(d)
 		leaving.Unused, leaving.AsOf = true, max(n.now.Generation, n.newGeneration)
-		p.reportDone(at, "no placement on %s uses disk %s any more", n.title(), in.title())
+		p.reportDone(about, "no placement on %s uses disk %s any more", n.title(), disk.title())
 	}
 	s := n.seen()
-	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: in.ID, InUse: true})
+	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: disk.ID, InUse: true})
 	switch asOf := n.now.Disks[d].AsOf; {
 	case s == nil || s.Reconciled < asOf:
-		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), n.lagReason(asOf))
+		p.reportWait(about, "disk %s of %s is not decommissioned yet: %s", disk.title(), n.title(), n.lagReason(asOf))
 	case mounted && n.in.Boot.ApplyFailed:
-		p.reportNeed(at, api.AttentionPlanWaiting, "machine config report "+n.now.ID,
-			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause", in.title(), n.title())
-	case mounted, n.usesDisk(in.ID):
-		p.reportWait(at, "disk %s of %s is not decommissioned yet: the agent still uses it", in.title(), n.title())
-	case s.Pooled[in.ID] != "":
-		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), s.Pooled[in.ID])
+		p.reportNeed(about, api.AttentionPlanWaiting, "machine config report "+n.now.ID,
+			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause", disk.title(), n.title())
+	case mounted, n.usesDisk(disk.ID):
+		p.reportWait(about, "disk %s of %s is not decommissioned yet: the agent still uses it", disk.title(), n.title())
+	case s.Pooled[disk.ID] != "":
+		p.reportWait(about, "disk %s of %s is not decommissioned yet: %s", disk.title(), n.title(), s.Pooled[disk.ID])
 	default:
 		n.editDisk(d).Ready = true
-		p.reportDone(at, "disk %s of %s can be decommissioned: the agent no longer uses it", in.title(), n.title())
+		p.reportDone(about, "disk %s of %s can be decommissioned: the agent no longer uses it", disk.title(), n.title())
 	}
 }
 
 // poolImpact describes the effect on the node's pool of removing a disk.
-func (n *node) poolImpact(in *Disk) string {
-	if !in.Member {
+func (n *node) poolImpact(disk *Disk) string {
+	if !disk.Member {
 		return ""
 	}
-	if in.ReplacedBy != "" {
-		return "disk " + n.diskTitle(in.ReplacedBy) + " replaces it in the pool and receives its data first"
+	if disk.ReplacedBy != "" {
+		return "disk " + n.diskTitle(disk.ReplacedBy) + " replaces it in the pool and receives its data first"
 	}
 	s := n.seen()
 	if s == nil || s.Profile.Pool == nil {
 		return "the pool's status is unknown"
 	}
-	return s.Profile.Pool.RemovalImpact(in.Identity)
+	return s.Profile.Pool.RemovalImpact(disk.Identity)
 }
 
 // evacuateDisk moves or removes the placements on a departing disk. It returns what
 // still blocks the removal, or "".
-func (p *plan) evacuateDisk(i int, in *Disk) string {
+func (p *plan) evacuateDisk(i int, disk *Disk) string {
 	n := &p.nodes[i]
-	if in.Policy != api.DiskPolicyExpunged && len(in.Claims) > 0 {
-		return strings.Join(in.Claims, ", ") + " still needs it"
+	if disk.Policy != api.DiskPolicyExpunged && len(disk.Claims) > 0 {
+		return strings.Join(disk.Claims, ", ") + " still needs it"
 	}
-	if reason := p.retainedBlocker(n, in.ID); reason != "" {
+	if reason := p.retainedBlocker(n, disk.ID); reason != "" {
 		return reason
 	}
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if pl.HasEnded() || pl.Disk != in.ID && pl.Transient != in.ID {
+		if pl.HasEnded() || !isOnDisk(pl, disk.ID) {
 			continue
 		}
-		if pl.Disk == in.ID && p.isReplica(pl) {
+		if pl.Disk == disk.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
 		var w stopWait
-		if pl.Disk == in.ID {
-			w = p.requestStop(stop{cause: forDeparture, n: n, at: []int{at}, why: "its disk is being removed"})
+		if pl.Disk == disk.ID {
+			w = p.requestStop(stop{cause: forDeparture, n: n, indexes: []int{at}, why: "its disk is being removed"})
 		} else if other := p.otherTransient(n, pl); other != "" {
-			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+in.title()+" is being removed")
+			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+disk.title()+" is being removed")
 		} else {
-			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, in.title(), n.title())
+			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, disk.title(), n.title())
 			return pl.Name + " is still on it"
 		}
 		if w.reason != "" {

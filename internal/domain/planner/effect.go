@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file counts what a change does to each module. A kind of change only has to say what happens
-// to one placement.
+// This file sums up what a change does to each module, for the impact preview. Each kind of change
+// only has to provide an effectFunc, which says what happens to one placement.
 
 // A fate is what happens to a placement.
 type fate int
@@ -21,7 +21,7 @@ const (
 	fateRestarts
 	fateMoves
 	fateEnds
-	fateWaits
+	fateWaits     // it has to stop, restart or move, but cannot yet
 	fateUnmanaged // it keeps running, but gets no updates and does not count as available
 	fateKept      // it keeps running on a drained node, and does not count as available
 )
@@ -29,20 +29,22 @@ const (
 // An effect is what a change does to one placement.
 type effect struct {
 	fate      fate
-	to        string // the node that it moves to, if that is known
-	atOnce    bool   // outside the disruption budget
-	inTurn    bool   // it stops for its node's reboot, and is back before the budget allows the next
-	abandons  bool   // its end needs a confirmation that names the module
-	avoidable bool   // the same, but only if it has the last copy of its data
+	to        string // the name of the node that it moves to, if that is known
+	atOnce    bool   // it is interrupted outside the disruption budget
+	inTurn    bool   // it stops for its node's reboot, and is back before the budget allows the next reboot
+	abandons  bool   // ending it abandons data, so the operator must confirm by naming the module
+	avoidable bool   // like abandons, but only if the placement has the last copy of its data
 }
 
+// An effectFunc returns the effect of a change on pl, a placement of version m on node n.
 type effectFunc func(n *node, pl *api.BlueprintPlacement, m *module.Module) effect
 
 // sumEffects returns an impact for each module whose placements are affected, sorted by name.
 func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 	p, health := loadPlan(&in, newInvalidDeclarations()), Health(in)
 	for _, name := range sortedKeys(p.moduleStates) {
-		s := effectSum{Impact: api.Impact{Module: name, Effect: &api.Effect{Minimum: health.Modules[name].Minimum}}}
+		counts := &api.Effect{Minimum: health.Modules[name].Minimum}
+		s := effectSum{Impact: api.Impact{Module: name, Effect: counts}}
 		for _, r := range p.moduleStates[name].all {
 			n, pl := p.at(r)
 			if m := p.versionOf(pl); m != nil && !pl.HasEnded() {
@@ -56,22 +58,25 @@ func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 	return all
 }
 
-// shortName names a node in an impact.
+// shortName returns the name by which the impact preview refers to the node.
 func (n *Node) shortName() string { return cmp.Or(n.Hostname, n.Serial, n.ID) }
 
 // An effectSum collects the effects on the placements of one module.
 type effectSum struct {
 	api.Impact
-	affected bool
-	inTurn   map[int]int // by node: the healthy placements that are down during its turn
+	affected bool        // something happens to at least one placement
+	inTurn   map[int]int // by node index: how many healthy placements are down while that node reboots
 	forced   bool        // one of those nodes is exempt from the budget
 
-	losesData, losesGuest bool // of the placements that end
-	avoidable             bool
-	hasCopy               bool // a remaining placement may have the same data
-	checksCopies          bool
+	losesData    bool // a placement with data ends
+	losesGuest   bool // that placement has a guest with local disks
+	checksCopies bool // its module can show that other placements have a copy
+	avoidable    bool // see effect.avoidable
+	hasCopy      bool // a remaining placement may have the same data
 }
 
+// add adds effect e on pl, a placement of version m on node n. healthy is the placement's health
+// before the change.
 func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e effect, healthy bool) {
 	name, sum := n.now.ID, s.Effect
 	if n.in != nil {
@@ -80,7 +85,8 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	if !pl.Declared() && (e.fate == fateStops || e.fate == fateRestarts) { // it is not running
 		e = effect{}
 	}
-	s.Total, s.affected = s.Total+1, s.affected || e.fate != fateStays
+	s.Total++
+	s.affected = s.affected || e.fate != fateStays
 	switch e.fate {
 	case fateStops:
 		sum.Stops = append(sum.Stops, name)
@@ -95,16 +101,21 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	case fateKept:
 		sum.Kept = append(sum.Kept, name)
 	case fateEnds:
-		s.Ended, s.Nodes, s.AbandonsData = s.Ended+1, append(s.Nodes, name), s.AbandonsData || e.abandons
+		s.Ended++
+		s.Nodes = append(s.Nodes, name)
+		s.AbandonsData = s.AbandonsData || e.abandons
 	}
+
+	// Count the placements that are available after the change.
 	switch {
 	case e.atOnce && pl.Declared():
 		sum.Interrupted++
-	case !healthy || e.fate == fateEnds || e.fate == fateUnmanaged || e.fate == fateKept:
+	case !healthy, e.fate == fateEnds, e.fate == fateUnmanaged, e.fate == fateKept:
 	case e.fate != fateStops:
 		sum.Available++
 	case e.inTurn:
-		if sum.Available++; s.inTurn == nil {
+		sum.Available++ // finish subtracts the placements that are down during the worst turn
+		if s.inTurn == nil {
 			s.inTurn = map[int]int{}
 		}
 		s.inTurn[n.index]++
@@ -113,28 +124,34 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	s.addData(n, pl, m, e, healthy)
 }
 
-// addData notes a placement's data. A guest's local disks have no other copy.
+// addData records whether the data of a placement is lost with it, or remains as a possible copy.
 func (s *effectSum) addData(n *node, pl *api.BlueprintPlacement, m *module.Module, e effect, healthy bool) {
 	switch {
 	case !blueprint.HasData(pl, m):
 	case e.fate == fateEnds:
-		s.losesData, s.losesGuest, s.checksCopies = true, pl.Guest != "", m.ChecksCopies()
+		s.losesData = true
+		s.losesGuest = pl.Guest != ""
+		s.checksCopies = m.ChecksCopies()
 		s.avoidable = s.avoidable || e.avoidable
-	default:
-		s.hasCopy = s.hasCopy || healthy || pl.IsSuspended() && n.isAlive()
+	case healthy, pl.IsSuspended() && n.isAlive():
+		s.hasCopy = true
 	}
 }
 
+// finish returns the module's impact, once all its placements have been added.
 func (s *effectSum) finish() api.Impact {
-	e, down := s.Effect, 0
-	for _, n := range s.inTurn {
-		down = max(down, n)
+	e := s.Effect
+	down := 0 // the most placements that the reboot of one node takes down
+	for _, count := range s.inTurn {
+		down = max(down, count)
 	}
-	if spare := max(e.Available-e.Minimum, 0); down > spare && !s.forced { // requestStop does not allow that turn
-		down, e.HeldBack = spare, true
+	// The budget holds back a reboot that would take the module below its minimum.
+	if spare := max(e.Available-e.Minimum, 0); down > spare && !s.forced {
+		down = spare
+		e.HeldBack = true
 	}
 	e.Available -= down
-	e.LastCopy = s.losesGuest || s.losesData && !s.hasCopy
+	e.LastCopy = s.losesGuest || s.losesData && !s.hasCopy // a guest's local disks never have another copy
 	e.CopiesUnchecked = s.losesData && !e.LastCopy && !s.checksCopies
 	s.AbandonsData = s.AbandonsData || e.LastCopy && s.avoidable
 	for _, names := range [][]string{s.Nodes, e.Stops, e.Restarts, e.Waits, e.Unmanaged, e.Kept} {

@@ -8,7 +8,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// A preview skips every wait, so each of its steps is one batch. The estimate adds the waits back.
+// This file estimates how long a rollout takes. A preview skips every wait, so each of its steps is
+// one batch. The estimate multiplies the number of batches by the time that a real batch waits.
 
 const (
 	// batchOverhead allows for the probes before a batch, its delivery, and the probes that verify it.
@@ -19,8 +20,8 @@ const (
 
 // A batchCounter counts the placements that each step of a preview starts or restarts.
 type batchCounter struct {
-	since map[string]int64 // by placement ID
-	sizes map[string][]int // by module
+	since map[string]int64 // the last known Since of each placement, by ID
+	sizes map[string][]int // the size of each batch, by module name
 }
 
 func newBatchCounter(parent *api.Blueprint) *batchCounter {
@@ -31,12 +32,14 @@ func newBatchCounter(parent *api.Blueprint) *batchCounter {
 	return c
 }
 
+// add counts the placements that b, the next step of the preview, starts or restarts.
 func (c *batchCounter) add(b *api.Blueprint) {
 	started := map[string]int{}
 	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
-			// A hand-over changes Since without a start.
-			if pl := &b.Nodes[i].Placements[at]; pl.Declared() && pl.Since != c.since[pl.ID] && pl.Unverified != nil {
+			// Unverified tells a start from the end of a live move, which also changes Since.
+			pl := &b.Nodes[i].Placements[at]
+			if pl.Declared() && pl.Since != c.since[pl.ID] && pl.Unverified != nil {
 				c.since[pl.ID] = pl.Since
 				started[pl.Module]++
 			}
@@ -47,12 +50,14 @@ func (c *batchCounter) add(b *api.Blueprint) {
 	}
 }
 
-// addEstimates says how long the restarts and replacements of each module take. If the preview
-// is unfinished, the placements that still wait follow in batches like the largest so far.
+// addEstimates adds to each impact how long its module's restarts and replacements take. unfinished
+// means that the preview reached its limit of steps. The remaining placements are then assumed to
+// follow in batches as large as the largest so far.
 func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished bool) {
 	var p *plan
-	for _, i := range impacts {
-		e, m, sizes := i.Effect, module.Find(in.Modules, i.Module), c.sizes[i.Module]
+	for _, impact := range impacts {
+		e, sizes := impact.Effect, c.sizes[impact.Module]
+		m := module.Find(in.Modules, impact.Module)
 		if m == nil || len(sizes) == 0 || len(e.Restarts)+len(e.Moves) == 0 {
 			continue
 		}
@@ -65,7 +70,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished b
 			for _, started := range sizes {
 				left -= started
 			}
-			e.Estimate.Batches += (max(left, 0) + size - 1) / size
+			e.Estimate.Batches += (max(left, 0) + size - 1) / size // rounded up
 		}
 		if e.Estimate.BatchSize == 1 && (m.Rollout.Batch == "" || m.Place.Minimum == nil) {
 			e.Estimate.Reason = m.Pace().Reason
@@ -74,7 +79,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished b
 	}
 }
 
-// batchTime returns how long one batch of m takes if its placements start at once.
+// batchTime returns how long one batch of m takes, assuming that its placements come up without delay.
 func (p *plan) batchTime(m *module.Module) time.Duration {
 	d, z := p.minHealthy(m)+batchOverhead, p.zone
 	if !z.isServed() {
@@ -86,7 +91,8 @@ func (p *plan) batchTime(m *module.Module) time.Duration {
 			published++
 		}
 	}
-	if published == 0 || published == 1 && !m.Surges() { // the only placement restarts in DNS
+	// A module's only published placement is restarted without being withdrawn from DNS.
+	if published == 0 || published == 1 && !m.Surges() {
 		return d
 	}
 	return max(d+withdrawalOverhead+z.ttl, z.changeInterval())

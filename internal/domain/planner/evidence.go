@@ -7,57 +7,68 @@ import (
 	"muster.internal/api"
 )
 
-// This file decides when to probe a module's placements. A stop needs fresh health from all that make
-// up the minimum, so a round of probes costs as much for one stop as for a batch, and is put off until
-// a batch can use it. Nothing here permits a stop: every path returns a reason to wait.
+// This file decides when to probe a module's placements. A stop needs a fresh probe from all the
+// placements that make up the module's minimum. A round of probes therefore costs as much for one
+// stop as for a whole batch, and is put off until a batch can use it. Nothing here permits a stop.
 
-// stragglerShare lets a round begin when one in five of a batch is not verified yet, so that a
-// slow placement does not hold up the others.
+// stragglerShare lets the next round of probes begin while one in five placements of a batch is
+// still unverified, so that a slow placement does not hold up the others.
 const stragglerShare = 5
 
-// awaitEvidence returns what the given placements of node n wait for, whose stop lacks only fresh
-// health. It asks for that if the stop could follow at once.
-func (p *plan) awaitEvidence(k *moduleState, n *node, at []int) string {
+// awaitEvidence handles a stop of the placements at the given indexes of node n that lacks only
+// fresh probes. It requests those probes, unless the stop would still have to wait for DNS
+// afterwards. It always returns a reason to wait.
+func (p *plan) awaitEvidence(k *moduleState, n *node, indexes []int) string {
 	e := p.evidenceOf(k)
 	e.waiting++
-	for _, i := range at {
-		if r := p.recordOf(&n.now.Placements[i]); p.isWithdrawalRunning(n, i, idleTimeout) {
+	for _, at := range indexes {
+		if p.isWithdrawalRunning(n, at, idleTimeout) {
+			r := p.recordOf(&n.now.Placements[at])
 			if reason := p.withdraw(r, r.Withdrawal.Cause); reason != "" {
 				return reason
 			}
 		}
 	}
 	p.probeModule(k, e)
-	if p.isReliable(k, n, at[0]) && e.waiting <= k.batchSize() { // it must show that it is alive, and should need no second round
+	// Before its update, node n itself has to answer a probe. Ask it in the same round, if it is in the
+	// next batch.
+	if p.isReliable(k, n, indexes[0]) && e.waiting <= k.batchSize() {
 		p.requestProbe(n)
 	}
 	return fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
 }
 
-// awaitsBatch reports whether a stop waits for the placements of the last batch to be verified. Otherwise the first
-// to return would form a batch of their own, with its own probes and changes of the zone, until the end of the rollout.
-func (p *plan) awaitsBatch(k *moduleState, n *node, c stopCause, at int) bool {
+// awaitsBatch reports whether a stop should wait for the placements of the previous batch to be
+// verified. Without that wait, the first placements to return would start a small batch of their
+// own, with its own probes and DNS changes, and batches would stay fragmented until the rollout
+// ends.
+func (p *plan) awaitsBatch(k *moduleState, n *node, cause stopCause, at int) bool {
 	e := p.evidenceOf(k)
-	if !c.batched || !p.isReliable(k, n, at) {
+	if !cause.batched || !p.isReliable(k, n, at) {
 		return false
 	}
-	if c.effect == restart {
+	if cause.effect == restart {
 		return e.underWay
 	}
-	// Replacements beyond one batch belong to the next.
-	waits := isUnderWay(min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced)
+	// The stop removes a replica that has been replaced. Count only as many unverified replacements as
+	// fit into this batch.
+	unverified := min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced)
+	waits := isUnderWay(unverified, k.replaced)
 	e.postponed = e.postponed || waits
 	return waits
 }
 
-// isUnderWay reports whether a batch has too many unverified placements, beside those that could go next.
+// isUnderWay reports whether too much of a batch is still unverified for the next stops to begin.
+// next is the number of placements that could stop now.
 func isUnderWay(unverified, next int) bool { return unverified*stragglerShare > unverified+next }
 
-// probeModule asks for the health of a module's placements, once in a plan. It asks the fresh nodes
-// too, so that all the answers are fresh together, and those that are about to stop.
+// probeModule requests probes of a module's placements, at most once in a pass. It asks the nodes
+// that already have a fresh probe too, so that all answers are fresh at the same time. It also asks
+// the nodes of placements that are about to restart.
 //
-// Of the others, it asks twice the minimum and a few more, because some may be silent or stop themselves.
-// Those take turns, so that silent nodes cannot hold up a stop that the rest would permit.
+// Of the nodes without a fresh probe, it asks twice the minimum and a few more, because some may not
+// answer or may be stopped themselves. The selection rotates over time, so that silent nodes cannot
+// block a stop that the other nodes would permit.
 func (p *plan) probeModule(k *moduleState, e *evidence) {
 	if e.probed {
 		return
@@ -65,8 +76,8 @@ func (p *plan) probeModule(k *moduleState, e *evidence) {
 	e.probed = true
 	first, limit := 0, 2*k.pace().Minimum+spareProbes
 	if limit < len(k.all) {
-		turn := uint64(p.in.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
-		first = int(turn * uint64(limit) % uint64(len(k.all)))
+		round := uint64(p.in.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
+		first = int(round * uint64(limit) % uint64(len(k.all)))
 	}
 	for i := range k.all {
 		r := k.all[(first+i)%len(k.all)]
@@ -77,15 +88,16 @@ func (p *plan) probeModule(k *moduleState, e *evidence) {
 			}
 		case n.isFresh():
 			p.requestProbe(n)
-		case len(e.stale) < limit && (len(e.stale) == 0 || e.stale[len(e.stale)-1] != n):
+		case len(e.stale) > 0 && e.stale[len(e.stale)-1] == n: // already asked for its previous placement
+		case len(e.stale) < limit:
 			p.requestProbe(n)
 			e.stale = append(e.stale, n)
 		}
 	}
 }
 
-// isWithdrawalRunning reports whether a placement has left DNS for a stop, and clients may still
-// have it cached, or could until less than grace ago.
+// isWithdrawalRunning reports whether a placement has been withdrawn from DNS for a stop, and the
+// wait for clients' caches is not over. grace extends that wait beyond the TTL.
 func (p *plan) isWithdrawalRunning(n *node, at int, grace time.Duration) bool {
 	pl := &n.now.Placements[at]
 	if !p.isLeavingDNS(pl) {

@@ -6,13 +6,17 @@ import (
 	"muster.internal/api"
 )
 
-// avoidFaulty chooses the nodes that get no new placements because of a critical condition. The budget limits
-// their number, so that a hot room or a wrong rule cannot close the whole fleet. The oldest faults count, so that
-// a new one does not reopen a node. A node that is closed anyway does not use up the limit.
+// avoidFaulty chooses the nodes that get no new placements because they have a critical hardware
+// condition. The budget limits their number, so that a hot room or a wrong rule cannot close the
+// whole fleet. The oldest faults come first, so that a new fault does not reopen another node. A
+// node that takes no placements for another reason does not count toward the limit.
 func (p *plan) avoidFaulty() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in != nil && !n.in.FaultySince.IsZero() && n.in.Policy == api.PolicyInService && !n.isFrozen() && !n.isGone() {
+		if n.isFrozen() || n.isGone() {
+			continue
+		}
+		if !n.in.FaultySince.IsZero() && n.in.Policy == api.PolicyInService {
 			p.faulty = append(p.faulty, n)
 		}
 	}
@@ -22,4 +26,5 @@ func (p *plan) avoidFaulty() {
 	}
 }
 
+// maxFaulty returns how many faulty nodes may be closed to new placements.
 func (p *plan) maxFaulty() int { return p.in.Budget.FaultyAmount().Of(p.fleetSize) }

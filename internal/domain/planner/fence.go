@@ -7,6 +7,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// A fenceWait identifies a module that waits for a node to be fenced.
+type fenceWait struct{ module, node string }
+
 // isExclusive reports whether pl must not run twice.
 func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
 	var desired *module.Module
@@ -23,14 +26,14 @@ func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
 	return lost && !pl.Gone() && p.isExclusive(pl)
 }
 
-// releaseIfFenced marks an ended placement of a node that left the fleet as gone, unless
-// that takes evidence which is still missing. Until then the placement stays in the
-// blueprint, and counts against its module's replicas.
+// releaseIfFenced marks an ended placement as gone, because its node has left the fleet. A placement
+// that must not run twice is marked only once the node is fenced, that is, known to have stopped it.
+// Until then the placement stays in the blueprint, and keeps its replacement from starting.
 func (p *plan) releaseIfFenced(n *node, at int) {
 	pl := &n.now.Placements[at]
 	if n.in.Unfenced && p.isUnfenced(n, pl) {
 		w := p.copyWait(ref{n.index, at})
-		p.awaitedNodes[[2]string{pl.Module, n.now.ID}] = true
+		p.awaitedNodes[fenceWait{pl.Module, n.now.ID}] = true
 		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, "%s", w.reason)
 		return
 	}

@@ -8,15 +8,17 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// finish is the last phase of a pass. It assigns each changed node its new declaration generation and
-// assembles the blueprint. It needs the placements to be final, because DNS records and overlay peers
-// follow them. bumpSuperseded comes last, because it is only for nodes that have no new generation yet.
+// finish is the last phase of a pass. It assigns each changed node its new declaration generation
+// and assembles the blueprint. If nothing has changed, it returns the parent blueprint. The
+// placements must be final by now, because DNS records and overlay peers are derived from them.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	zone, zoneChanged := p.finishZone()
 	p.updateOverlayPeers()
 	p.bumpDependents()
-	p.bumpSuperseded()
-	changed := p.reissuesShared() || p.dropped || p.rolloutsChanged || zoneChanged || p.guestsChanged
+	p.bumpSuperseded() // last, because it only concerns nodes that have no new generation yet
+	sharedChanged := p.reissuesShared() || zoneChanged
+	listsChanged := p.dropped || p.rolloutsChanged || p.guestsChanged
+	changed := sharedChanged || listsChanged
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
@@ -34,8 +36,17 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts(), Guests: p.collectGuests(), DNS: zone,
-		LastOverlayAddress: p.lastOverlayAddress}
+	b := api.Blueprint{
+		ID:                 p.in.ID,
+		Parent:             p.report.Parent,
+		CreatedAt:          p.in.CreatedAt,
+		Reason:             p.in.Reason,
+		Nodes:              p.blueprintNodes(),
+		Rollouts:           p.collectRollouts(),
+		Guests:             p.collectGuests(),
+		DNS:                zone,
+		LastOverlayAddress: p.lastOverlayAddress,
+	}
 	known := make([]module.Module, 0, len(p.defs))
 	for _, m := range p.defs {
 		known = append(known, *m)
@@ -44,13 +55,15 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	if p.in.Parent != nil {
 		parentGroups = p.in.Parent.Groups
 	}
-	b.Modules, b.Groups = blueprint.UsedModules(&b, known), blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
+	b.Modules = blueprint.UsedModules(&b, known)
+	b.Groups = blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
 	p.versionShared(&b)
 	p.report.Blueprint = b.ID
 	return b, p.report
 }
 
-// updateKinds follows the placements whose new version makes their module a base module, or no longer one.
+// updateKinds updates the Kind of the node's placements whose new version makes their module a base
+// module, or stops it from being one.
 func (p *plan) updateKinds(n *node) {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.Kind != api.PlacementService {
@@ -69,11 +82,12 @@ func (p *plan) blueprintNodes() []api.BlueprintNode {
 	return all
 }
 
-// bumpDependents gives a new declaration generation to nodes whose templates refer to
-// something that changed and restarts nothing. refreshInputs handles the rest.
+// bumpDependents gives a new declaration generation to each node whose templates use a member list,
+// address or hostname that has changed. It covers only changes that restart nothing; refreshInputs
+// handles the others.
 func (p *plan) bumpDependents() {
-	lists, own := p.affectedModules()
-	if len(lists)+len(own) == 0 {
+	usesChangedList, usesOwnAddress := p.affectedModules()
+	if len(usesChangedList)+len(usesOwnAddress) == 0 {
 		return
 	}
 	for i := range p.nodes {
@@ -83,8 +97,12 @@ func (p *plan) bumpDependents() {
 		}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
-			k := key{pl.Module, pl.Version}
-			if pl.InDeclaration() && (lists[k] && !p.onlySelfChanged(i, pl) || own[k] && p.addressChanged(n)) {
+			v := key{pl.Module, pl.Version}
+			if !pl.InDeclaration() {
+				continue
+			}
+			listChanged := usesChangedList[v] && !p.onlySelfChanged(i, pl)
+			if listChanged || usesOwnAddress[v] && p.addressChanged(n) {
 				n.bumpGeneration()
 				break
 			}
@@ -92,15 +110,21 @@ func (p *plan) bumpDependents() {
 	}
 }
 
-// bumpSuperseded gives a new declaration generation to nodes whose agent may have a
-// newer one than the blueprint. This happens after an older blueprint is restored, or
-// after a declaration that lacks its share. One that only amends the share needs none.
+// bumpSuperseded gives a new declaration generation to each node whose agent may have received a
+// higher generation than the blueprint's, and so would reject the blueprint's declaration. That
+// happens after an older blueprint is restored, or after a declaration that lacks the node's
+// placements.
 func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.newGeneration > 0 || n.in == nil || n.isGone() || n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
+		if n.newGeneration > 0 || n.in == nil || n.isGone() {
 			continue
 		}
+		if n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
+			continue
+		}
+		// The higher generation may already contain the blueprint's, as after a change to the node's own
+		// resources.
 		if n.in.Planned == n.now.Generation && n.generationFloor() == n.in.Floor {
 			continue
 		}
@@ -109,59 +133,65 @@ func (p *plan) bumpSuperseded() {
 	}
 }
 
-// affectedModules returns the modules whose templates use a list of placements (such as
-// db.addresses) that changed, and those that use their own node's address or hostname.
-func (p *plan) affectedModules() (lists, own map[key]bool) {
-	lists, own = map[key]bool{}, map[key]bool{}
-	for k, m := range p.defs {
-		// This list also changes when a stop is confirmed, which moves no placement.
-		if in := p.inputsOf(m); in.usesAdmitted && !slices.Contains(in.pinned, module.Admitted) && p.in.Parent != nil &&
-			!slices.Equal(p.admitted(k.name, p.in.Parent.Nodes), p.admitted(k.name, p.blueprintNodes())) {
-			lists[k] = true
+// affectedModules returns the module versions whose templates use a member list (such as
+// db.addresses) that has changed, and the versions that use their own node's address or hostname. It
+// ignores variables whose change restarts the placement.
+func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[key]bool) {
+	usesChangedList, usesOwnAddress = map[key]bool{}, map[key]bool{}
+	// Compare the admitted lists directly. They also change when a stop is confirmed, which markChanged
+	// does not record.
+	for v, m := range p.defs {
+		inputs := p.inputsOf(m)
+		if !inputs.usesAdmitted || slices.Contains(inputs.pinned, module.Admitted) || p.in.Parent == nil {
+			continue
+		}
+		if !slices.Equal(p.admitted(v.name, p.in.Parent.Nodes), p.admitted(v.name, p.blueprintNodes())) {
+			usesChangedList[v] = true
 		}
 	}
-	found := false
+	anyChanged := false
 	for _, k := range p.moduleStates {
-		found = found || k.moved != nowhere
+		anyChanged = anyChanged || k.moved != nowhere
 	}
-	if !found {
-		return lists, own
+	if !anyChanged {
+		return usesChangedList, usesOwnAddress
 	}
-	for k, m := range p.defs {
+	for v, m := range p.defs {
 		for _, name := range m.Names() {
-			of, _, is := module.SplitListName(name)
-			if of == module.Peers {
-				of = k.name
+			group, _, isList := module.SplitListName(name)
+			if group == module.Peers {
+				group = v.name
 			}
 			switch {
 			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
-			case !is:
-				own[k] = own[k] || name == "node.address" || name == "node.hostname"
-			case of == module.Fleet || p.moduleStates[of] != nil && p.moduleStates[of].moved != nowhere:
-				lists[k] = true
+			case !isList:
+				usesOwnAddress[v] = usesOwnAddress[v] || name == "node.address" || name == "node.hostname"
+			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].moved != nowhere:
+				usesChangedList[v] = true
 			}
 		}
 	}
-	return lists, own
+	return usesChangedList, usesOwnAddress
 }
 
-// onlySelfChanged reports whether pl is the only changed placement of its module, in
-// which case its list of peers is unchanged.
+// onlySelfChanged reports whether pl, on node i, is the only changed placement of its module, and
+// the module uses no member list but peers. That list omits pl itself, so the declaration of pl is
+// then unchanged.
 func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 	m := p.versionOf(pl)
-	if p.moduleStates[pl.Module].moved != moved(i) {
+	if p.moduleStates[pl.Module].moved != i {
 		return false
 	}
 	for _, name := range m.Names() {
-		if of, _, is := module.SplitListName(name); is && of != module.Peers {
+		if group, _, isList := module.SplitListName(name); isList && group != module.Peers {
 			return false
 		}
 	}
-	here := 0
+	onNode := 0
 	for _, other := range p.nodes[i].now.Placements {
 		if other.Module == pl.Module && !other.Gone() {
-			here++
+			onNode++
 		}
 	}
-	return here == 1
+	return onNode == 1
 }

@@ -7,14 +7,15 @@ import (
 	"muster.internal/internal/domain/backoff"
 )
 
-// A node can report any number of interruptions, and each would be a blueprint. So every one that
-// changes the blueprint is counted: a new healthy period during verification, a locked disk, a
-// hold, and a departure from DNS. The recovery from the second counts only after minFlapDelay, and
-// each further one takes twice as long. Until then the blueprint does not follow the placement.
+// A node can report any number of interruptions of a placement, and each could create a blueprint.
+// So the planner counts every interruption that changes the blueprint: a new healthy period during
+// verification, a locked disk, a held node, and a removal from DNS. After the second interruption it
+// ignores the placement's recovery for minFlapDelay. Each further interruption doubles that delay,
+// up to maxFlapDelay.
 const (
 	minFlapDelay = 15 * time.Second
 	maxFlapDelay = 16 * time.Minute
-	// flapMemory is how long after that delay a placement must stay up to start with a clean slate.
+	// flapMemory is how long after that delay a placement must stay up for its count to be reset.
 	flapMemory = 10 * time.Minute
 	// flappingCount is the number of interruptions from which a placement is shown as flapping.
 	flappingCount = 3
@@ -37,14 +38,14 @@ func (p *plan) countFlap(n *node, at int) {
 	pl.Flaps = &api.Flaps{Count: count, At: p.in.CreatedAt}
 }
 
-// isDamped reports whether a placement's recovery is ignored for now.
+// isDamped reports whether a placement was interrupted so often that its recovery is ignored for now.
 func (p *plan) isDamped(pl *api.BlueprintPlacement) bool {
 	delay := flapDelay(pl.Flaps)
 	return delay > 0 && !p.in.assumeVerified && !p.hasPassed(pl.Flaps.At.Add(delay))
 }
 
-// flappingUntil returns until when a placement is shown as flapping. That outlasts the delay, after
-// which the next interruption can be counted.
+// flappingUntil returns until when a placement is shown as flapping, or zero if it is not. That is
+// twice its flapDelay, so that the status lasts until the next interruption can be counted.
 func flappingUntil(pl *api.BlueprintPlacement) time.Time {
 	if pl.Flaps == nil || pl.Flaps.Count < flappingCount || !pl.Declared() {
 		return time.Time{}

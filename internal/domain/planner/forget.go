@@ -9,44 +9,60 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// A survivor has firstForgetTurn to forget a placement before the next one is asked. The time
+// When a placement ends, its module's forget command tells the application that the member is gone.
+// The command runs beside a survivor, which is a remaining placement of the same module.
+//
+// A survivor has firstForgetTurn to run the command before the next survivor is asked. That time
 // doubles with each attempt, up to maxForgetTurn.
 const (
 	firstForgetTurn = 15 * time.Second
 	maxForgetTurn   = 4 * time.Minute
 )
 
-// endTasks updates the tasks of a writable placement that has just ended.
+// endTasks drops the stop check and the evacuation of pl, a writable placement that has just ended.
+// It adds a forget task if the module has that command.
 func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	k := p.moduleState(pl.Module)
 	pl.StopCheck = nil
 	if k.desired == nil && pl.State == api.PlacementRemoved {
-		return // it may return with its module, and then its evacuation must be undone
+		return // the module may be deployed again, and the placement's evacuation must then be undone
 	}
 	pl.Evacuation = nil
 	if pl.Since == 0 {
 		return
 	}
 	k.tasks.shrunk = true
-	if p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil {
-		pl.Forget, k.tasks.active = &api.Forget{EndedAt: p.in.CreatedAt, Hostname: n.now.Hostname, Address: n.now.Address}, true
-		if was := p.parentNode(n.now.ID); was != nil && n.now.Address == "" { // a decommissioned node has none
+	if p.hasForgetCommand(k, pl) {
+		pl.Forget = &api.Forget{EndedAt: p.in.CreatedAt, Hostname: n.now.Hostname, Address: n.now.Address}
+		k.tasks.active = true
+		if was := p.parentNode(n.now.ID); was != nil && n.now.Address == "" { // a decommissioned node has no address
 			pl.Forget.Address = was.Address
 		}
 	}
 }
 
-// findSurvivor returns the placement of module k that has the given ID.
-func (p *plan) findSurvivor(k *moduleState, id string) (n *node, pl *api.BlueprintPlacement) {
-	for i := 0; id != "" && i < len(k.all); i++ {
-		if n, pl := p.at(k.all[i]); pl.ID == id {
+// hasForgetCommand reports whether the version that pl runs, or the desired version, has a forget
+// command.
+func (p *plan) hasForgetCommand(k *moduleState, pl *api.BlueprintPlacement) bool {
+	return p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil
+}
+
+// findSurvivor returns the placement of the module that has the given ID, and its node. Both are nil
+// if there is none.
+func (p *plan) findSurvivor(k *moduleState, id string) (*node, *api.BlueprintPlacement) {
+	if id == "" {
+		return nil, nil
+	}
+	for _, r := range k.all {
+		if n, pl := p.at(r); pl.ID == id {
 			return n, pl
 		}
 	}
 	return nil, nil
 }
 
-// confirmForgotten ends the forget tasks that have succeeded, or that nothing is left to run.
+// confirmForgotten ends the forget tasks that have succeeded, and those that no placement is left to
+// run.
 func (p *plan) confirmForgotten() {
 	for _, k := range p.modulesWithTasks() {
 		for _, r := range k.all {
@@ -62,67 +78,80 @@ func (p *plan) confirmForgotten() {
 
 // dropForget ends a forget task that no placement can ever run, and reports whether it did.
 func (p *plan) dropForget(k *moduleState, gone ref) bool {
-	canRun := func(r ref) bool {
-		_, pl := p.at(r)
-		return (!pl.HasEnded() || pl.Retained) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
+	canRun := func(pl *api.BlueprintPlacement) bool {
+		return (!pl.HasEnded() || pl.Retained) && p.hasForgetCommand(k, pl)
 	}
-	if slices.ContainsFunc(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
+	if p.anyPlacement(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
 		return false
 	}
 	p.setForget(k, gone, nil, "needs no forgetting: no placement of "+k.name+" is left to do it")
 	return true
 }
 
-// awaitsNextPlacement reports whether a future placement of module k can forget a lost one. The
-// application may outlive all of them, as Ceph outlives its OSDs. A successor on the same node or
-// disk cannot do it, because it has the same name.
+// awaitsNextPlacement reports whether the forget task of a lost placement should wait for a future
+// placement of its module to run it. The application may outlive all its placements, as a Ceph
+// cluster outlives its OSDs. A successor on the same node or disk cannot run the task, because it
+// has the same name as the lost placement.
 func (p *plan) awaitsNextPlacement(k *moduleState, gone ref) bool {
 	n, pl := p.at(gone)
 	if pl.State != api.PlacementLost || k.desired.Commands().Forget == nil {
 		return false
 	}
-	return p.isReplica(pl) || n.isGone() || k.desired.Place.EachDisk && !n.diskInService(pl.Disk)
+	lostItsDisk := k.desired.Place.EachDisk && !n.diskInService(pl.Disk)
+	return p.isReplica(pl) || n.isGone() || lostItsDisk
 }
 
-// setForget replaces the forget task of an ended placement. f may be nil.
+// setForget replaces the forget task of the ended placement r with f, or ends the task if f is nil.
+// The previous survivor gets a new declaration without the task. what follows the placement's name
+// in the report.
 func (p *plan) setForget(k *moduleState, r ref, f *api.Forget, what string) {
 	n, pl := p.at(r)
-	if at, survivor := p.findSurvivor(k, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
-		at.bumpGeneration()
+	if survivorNode, survivor := p.findSurvivor(k, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
+		survivorNode.bumpGeneration()
 	}
 	n.editPlacement(r.at).Forget = f
 	p.reportDone(n.subjectOf(pl), "%s %s", pl.Name, what)
 }
 
-// updateForgets chooses the survivor that forgets each ended placement of a module.
+// updateForgets advances the forget task of each ended placement of a module, once that placement
+// has stopped or is lost.
 func (p *plan) updateForgets(k *moduleState) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
+		if pl.Forget == nil || p.dropForget(k, r) {
+			continue
+		}
 		stopped := pl.StopConfirmed() || pl.State == api.PlacementLost || n.isGone()
-		if pl.Forget != nil && !p.dropForget(k, r) && stopped && k.desired != nil {
+		if stopped && k.desired != nil {
 			p.updateForget(k, r)
 		}
 	}
 }
 
+// updateForget assigns the forget task of placement r to a survivor, if it has no usable one or the
+// current one has run out of time. It reports what the task waits for.
 func (p *plan) updateForget(k *moduleState, r ref) {
 	n, pl := p.at(r)
 	f, survivors := *pl.Forget, p.usableSurvivors(k)
 	current := slices.IndexFunc(survivors, func(r ref) bool { _, s := p.at(r); return s.ID == f.Survivor })
-	turn := backoff.Delay(firstForgetTurn, maxForgetTurn, f.Attempts-1)
+	timeout := backoff.Delay(firstForgetTurn, maxForgetTurn, f.Attempts-1)
 	switch {
 	case len(survivors) == 0:
-	case current < 0 || len(survivors) > 1 && p.hasMissed(f.AskedAt, turn):
-		at, next := p.at(p.nextSurvivor(survivors, current, f.Attempts))
-		f.Survivor, f.Request, f.AskedAt, f.Attempts = next.ID, at.bumpGeneration(), p.in.CreatedAt, f.Attempts+1
-		p.setForget(k, r, &f, "is to be forgotten by "+next.Name+" on "+at.title())
+	case current < 0 || len(survivors) > 1 && p.hasMissed(f.AskedAt, timeout):
+		survivorNode, next := p.at(p.nextSurvivor(survivors, current, f.Attempts))
+		f.Survivor = next.ID
+		f.Request = survivorNode.bumpGeneration()
+		f.AskedAt = p.in.CreatedAt
+		f.Attempts++
+		p.setForget(k, r, &f, "is to be forgotten by "+next.Name+" on "+survivorNode.title())
 	}
-	_, pl = p.at(r)
-	at, survivor := p.findSurvivor(k, f.Survivor)
-	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, at, survivor).Output)
+	_, pl = p.at(r) // setForget may have copied the placement
+	survivorNode, survivor := p.findSurvivor(k, f.Survivor)
+	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, survivorNode, survivor).Output)
 }
 
-// canForget reports whether a forget task for pl would reach its node's declaration.
+// canForget reports whether pl can be a survivor: it is declared as running, and its version has a
+// forget command.
 func (p *plan) canForget(pl *api.BlueprintPlacement) bool {
 	return pl.Declared() && p.versionOf(pl).Commands().Forget != nil
 }
@@ -137,19 +166,25 @@ func (p *plan) usableSurvivors(k *moduleState) (all []ref) {
 	return all
 }
 
-// nextSurvivor returns the survivor after the current one, which may be -1. The first attempts
-// prefer one that serves and is on another node. Later ones try them all.
+// nextSurvivor returns the survivor to ask after all[current]. current is -1 if there is none yet.
+// The first attempts prefer a survivor that is serving, is not evacuating, and is on another node.
+// Later attempts try all survivors in turn.
 func (p *plan) nextSurvivor(all []ref, current, attempts int) ref {
-	for i := 1; attempts < 3 && i <= len(all); i++ {
-		r := all[(current+i)%len(all)]
-		if n, pl := p.at(r); n.isServing(r.at) && !isEvacuating(pl) && (current < 0 || r.node != all[current].node) {
-			return r
+	const selectiveAttempts = 3
+	if attempts < selectiveAttempts {
+		for i := 1; i <= len(all); i++ {
+			r := all[(current+i)%len(all)]
+			onOtherNode := current < 0 || r.node != all[current].node
+			if n, pl := p.at(r); onOtherNode && n.isServing(r.at) && !isEvacuating(pl) {
+				return r
+			}
 		}
 	}
 	return all[(current+1)%len(all)]
 }
 
-// forgetState returns the result of forgetting a placement. survivor may be nil.
+// forgetState returns the state of the forget task for the ended placement gone. survivor, on node
+// n, is the placement that runs the task. Both may be nil.
 func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintPlacement) api.TaskResult {
 	switch {
 	case gone.Forget.Survivor == "" && gone.State == api.PlacementRemoved && !gone.Gone():
@@ -163,21 +198,26 @@ func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintP
 }
 
 // listHandOvers returns the progress of every evacuation, cancellation and forget task in in.Parent.
+// nodes holds the input's nodes by ID.
 func listHandOvers(in *Input, nodes map[string]*Node, isDesired func(module string) bool) (all []api.HandOverStatus) {
-	for i := 0; in.Parent != nil && i < len(in.Parent.Nodes); i++ {
-		share := &in.Parent.Nodes[i]
-		for at := range share.Placements {
-			pl := &share.Placements[at]
+	if in.Parent == nil {
+		return nil
+	}
+	for i := range in.Parent.Nodes {
+		planned := &in.Parent.Nodes[i]
+		for at := range planned.Placements {
+			pl := &planned.Placements[at]
 			if !hasTask(pl) || !isDesired(pl.Module) {
 				continue
 			}
-			n := &node{in: nodes[share.ID], now: *share}
+			n := &node{in: nodes[planned.ID], now: *planned}
 			if h := n.handOverOf(pl, in); h != nil {
 				all = append(all, *h)
 			} else if f := pl.Forget; f != nil {
-				at, survivor := findInBlueprint(in.Parent, nodes, f.Survivor)
-				h := n.newHandOver(pl, api.HandOverForgetting, forgetState(pl, at, survivor))
-				h.Since, h.Stalled = f.EndedAt, h.Stalled || in.CreatedAt.Sub(f.EndedAt) >= api.StallTime
+				survivorNode, survivor := findInBlueprint(in.Parent, nodes, f.Survivor)
+				h := n.newHandOver(pl, api.HandOverForgetting, forgetState(pl, survivorNode, survivor))
+				h.Since = f.EndedAt
+				h.Stalled = h.Stalled || in.CreatedAt.Sub(f.EndedAt) >= api.StallTime
 				all = append(all, *h)
 			}
 		}
@@ -185,8 +225,13 @@ func listHandOvers(in *Input, nodes map[string]*Node, isDesired func(module stri
 	return all
 }
 
+// findInBlueprint returns the placement of b that has the given ID, and its node. Both are nil if
+// there is none.
 func findInBlueprint(b *api.Blueprint, nodes map[string]*Node, id string) (*node, *api.BlueprintPlacement) {
-	for i := 0; id != "" && i < len(b.Nodes); i++ {
+	if id == "" {
+		return nil, nil
+	}
+	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			if pl := &b.Nodes[i].Placements[at]; pl.ID == id {
 				return &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i]}, pl

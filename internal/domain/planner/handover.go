@@ -10,23 +10,30 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// A placement whose module has an evacuate command is removed only while that command succeeds. Several
-// may evacuate at once, but they leave one at a time, and each departure outdates the answers of
-// the others, which may have relied on the one that left.
+// A placement whose module has an evacuate command is removed only after that command has just
+// succeeded. Several placements may evacuate at once, but they are removed one at a time. Each
+// removal invalidates the results of the others, because those may have relied on a copy in the
+// removed placement.
 
-// needsEvacuation reports whether pl must be evacuated before it is removed. If only the desired version
-// has an evacuate command, it must be updated first. A replica need not be, because it may be replaced instead.
+// needsEvacuation reports whether pl must be evacuated before it is removed. That includes a
+// placement whose own version has no evacuate command while the desired version has one; it must be
+// updated first. A replica is exempt from that, because it may be replaced instead.
 func (p *plan) needsEvacuation(pl *api.BlueprintPlacement) bool {
-	return pl.Since > 0 && (p.versionOf(pl).Evacuates() || p.moduleState(pl.Module).desired.Evacuates() && !p.isReplica(pl))
+	if pl.Since == 0 { // it has never started
+		return false
+	}
+	return p.versionOf(pl).Evacuates() || p.moduleState(pl.Module).desired.Evacuates() && !p.isReplica(pl)
 }
 
-// handOverBlocker has the given placements of a module evacuated, and returns why the application
-// is not safe without them yet, or "". No override skips this check.
-func (p *plan) handOverBlocker(k *moduleState, n *node, selected ...int) (first string) {
-	for _, at := range selected {
+// handOverBlocker requests the evacuation of a module's placements at the given indexes of node n,
+// if they need one. It returns the first reason why they cannot be removed yet, or "". No override
+// skips this check.
+func (p *plan) handOverBlocker(k *moduleState, n *node, indexes ...int) (first string) {
+	for _, at := range indexes {
 		switch {
 		case !p.needsEvacuation(&n.now.Placements[at]):
-		case k.desired == nil: // while it leaves DNS, the module may return, and then needs its data
+		case k.desired == nil:
+			// The removal of the module can still be canceled while it leaves DNS, so it must keep its data.
 			return "its module is being removed"
 		default:
 			first = cmp.Or(first, p.evacuationWait(k, ref{n.index, at}))
@@ -35,23 +42,28 @@ func (p *plan) handOverBlocker(k *moduleState, n *node, selected ...int) (first 
 	return first
 }
 
+// evacuationWait notes that placement r must be evacuated, for updateTasks to request. It returns
+// what the evacuation waits for, or "" if it has succeeded and that result still counts.
 func (p *plan) evacuationWait(k *moduleState, r ref) string {
 	if k.tasks.leaving == nil {
 		k.tasks.leaving = map[ref]bool{}
 	}
-	k.tasks.active, k.tasks.leaving[r] = true, true
+	k.tasks.active = true
+	k.tasks.leaving[r] = true
 	n, pl := p.at(r)
-	if pl.IsSuspended() && !p.isReplica(pl) && p.startSuspended(k, r) { // service.startSuspended starts replicas
-		_, pl = p.at(r)
+	// A stopped placement has to run for its evacuation. service.startSuspended does this for replicas.
+	if pl.IsSuspended() && !p.isReplica(pl) {
+		p.startSuspended(k, r)
+		_, pl = p.at(r) // starting may have copied the placement
 	}
 	if !p.versionOf(pl).Evacuates() {
 		return fmt.Sprintf("it holds data, and must be updated to version %d before it can be evacuated", k.desired.Version)
 	}
-	d := pl.Evacuation
-	if d == nil || d.Canceled {
-		d = &api.Evacuation{}
+	e := pl.Evacuation
+	if e == nil || e.Canceled {
+		e = &api.Evacuation{} // no request has been made yet, so no result can match
 	}
-	switch result := p.pollTask(n, pl, blueprint.EvacuationTask(d)); {
+	switch result := p.pollTask(n, pl, blueprint.EvacuationTask(e)); {
 	case n.taskObstacle(pl) != "":
 		return "it holds data and cannot be evacuated: " + result.Output
 	case !result.OK:
@@ -60,19 +72,26 @@ func (p *plan) evacuationWait(k *moduleState, r ref) string {
 	if reason := p.departureInProgress(k); reason != "" {
 		return "it is evacuated, but " + reason
 	}
-	if d.Outdated || k.tasks.shrunk || d.Request < pl.Since {
+	// The result is stale if another placement has ended, or this one has restarted, since the request.
+	if e.Outdated || k.tasks.shrunk || e.Request < pl.Since {
 		return "it is evacuating: " + awaitingAgent + " again"
 	}
 	return ""
 }
 
-// departureInProgress returns which ended placement of a module the application may still be
-// counting on, or "".
+// departureInProgress returns a wait that names an ended placement of the module which the
+// application may still count as a member, because it has not stopped or is not forgotten yet. It
+// returns "" if there is none.
 func (p *plan) departureInProgress(k *moduleState) string {
 	for _, r := range k.all {
-		switch n, pl := p.at(r); {
-		case !pl.HasEnded():
-		case !pl.StopConfirmed() && !n.isGone() && (pl.State == api.PlacementRemoved || n.isReachable()):
+		n, pl := p.at(r)
+		if !pl.HasEnded() {
+			continue
+		}
+		// Do not wait for a lost placement whose node cannot confirm the stop.
+		awaitsStop := !pl.StopConfirmed() && !n.isGone()
+		switch {
+		case awaitsStop && (pl.State == api.PlacementRemoved || n.isReachable()):
 			return pl.Name + " on " + n.title() + " has to stop first"
 		case pl.Forget != nil:
 			return pl.Name + " has to be forgotten first"
@@ -81,60 +100,81 @@ func (p *plan) departureInProgress(k *moduleState) string {
 	return ""
 }
 
-// mustLeave reports whether a placement has a lasting reason to leave. Its evacuation goes on while
-// its removal waits for something else, such as a replacement that is briefly unhealthy.
+// mustLeave reports whether a placement still has a reason to leave its node, even if no step has
+// asked for its removal in this pass. Its evacuation then continues while the removal waits for
+// something else, such as a replacement that is briefly unhealthy. It is also true if the node's
+// placements must not change, so that the evacuation is not canceled.
 func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
 	return n.keepsPlacements() || pl.State == api.PlacementMoving || p.isUnwanted(n, pl, m)
 }
 
 // isUnwanted reports whether an operator has asked for a placement of m to leave its node or disk.
 func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
-	d := n.disk(pl.Disk)
-	return n.in.Policy == api.PolicyGracefulRemove ||
-		!module.Selects(m.Place.Where, n.in.Labels) ||
-		len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) ||
-		d != nil && (d.Policy == api.DiskPolicyGracefulRemove || m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)) ||
-		m.Place.Replicas > 0 && p.departureReason(n, pl, m) != noDeparture
+	if n.in.Policy == api.PolicyGracefulRemove || !module.Selects(m.Place.Where, n.in.Labels) {
+		return true
+	}
+	if len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) {
+		return true
+	}
+	if d := n.disk(pl.Disk); d != nil {
+		isUnselected := m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)
+		if d.Policy == api.DiskPolicyGracefulRemove || isUnselected {
+			return true
+		}
+	}
+	return m.Place.Replicas > 0 && p.departureReason(n, pl, m) != noDeparture
 }
 
 func isEvacuating(pl *api.BlueprintPlacement) bool {
 	return pl.Evacuation != nil && !pl.Evacuation.Canceled
 }
 
-// updateEvacuation starts, renews or cancels the evacuation of a placement that has not ended. unsettled
-// means that another placement of the module is still departing.
-func (p *plan) updateEvacuation(k *moduleState, r ref, unsettled bool) {
+// updateEvacuation starts, renews or cancels the evacuation of a placement that has not ended.
+// otherDeparting means that an ended placement of the module has yet to stop or to be forgotten. No
+// result counts until it has.
+func (p *plan) updateEvacuation(k *moduleState, r ref, otherDeparting bool) {
 	n, pl := p.at(r)
-	leaves := k.tasks.leaving[r] || isEvacuating(pl) && (k.desired == nil || p.mustLeave(n, pl, k.desired))
+	leaves := k.tasks.leaving[r]
+	if !leaves && isEvacuating(pl) {
+		leaves = k.desired == nil || p.mustLeave(n, pl, k.desired)
+	}
 	if !leaves || pl.Since == 0 || !p.versionOf(pl).Evacuates() {
 		p.cancelEvacuation(n, r.at)
 		return
 	}
-	d, what := api.Evacuation{StartedAt: p.in.CreatedAt}, "must be evacuated before it is removed"
+
+	e, what := api.Evacuation{StartedAt: p.in.CreatedAt}, "must be evacuated before it is removed"
+	wasCanceled := pl.Evacuation != nil && pl.Evacuation.Canceled
 	if isEvacuating(pl) {
-		d, what = *pl.Evacuation, "is asked again whether it is evacuated"
-	} else if pl.Evacuation != nil { // the evacuation replaces a cancel command that may be running
-		d.Request, d.Outdated = pl.Evacuation.Request, true
+		e, what = *pl.Evacuation, "is asked again whether it is evacuated"
+	} else if wasCanceled { // the evacuation replaces a cancel command that may be running
+		e.Request, e.Outdated = pl.Evacuation.Request, true
 	}
-	d.Outdated = d.Request != 0 && (d.Outdated || k.tasks.shrunk || unsettled || d.Request < pl.Since)
-	canAsk := pl.Declared() && n.isReachable()
+	// A request is outdated once another placement departs, or this one restarts.
+	isStale := k.tasks.shrunk || otherDeparting || e.Request < pl.Since
+	e.Outdated = e.Request != 0 && (e.Outdated || isStale)
+
+	needsRequest := e.Request == 0 || e.Outdated && !otherDeparting
 	switch {
-	case canAsk && (d.Request == 0 || d.Outdated && !unsettled), pl.Declared() && pl.Evacuation != nil && pl.Evacuation.Canceled:
-		if d.Request == 0 || !isEvacuating(pl) {
+	case pl.Declared() && n.isReachable() && needsRequest,
+		pl.Declared() && wasCanceled: // replace the cancel command even on an unreachable node
+		if e.Request == 0 || !isEvacuating(pl) {
 			what = "is evacuating"
 		}
-		d.Request, d.Outdated = n.bumpGeneration(), unsettled
-	case isEvacuating(pl) && d == *pl.Evacuation:
+		e.Request = n.bumpGeneration()
+		e.Outdated = otherDeparting
+	case isEvacuating(pl) && e == *pl.Evacuation:
 		return
 	case isEvacuating(pl):
 		what = "has to confirm its evacuation again"
 	}
 	pl = n.editPlacement(r.at)
-	pl.Evacuation = &d
+	pl.Evacuation = &e
 	p.reportDone(n.subjectOf(pl), "%s on %s %s", pl.Name, n.title(), what)
 }
 
-// cancelEvacuation has the application undo the evacuation of a placement that stays, if it has one.
+// cancelEvacuation ends the evacuation of a placement that no longer has to leave, if it has one. It
+// first runs the module's cancel command, if there is one, and waits for that to succeed.
 func (p *plan) cancelEvacuation(n *node, at int) {
 	pl := &n.now.Placements[at]
 	if pl.Evacuation == nil {
@@ -163,33 +203,45 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 	p.reportDone(n.subjectOf(pl), "the evacuation of %s on %s is %s", pl.Name, n.title(), what)
 }
 
-// runsToEvacuate reports whether a node that is being removed has a placement to evacuate. Its stopped
-// placements then start again, including those that the evacuation may depend on.
+// runsToEvacuate reports whether node n is being removed, and has a placement that must run to hand
+// over its data, by an evacuation or a live migration. All its stopped placements then start again,
+// because the hand-over may depend on them.
 func (p *plan) runsToEvacuate(n *node) bool {
-	return n.in.Policy == api.PolicyGracefulRemove && !n.isFrozen() && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		return !pl.HasEnded() && (p.needsEvacuation(&pl) || p.hasLocalGuest(&pl)) && p.moduleState(pl.Module).desired != nil
+	if n.in.Policy != api.PolicyGracefulRemove || n.isFrozen() {
+		return false
+	}
+	return n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		if pl.HasEnded() {
+			return false
+		}
+		handsOverData := p.needsEvacuation(pl) || p.hasLocalGuest(pl)
+		return handsOverData && p.moduleState(pl.Module).desired != nil
 	})
 }
 
-// removeEvacuated evacuates and removes the placements that hold data on a node that is being removed.
-// They go before its other placements, which their commands may need. It returns what the first
-// one is waiting for, or "" once none is left.
+// removeEvacuated evacuates and removes the placements with an evacuate command from a node that is
+// being removed. They go before the node's other placements, which their commands may need. It
+// returns a wait that names the first placement which is still there, or "" once none is left.
 func (p *plan) removeEvacuated(n *node) (first string) {
-	for i := len(p.order) - 1; i >= 0 && first == ""; i-- { // dependents first
-		k := p.order[i]
-		for _, at := range n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
+	for _, k := range slices.Backward(p.order) { // dependents first
+		indexes := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 			return pl.Module == k.name && !pl.HasEnded() && p.needsEvacuation(pl)
-		}) {
+		})
+		for _, at := range indexes {
 			reason := p.stopPlacement(forHandOver, ref{n.index, at}, "it is evacuated, and its node is being removed")
-			if pl := &n.now.Placements[at]; reason != "" {
+			if reason != "" {
+				pl := &n.now.Placements[at]
 				p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 				first = cmp.Or(first, pl.Name+" is still on it")
 			} else if p.isBeingEmptied(n) {
 				p.markUnavailable(n)
 			}
 		}
+		if first != "" {
+			return first
+		}
 	}
-	return first
+	return ""
 }
 
 // handOverOf returns the progress of a placement's evacuation or of its cancellation, or nil.
@@ -206,7 +258,8 @@ func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverSt
 	}
 	h := n.newHandOver(pl, step, result)
 	h.Since = pl.Evacuation.StartedAt
-	// An agent that has not even applied the request reports nothing.
+	// Normally the agent reports a stall. It cannot if it has not even applied the request, so time that
+	// case here.
 	if n.awaitsResult(pl, task) && n.seen() != nil && n.seen().Reconciled < pl.Evacuation.Request {
 		h.Stalled = min(in.CreatedAt.Sub(h.Since), in.CreatedAt.Sub(in.Parent.CreatedAt)) >= api.StallTime
 	}
@@ -214,5 +267,15 @@ func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverSt
 }
 
 func (n *node) newHandOver(pl *api.BlueprintPlacement, step api.HandOverStep, result api.TaskResult) *api.HandOverStatus {
-	return &api.HandOverStatus{Placement: pl.ID, Name: pl.Name, Module: pl.Module, Node: n.now.ID, NodeName: n.title(), Disk: pl.Disk, Step: step, Progress: result.Output, Stalled: result.Stalled}
+	return &api.HandOverStatus{
+		Placement: pl.ID,
+		Name:      pl.Name,
+		Module:    pl.Module,
+		Node:      n.now.ID,
+		NodeName:  n.title(),
+		Disk:      pl.Disk,
+		Step:      step,
+		Progress:  result.Output,
+		Stalled:   result.Stalled,
+	}
 }

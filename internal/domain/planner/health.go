@@ -9,14 +9,18 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// startupGrace is how long after its start, or that of its node, an unhealthy placement is shown as starting.
-// It affects no decision.
+// startupGrace is how long an unhealthy placement is shown as starting, after it has started or its
+// node has restarted. It never makes a placement count as available.
 const startupGrace = time.Minute
 
 // Health returns the health of the placements in the current blueprint (in.Parent), by
 // the rules that Plan uses. For nodes, it fills in only the counts of placements.
 func Health(in Input) api.FleetHealth {
-	h := api.FleetHealth{Modules: map[string]api.ModuleStatus{}, Nodes: map[string]api.NodeStatus{}, Placements: map[string]api.PlacementStatus{}}
+	h := api.FleetHealth{
+		Modules:    map[string]api.ModuleStatus{},
+		Nodes:      map[string]api.NodeStatus{},
+		Placements: map[string]api.PlacementStatus{},
+	}
 	b := in.Parent
 	if b == nil {
 		b = new(api.Blueprint)
@@ -28,8 +32,11 @@ func Health(in Input) api.FleetHealth {
 	desired, stopped := map[string]*module.Module{}, findStoppedGuests(b)
 	for i := range in.Modules {
 		m := &in.Modules[i]
-		desired[m.Name], h.Modules[m.Name] = m, api.ModuleStatus{Minimum: stopped.minimumOf(m)}
+		desired[m.Name] = m
+		h.Modules[m.Name] = api.ModuleStatus{Minimum: stopped.minimumOf(m)}
 	}
+
+	// Judge each placement, and count it for its node and its module.
 	for i := range b.Nodes {
 		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i], stopped: stopped}
 		for at := range n.now.Placements {
@@ -55,6 +62,8 @@ func Health(in Input) api.FleetHealth {
 			h.Placements[pl.ID] = status
 		}
 	}
+
+	// Add what the blueprint records about DNS, data and hand-overs.
 	addDNSStatus(h.Placements, b.DNS)
 	h.LeftBehind = blueprint.LeftBehind(b.Nodes...)
 	h.HandOvers = listHandOvers(&in, nodes, func(name string) bool { return desired[name] != nil })
@@ -64,9 +73,11 @@ func Health(in Input) api.FleetHealth {
 			h.Placements[handOver.Placement] = status
 		}
 	}
+
+	// A module with replicas or pins wants a fixed number of placements, however many it has.
 	for name, m := range desired {
 		s := h.Modules[name]
-		if fixed := m.Place.Replicas + len(m.Place.Pinned); fixed > 0 {
+		if fixed := m.Copies(); fixed > 0 {
 			s.Desired = max(fixed-stopped.count(name), 0)
 		}
 		for _, r := range b.Rollouts {
@@ -103,8 +114,9 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 	h.Modules[pl.Module] = ofModule
 }
 
-// servesWhileHeld reports whether a held node's agent finds a placement healthy, in whichever
-// revision it has. The planner does not rely on that, but it is no reason to page anyone.
+// servesWhileHeld reports whether the node is held and its agent finds the placement healthy, in
+// whichever revision the node has. The planner does not rely on such a placement, but it should not
+// raise an alert either.
 func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
 	if n.in == nil || !n.in.Held {
 		return false
@@ -114,7 +126,8 @@ func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
 	return (&node{in: &released, now: n.now}).mayServe(pl, at)
 }
 
-// isRecent reports whether a start is within startupGrace of now. It may be dated by a clock that is ahead.
+// isRecent reports whether start is within startupGrace of now. It may be in the future, if it comes
+// from a clock that is ahead.
 func isRecent(start, now time.Time) bool {
 	return !start.IsZero() && now.Sub(start).Abs() < startupGrace
 }
@@ -124,22 +137,27 @@ func (n *node) hasJustRestarted(now time.Time) bool {
 	return isRecent(n.in.Seen.RestartedAt, now)
 }
 
-// isReturning reports whether a placement with the given health has yet to report or to start after a restart.
+// isReturning reports whether a placement with the given health is expected back soon, because its
+// node has only just restarted or has yet to report the placement's health.
 func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, now time.Time) bool {
 	if !n.isReachable() || n.in.Seen == nil || !pl.Declared() {
 		return false
 	}
 	restartedAt := n.in.Seen.RestartedAt
 	isLate := !restartedAt.IsZero() && now.Sub(restartedAt) >= work.LongWait
-	if isLate && n.in.Seen.Unknown == api.HealthBeforeRestart { // it may never report, and must not hide a missed minimum
+	// A node that has not reported for this long may never do so. It must not hide that a module is
+	// below its minimum.
+	if isLate && n.in.Seen.Unknown == api.HealthBeforeRestart {
 		return false
 	}
-	// The planner knows of the starts that it has caused, such as the one after a drained reboot.
+	// A start that the planner has caused, such as after a drained reboot, has Unverified set and is not
+	// counted here.
 	startsByItself := health == api.HealthStarting && pl.Unverified == nil
 	return n.in.Seen.Unknown != "" || startsByItself && n.hasJustRestarted(now)
 }
 
-// hasJustBootedGuest reports whether a healthy placement's guest may still be booting, which the agent cannot see.
+// hasJustBootedGuest reports whether the guest of a healthy placement was booted within
+// startupGrace. Its operating system may still be starting, which the agent cannot see.
 func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.Time) bool {
 	return isRecent(n.in.Seen.findPlacement(pl.ID, at).BootedAt, now)
 }
@@ -158,33 +176,33 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 		status.Health = api.HealthUnknown
 		return status
 	}
-	o := s.findPlacement(pl.ID, at)
-	recent := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
+	seen := s.findPlacement(pl.ID, at)
+	justStarted := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
 	switch {
 	case pl.RunState == api.RunPausing && s.Reconciled < pl.AsOf:
 		status.Health = api.HealthUnknown
-	case pl.DeclaredStopped() && o != nil && s.Reconciled >= n.now.Generation:
-		status.Reason = "it should be stopped: " + o.Reason
+	case pl.DeclaredStopped() && seen != nil && s.Reconciled >= n.now.Generation:
+		status.Reason = "it should be stopped: " + seen.Reason
 	case pl.RunState == api.RunUnstarted && !n.keepsStopped(pl):
 		status.Health = api.HealthPending
 	case pl.IsSuspended():
 		status.Health = api.HealthStopped
 	case pl.InMigration():
 		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"
-	case n.wasReverted(pl) && n.lacksStart(pl):
+	case n.wasReverted(pl) && n.lacksStart(pl): // unhealthy: its start failed, and is not tried again
 	case s.Reconciled < pl.Since || n.lacksStart(pl):
 		status.Health = api.HealthStarting
-	case o == nil:
-	case o.Failed:
-		status.Reason = o.Reason
-	case o.Outdated:
+	case seen == nil: // unhealthy: the agent does not report it
+	case seen.Failed:
+		status.Reason = seen.Reason
+	case seen.Outdated:
 		status.Health = api.HealthUnknown
-	case !o.Healthy:
-		status.Reason = o.Reason
-		if recent || n.hasJustRestarted(now) {
+	case !seen.Healthy:
+		status.Reason = seen.Reason
+		if justStarted || n.hasJustRestarted(now) {
 			status.Health = api.HealthStarting
 		}
-	case !o.CaughtUp && (pl.Unverified != nil || pl.State == api.PlacementReserved):
+	case !seen.CaughtUp && (pl.Unverified != nil || pl.State == api.PlacementReserved):
 		status.Health = api.HealthStarting
 	}
 	return status

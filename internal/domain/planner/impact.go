@@ -16,13 +16,14 @@ import (
 // and labels of nodes and disks. They evaluate the placement rules directly, because
 // the planner may take any number of steps to carry out a change.
 
-// Impacts returns the harm that changing the input from before to after would do,
-// sorted by module. Harm that an earlier change already caused is not reported again,
-// but counts toward the placements that end.
+// Impacts returns the harm that changing the input from before to after would do, sorted by module.
+// It lists a module if the change makes it match no node, abandons its data, removes host
+// configuration, or ends more than half of its placements. Harm that an earlier change already
+// caused is not reported again, but counts toward the placements that end.
 func Impacts(before, after *Input) []api.Impact {
-	was, now := newFleetRules(before), newFleetRules(after)
-	placements := livePlacements(before.Parent, now.nodes)
-	names := slices.Concat(slices.Collect(maps.Keys(was.modules)), slices.Collect(maps.Keys(now.modules)))
+	oldRules, newRules := newFleetRules(before), newFleetRules(after)
+	placements := livePlacements(before.Parent, newRules.nodes)
+	names := slices.Concat(slices.Collect(maps.Keys(oldRules.modules)), slices.Collect(maps.Keys(newRules.modules)))
 	slices.Sort(names)
 	abandoned := map[string][]blueprint.Abandonment{}
 	for _, a := range Abandonments(before, after) {
@@ -30,10 +31,15 @@ func Impacts(before, after *Input) []api.Impact {
 	}
 	var impacts []api.Impact
 	for _, name := range slices.Compact(names) {
-		old, next := was.modules[name], now.modules[name]
+		old, next := oldRules.modules[name], newRules.modules[name]
 		impact := api.Impact{Module: name, Total: len(placements[name])}
-		impact.MatchesNoNode = now.matchesNoNode(next)
-		newlyUnmatched := impact.MatchesNoNode && (!was.matchesNoNode(old) || old.Place.String() != next.Place.String() || !slices.Equal(old.RequiredLabels(), next.RequiredLabels()))
+		impact.MatchesNoNode = newRules.matchesNoNode(next)
+		newlyUnmatched := false
+		if impact.MatchesNoNode {
+			newlyUnmatched = !oldRules.matchesNoNode(old) ||
+				old.Place.String() != next.Place.String() ||
+				!slices.Equal(old.RequiredLabels(), next.RequiredLabels())
+		}
 
 		newlyEnded := false
 		if next != nil && next.Place.Replicas > 0 {
@@ -41,24 +47,27 @@ func Impacts(before, after *Input) []api.Impact {
 			newlyEnded = impact.Ended > 0 && (old == nil || next.Place.Replicas < old.Place.Replicas)
 		} else {
 			for _, pl := range placements[name] {
-				if !now.selects(next, pl) {
-					n := now.nodes[pl.node]
+				if !newRules.selects(next, pl) {
 					impact.Ended++
-					impact.Nodes = append(impact.Nodes, cmp.Or(n.Hostname, n.Serial, n.ID))
-					newlyEnded = newlyEnded || old == nil || was.selects(old, pl)
+					impact.Nodes = append(impact.Nodes, newRules.nodes[pl.node].shortName())
+					newlyEnded = newlyEnded || old == nil || oldRules.selects(old, pl)
 				}
 			}
 			slices.Sort(impact.Nodes)
 			impact.Nodes = slices.Compact(impact.Nodes)
 		}
 		for _, a := range abandoned[name] {
-			if impact.Drops = cmp.Or(impact.Drops, a.Drops); !slices.Contains(impact.Data[max(0, len(impact.Data)-1):], a.PlacementData) {
+			impact.Drops = cmp.Or(impact.Drops, a.Drops)
+			// One placement can have several abandonments, which are adjacent.
+			if count := len(impact.Data); count == 0 || impact.Data[count-1] != a.PlacementData {
 				impact.Data = append(impact.Data, a.PlacementData)
 			}
 		}
 		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && anyVersionHoldsData(before.Parent, cmp.Or(old, next))
 		impact.HostConfiguration = newlyEnded && cmp.Or(old, next).RunsWhileDrained()
-		if newlyUnmatched || impact.AbandonsData || impact.HostConfiguration || newlyEnded && 2*impact.Ended > impact.Total {
+		endsMost := newlyEnded && 2*impact.Ended > impact.Total
+		losesPlacements := endsMost || impact.HostConfiguration
+		if newlyUnmatched || impact.AbandonsData || losesPlacements {
 			impacts = append(impacts, impact)
 		}
 	}
@@ -67,7 +76,8 @@ func Impacts(before, after *Input) []api.Impact {
 
 // anyVersionHoldsData reports whether m, or a version of it that is still placed, holds data.
 func anyVersionHoldsData(b *api.Blueprint, m *module.Module) bool {
-	return m.HoldsData() || slices.ContainsFunc(b.Modules, func(o module.Module) bool { return o.Name == m.Name && o.HoldsData() })
+	return m.HoldsData() ||
+		slices.ContainsFunc(b.Modules, func(other module.Module) bool { return other.Name == m.Name && other.HoldsData() })
 }
 
 // fleetRules indexes the desired modules and the nodes that are in the fleet.
@@ -123,17 +133,21 @@ func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]place
 	return all
 }
 
-// selects reports whether m, which is nil if it is not desired, keeps a placement.
-// Replicas are kept wherever they are, because they leave a node only when replaced.
-func (f fleetRules) selects(m *module.Module, at placementSite) bool {
-	return m != nil && f.nodes[at.node] != nil && (m.Place.Replicas > 0 || f.matches(m, at))
+// selects reports whether module m keeps its placement at the given place. m is nil if the module is
+// not desired. Replicas are kept wherever they are, because they leave a node only when they are
+// replaced.
+func (f fleetRules) selects(m *module.Module, place placementSite) bool {
+	if m == nil || f.nodes[place.node] == nil {
+		return false
+	}
+	return m.Place.Replicas > 0 || f.matches(m, place)
 }
 
 // matches reports whether the labels and pins of m select the node and disk of a placement.
-func (f fleetRules) matches(m *module.Module, at placementSite) bool {
-	n := f.nodes[at.node]
+func (f fleetRules) matches(m *module.Module, place placementSite) bool {
+	n := f.nodes[place.node]
 	return n != nil && selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
-		return m.Place.EachDisk && d.ID == at.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
+		return m.Place.EachDisk && d.ID == place.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
 	})
 }
 
@@ -153,8 +167,11 @@ func (f fleetRules) matchesNoNode(m *module.Module) bool {
 		required = append(required, m.Place.Spread)
 	}
 	for _, n := range f.nodes {
-		if selectsNode(m, n) && !slices.ContainsFunc(required, func(label string) bool { return n.Labels[label] == "" }) &&
-			(len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.Disks, diskMatches)) {
+		lacksLabel := func(label string) bool { return n.Labels[label] == "" }
+		if !selectsNode(m, n) || slices.ContainsFunc(required, lacksLabel) {
+			continue
+		}
+		if len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.Disks, diskMatches) {
 			return false
 		}
 	}
@@ -170,13 +187,13 @@ type Obstacle struct {
 
 // Obstacles returns the changes from before to after that the planner would refuse.
 func Obstacles(before, after *Input) (all []Obstacle) {
-	was, now := newFleetRules(before), newFleetRules(after)
+	oldRules, newRules := newFleetRules(before), newFleetRules(after)
 	p := &plan{in: before, defs: versionsOf(before.Parent)}
 	for i := range after.Modules {
 		m := &after.Modules[i]
-		old := was.modules[m.Name]
+		old := oldRules.modules[m.Name]
 		for _, name := range m.After {
-			if was.modules[name] != nil && now.modules[name] == nil {
+			if oldRules.modules[name] != nil && newRules.modules[name] == nil {
 				all = append(all, Obstacle{Module: name, Reason: m.Name + " depends on it; remove that module first"})
 			}
 		}
@@ -186,35 +203,50 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 		if reason := cmp.Or(rivalOverlay(m, after.Modules), p.overlayConflict(m)); reason != "" {
 			all = append(all, Obstacle{m.Name, "overlay", reason})
 		} else if reason := p.validateModule(m); reason != "" {
-			field := "place"
-			if placed := p.newestVersion(m.Name); placed != nil && describePlacement(placed) == describePlacement(m) && placed.Ports.String() != m.Ports.String() {
-				field = "ports"
-			} else if placed.Guest() != nil || m.Guest() != nil {
-				field = "resources"
-			}
-			all = append(all, Obstacle{m.Name, field, reason})
+			all = append(all, Obstacle{m.Name, fieldAtFault(p.newestVersion(m.Name), m), reason})
 		}
 		if cycle := module.FindCycle(m, after.Modules); cycle != nil {
-			all = append(all, Obstacle{m.Name, "after", "dependency cycle: " + strings.Join(cycle, " after ") + "; none of these modules could start, so remove one of the dependencies"})
+			reason := "dependency cycle: " + strings.Join(cycle, " after ") +
+				"; none of these modules could start, so remove one of the dependencies"
+			all = append(all, Obstacle{m.Name, "after", reason})
 		}
 		for _, id := range m.Place.Pinned {
 			// An old pin to a node that has since left must not block every update.
-			if now.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
-				all = append(all, Obstacle{m.Name, "place.pinned", "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"})
+			if newRules.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
+				reason := "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"
+				all = append(all, Obstacle{m.Name, "place.pinned", reason})
 			}
 		}
 	}
 	return all
 }
 
-// DescribeReturn says whether a removed module finds its data when it is desired again.
-// b is the target blueprint, or nil.
+// fieldAtFault returns the field of version m to blame after validateModule has refused m. placed is
+// the module's newest version in the blueprint, or nil.
+func fieldAtFault(placed, m *module.Module) string {
+	samePlace := placed != nil && describePlacement(placed) == describePlacement(m)
+	switch {
+	case samePlace && placed.Ports.String() != m.Ports.String():
+		return "ports"
+	case placed.Guest() != nil || m.Guest() != nil:
+		return "resources"
+	}
+	return "place"
+}
+
+// DescribeReturn returns a sentence that says whether a removed module finds its data if it is
+// deployed again. b is the target blueprint, or nil.
 func DescribeReturn(b *api.Blueprint, name string) string {
-	var kept []string // retained, or not removed yet
-	for i := 0; b != nil && i < len(b.Nodes); i++ {
+	if b == nil {
+		b = new(api.Blueprint)
+	}
+	var kept []string // the placements that are retained, or not removed yet
+	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		for at := range n.Placements {
-			if pl := &n.Placements[at]; pl.Module == name && pl.State != api.PlacementLost && (pl.Retained || pl.State != api.PlacementRemoved) {
+			pl := &n.Placements[at]
+			isRetained := pl.Retained && pl.State != api.PlacementLost
+			if pl.Module == name && (isRetained || !pl.HasEnded()) {
 				kept = append(kept, pl.Name+" on "+cmp.Or(n.Hostname, n.ID))
 			}
 		}

@@ -22,7 +22,7 @@ type Input struct {
 	ID        string
 	CreatedAt time.Time
 	Reason    string
-	// Seed determines placement IDs. Each node has its own stream.
+	// Seed determines the IDs of new placements, rollouts and guests.
 	Seed uint64
 	// Modules holds the desired version of each module.
 	Modules []module.Module
@@ -36,18 +36,24 @@ type Input struct {
 	// Cleaned holds the IDs of placements that a stored blueprint shows as finished (see IsFinished),
 	// and that are cleaned up. They are dropped from the blueprint.
 	Cleaned map[string]bool
-	// Lost says, by node ID, what nodes may be running since the database went back in time.
+	// Lost says, by node ID, what each node may be running after the database was restored from a backup.
 	Lost map[string]blueprint.LostState
-	// Incarnation increases each time that an admin accepts that. See checkpoint.Checkpoint.
+	// Incarnation increases each time that an admin accepts such a restore. See checkpoint.Checkpoint.
 	Incarnation int64
-	// Accepting lists the held nodes that an admin is accepting now, with their GuestClaims.
+	// Accepting lists the IDs of the held nodes that an admin is accepting now. Their GuestClaims take
+	// effect.
 	Accepting []string
-	// Behind says when the control plane was behind, which postpones deadlines; see hasMissed.
+	// Behind lists the periods in which the control plane was overloaded. They postpone deadlines; see
+	// hasMissed.
 	Behind lag.Periods
 
-	assumeVerified  bool   // a preview does not wait for the minimum healthy time
-	assumeRebooting string // the node whose turn in a reboot rollout a preview assumes
-	assumePatching  bool   // that turn installs updates
+	// assumeVerified is set for the later steps of a preview. They skip everything that only takes time,
+	// such as the minimum healthy time, DNS caches and the commands of modules.
+	assumeVerified bool
+	// assumeRebooting is the ID of a node whose turn in a reboot rollout a preview assumes to have
+	// begun. assumePatching means that this turn installs updates.
+	assumeRebooting string
+	assumePatching  bool
 }
 
 // A Node is a node's stored record and its latest observed state.
@@ -59,7 +65,7 @@ type Node struct {
 	Disputed     string                // why the address reported by the agent was rejected, if it was
 	Registration api.RegistrationState // the planner leaves the node unchanged unless this is approved
 	Policy       api.NodePolicy
-	PolicySeq    int64 // the audit entry that set Policy; of two nodes, the earlier gets the disruption budget first
+	PolicySeq    int64 // number of the audit entry that set Policy; the lowest gets the budget first
 	State        api.NodeState
 	Labels       map[string]string
 	Values       map[string]string   // the node's own values, which override those of modules
@@ -69,29 +75,31 @@ type Node struct {
 	Claims       []string            // external schedulers that hold a workload claim on the node or one of its disks
 	Disconnected bool                // the agent is not connected
 	Floor        int64               // the newest generation declared for the node from any source
-	Planned      int64               // the blueprint generation that declaration Floor contains
+	Planned      int64               // the blueprint's generation from which the declaration Floor was made
 	Own          blueprint.Own       // the node's own resources, which no module may conflict with
-	OwnDisks     []blueprint.OwnDisk // the disks that they mount, including those that have left Disks
+	OwnDisks     []blueprint.OwnDisk // the disks that Own mounts, even those that are no longer in Disks
 	Seen         *Seen               // nil if the agent has never reported
 
-	// EvidenceLeeway is added to the age that evidence may have. It is negative to leave time for storing
-	// the plan, and positive if the node's answers cannot arrive in time.
+	// EvidenceLeeway is added to MaxEvidenceAge for this node. It is negative to leave time for storing
+	// the plan, and positive if the node's answers are too slow ever to arrive in time.
 	EvidenceLeeway time.Duration
 	// LastContact is when a disconnected agent last polled or reported. On a slow network,
 	// reports still arrive while the agent counts as disconnected between two polls.
 	LastContact time.Time
-	// Held means that the agent keeps a declaration which the database lost. It receives nothing
-	// until its share equals that declaration or an admin accepts the difference, so changes to
-	// the share need no pacing, and what the agent reports says nothing about the share.
+	// Held means that the database was restored from a backup, and the agent has a newer declaration
+	// that the database has lost. The agent receives nothing until the blueprint matches that
+	// declaration, or an admin accepts the difference. Until then, changes to the node's placements
+	// disrupt nothing, and the agent's reports say nothing about them.
 	Held bool
-	// Unchecked means that the database went back in time, and the agent has not reported since.
+	// Unchecked means that the database was restored from a backup, and the agent has not reported since.
 	Unchecked bool
 
 	// Loopback is the node's reserved address if that is a loopback address, as in "muster dev".
 	// Only DNS, migrations and the overlay use it, and only if the node has no Address.
 	Loopback string
 
-	// FirstBootWait is set while a new node's cloud image is not known to be configured as planned.
+	// FirstBootWait says what a new node waits for until the first boot of its cloud image is known to
+	// have succeeded. It is "" otherwise.
 	FirstBootWait string
 
 	// OverlayKey is the WireGuard public key that the agent has proved to hold, or "".
@@ -108,7 +116,8 @@ type Node struct {
 
 	// Quorum is the trust quorum to which the node is assigned, or nil. It must not be modified.
 	Quorum *membership.Quorum
-	// QuorumWait is set while the node has yet to join a quorum, or to leave it for its removal.
+	// QuorumWait says what the node waits for while it has yet to join its quorum, or to leave it for
+	// its removal. It is "" otherwise.
 	QuorumWait string
 
 	Boot Boot
@@ -119,7 +128,8 @@ type Node struct {
 	Illumos bool
 }
 
-// HasAnswered reports whether the agent's latest probe is at most MaxEvidenceAge old, apart from its leeway.
+// HasAnswered reports whether the agent's latest probe is no older than MaxEvidenceAge plus
+// EvidenceLeeway.
 func (n *Node) HasAnswered() bool {
 	return n.Seen != nil && n.Seen.Age <= MaxEvidenceAge+n.EvidenceLeeway
 }
@@ -135,7 +145,7 @@ type Disk struct {
 	SizeMiB   int64
 	Member    bool // in the node's storage pool, so not available to placements
 	Encrypted bool
-	Failing   bool // the drive says so; it keeps its placements and gets no new ones
+	Failing   bool // the drive reports a fault; it keeps its placements and gets no new ones
 	// ReplacedBy is the ID of the disk that replaces this one in the pool.
 	ReplacedBy string
 	Claims     []string // external schedulers that hold a workload claim on the disk
@@ -147,18 +157,19 @@ type Seen struct {
 	CurrentGeneration int64 // the declaration generation that the agent has received
 	Reconciled        int64 // the declaration generation that the agent has applied and verified
 	ZoneVersion       int64 // the version of the DNS zone that the node has loaded
-	// Reverts lists the parts of that declaration which are not in effect.
+	// Reverts lists the changes in the agent's declaration that it has reverted, and that are not in effect.
 	Reverts   []resource.Revert
 	OwnFailed bool // one of the node's own resources could not be applied
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
-	// HealthAt is when the control plane received the latest change to that health.
+	// HealthAt is when the control plane last received a change in the health of any placement.
 	HealthAt time.Time
-	// Unknown is api.WhyHealthIsUnknown for a connected node. While it is set, all placements are Outdated.
+	// Unknown says why the health of a connected node is unknown, or is "". While it is set, all
+	// placements are Outdated. See api.WhyHealthIsUnknown.
 	Unknown api.HealthGap
 	// RestartedAt is when the agent first connected after the node's latest restart, or zero.
 	RestartedAt time.Time
-	// HealthClock is the latest time in that health, by the node's clock.
+	// HealthClock is when the health of any placement last changed, by the node's clock.
 	HealthClock time.Time
 	Profile     inventory.Profile
 	Capacity    module.Capacity
@@ -176,34 +187,35 @@ type SeenDisk struct {
 	InUse bool
 }
 
-// A SeenPlacement is a placement that exists on the node, at least in part. CaughtUp is
-// also true if it has nothing to catch up with.
+// A SeenPlacement is the observed state of a placement that exists on the node, at least in part.
 type SeenPlacement struct {
 	ID       string
 	Healthy  bool
-	CaughtUp bool
+	CaughtUp bool   // also true if it has nothing to catch up with
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
-	// Doubtful means that it is not Healthy, but no probe has found it down: a process
-	// usually keeps serving when one of its files cannot be changed.
+	// Doubtful means that the placement is not Healthy, but no probe has found it down. For example, a
+	// process usually keeps serving when one of its files cannot be changed.
 	Doubtful bool
-	// Answers means that it is Doubtful, and has passed its latest probe or has nothing to probe.
+	// Answers means that the placement is Doubtful, and has passed its latest probe or has nothing to probe.
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied, or before a restart; see Seen.Unknown.
 	Outdated  bool
-	Failing   bool         // the latest probe failed, although the verdict is still healthy
+	Failing   bool         // the latest probe failed, but too few have failed to make it unhealthy
 	Failed    bool         // one of its resources could not be applied
-	Kept      bool         // the agent leaves one of its resources different from the declaration, until a person acts
+	Kept      bool         // a resource differs from its declaration, and the agent waits for a person
 	Locked    bool         // it is waiting for the key of an encrypted disk
-	CanGiveUp resource.Ref // a resource that the agent cannot remove or stop, if it should have
-	Shared    bool         // it should have stopped, but others on its node keep its workloads running
+	CanGiveUp resource.Ref // a resource that the agent has failed to remove or stop, or ""
+	Shared    bool         // it should have stopped, but something else declares the same workloads
 	Since     time.Time    // start of the current healthy period, by the node's clock
-	// HealthyFor is a lower bound on the length of that period, from the node's reports.
+	// HealthyFor is a lower bound on the length of the current healthy period, from the node's reports.
 	HealthyFor time.Duration
-	// Guest is the state of its virtual machine, or nil. GuestOutdated is like Outdated.
+	// Guest is the state of the placement's virtual machine, or nil. GuestOutdated means that this state
+	// was read before the placement's current revision was applied.
 	Guest         *resource.GuestStatus
 	GuestOutdated bool
-	// BootedAt is when its guest was booted, by the node's clock. It is zero if a health check tells when that is up.
+	// BootedAt is when the guest was booted, by the node's clock. It is zero if the module has a health
+	// check, which then shows whether the guest is up.
 	BootedAt time.Time
 }
 

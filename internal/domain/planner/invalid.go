@@ -26,7 +26,7 @@ const (
 type invalidDeclarations struct {
 	nodes    map[string]fallback // fallback of each node whose declaration would be invalid
 	modules  map[string]bool     // modules excluded from all nodes
-	attempts int
+	attempts int                 // how often the current pass has run
 }
 
 func newInvalidDeclarations() *invalidDeclarations {
@@ -36,47 +36,50 @@ func newInvalidDeclarations() *invalidDeclarations {
 // A fallback is how much of its previous declaration a node keeps when the new one
 // would be invalid, and why.
 type fallback struct {
-	level   int
+	level   int             // one of the levels below
 	modules map[string]bool // modules that are neither placed nor updated on the node
 	reason  string
 }
 
-// Fallback levels for a node with an invalid declaration, tried in order until it is
-// valid. At the last level the fault is in what the declaration includes about other
-// nodes; the control plane then withholds it and reports the failure.
+// Fallback levels for a node with an invalid declaration. They are tried in order until the
+// declaration is valid.
 const (
 	fallbackNone       = iota
 	fallbackModules    // some modules are excluded from the node
 	fallbackPlacements // the node's placements and address stay unchanged
+	// The declaration is invalid even with unchanged placements, so the fault is in what it includes
+	// about other nodes. The control plane withholds it and reports the failure.
 	fallbackWithhold
 )
 
 // escalate returns a node's next fallback level after its declaration failed
 // validation. It excludes the offending modules if there are any, and otherwise raises
 // the level.
-func (k fallback) escalate(offending []string, reason error) fallback {
-	if k.reason == "" {
-		k.reason = reason.Error()
+func (f fallback) escalate(offending []string, reason error) fallback {
+	if f.reason == "" {
+		f.reason = reason.Error()
 	}
 	switch {
 	case len(offending) > 0:
-		k.level, k.modules = max(k.level, fallbackModules), maps.Clone(k.modules)
-		if k.modules == nil {
-			k.modules = map[string]bool{}
+		f.level = max(f.level, fallbackModules)
+		f.modules = maps.Clone(f.modules)
+		if f.modules == nil {
+			f.modules = map[string]bool{}
 		}
 		for _, name := range offending {
-			k.modules[name] = true
+			f.modules[name] = true
 		}
-	case k.level < fallbackPlacements:
-		k.level = fallbackPlacements
+	case f.level < fallbackPlacements:
+		f.level = fallbackPlacements
 	default:
-		k.level = fallbackWithhold
+		f.level = fallbackWithhold
 	}
-	return k
+	return f
 }
 
-// A Planner is like Plan but caches the invalid declarations it found, so that it needs
-// only one attempt while the relevant input is unchanged. The zero value is ready to use.
+// A Planner plans like the function Plan, but remembers the invalid declarations that it has found.
+// While the relevant input is unchanged, it then needs only one attempt. The zero value is ready to
+// use.
 type Planner struct {
 	cached *invalidDeclarations
 	digest [sha256.Size]byte // digest of the input that the cache is valid for
@@ -93,17 +96,21 @@ func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, api
 	return b, report
 }
 
-// firstPass is passUntilValid with the cache. Later passes have another parent, for which that does not hold.
-func (k *Planner) firstPass(in Input) (api.Blueprint, api.PlanReport) {
-	invalid, cacheHit := newInvalidDeclarations(), k.cached != nil && k.digest == validityDigest(&in)
+// firstPass runs the first pass of a plan. It starts from the cached invalid declarations, if they
+// were found for the same input. Later passes cannot use the cache, because they have another parent
+// blueprint.
+func (planner *Planner) firstPass(in Input) (api.Blueprint, api.PlanReport) {
+	invalid := newInvalidDeclarations()
+	cacheHit := planner.cached != nil && planner.digest == validityDigest(&in)
 	if cacheHit {
-		invalid = k.cached
+		invalid = planner.cached
 	}
 	b, report := passUntilValid(&in, invalid)
-	if k.cached = nil; len(invalid.nodes) > 0 {
-		k.cached = invalid
+	planner.cached = nil
+	if len(invalid.nodes) > 0 {
+		planner.cached = invalid
 		if !cacheHit {
-			k.digest = validityDigest(&in)
+			planner.digest = validityDigest(&in)
 		}
 	}
 	return b, report
@@ -114,25 +121,26 @@ func (k *Planner) firstPass(in Input) (api.Blueprint, api.PlanReport) {
 // invalid declaration valid.
 func validityDigest(in *Input) (sum [sha256.Size]byte) {
 	type node struct {
-		Node    Node
-		Profile inventory.Profile
-		Room    module.Capacity
-		Disks   []SeenDisk
+		Node     Node
+		Profile  inventory.Profile
+		Capacity module.Capacity
+		Disks    []SeenDisk
 	}
 	h := sha256.New()
-	to := json.NewEncoder(h)
+	encoder := json.NewEncoder(h)
 	parent := ""
 	if in.Parent != nil {
 		parent = in.Parent.ID
 	}
-	_ = to.Encode([]any{parent, in.Seed, in.Modules}) // writing to a hash cannot fail
+	_ = encoder.Encode([]any{parent, in.Seed, in.Modules}) // writing to a hash cannot fail
 	for _, n := range in.Nodes {
-		is := node{Node: n}
+		entry := node{Node: n}
 		if s := n.Seen; s != nil {
-			is.Profile, is.Room, is.Disks = s.Profile, s.Capacity, s.Disks
+			entry.Profile, entry.Capacity, entry.Disks = s.Profile, s.Capacity, s.Disks
 		}
-		is.Node.Seen, is.Node.Disconnected, is.Node.Floor, is.Node.Planned = nil, false, 0, 0
-		_ = to.Encode(is)
+		entry.Node.Seen, entry.Node.Disconnected = nil, false
+		entry.Node.Floor, entry.Node.Planned = 0, 0
+		_ = encoder.Encode(entry)
 	}
 	h.Sum(sum[:0])
 	return sum
@@ -143,16 +151,17 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 func (p *plan) reportFallback(n *node) {
 	switch n.fallback.level {
 	case fallbackModules:
-		p.reportRefusal(subject{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.fallback.modules)), ", "), n.fallback.reason)
+		modules := strings.Join(sortedKeys(n.fallback.modules), ", ")
+		p.reportRefusal(subject{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), modules, n.fallback.reason)
 	case fallbackPlacements, fallbackWithhold:
 		p.reportRefusal(subject{node: n.now.ID, reason: api.PlanDeclarationInvalid},
 			"node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
 	}
 }
 
-// findInvalid validates the changed declarations in b. Each node with an invalid one
-// keeps more of its previous declaration on the next attempt. It reports whether it
-// found any.
+// findInvalid validates the changed declarations in b, and reports whether any is invalid. It raises
+// the fallback of each such node, so that the node keeps more of its previous declaration in the
+// next attempt.
 func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	var r *blueprint.Renderer
 	p.invalid.attempts++
@@ -161,8 +170,8 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 		if n.newGeneration == 0 || n.now.State == api.NodeDecommissioned {
 			continue
 		}
-		k := p.invalid.nodes[n.now.ID]
-		if k.level == fallbackWithhold {
+		current := p.invalid.nodes[n.now.ID]
+		if current.level == fallbackWithhold {
 			continue
 		}
 		if r == nil {
@@ -172,12 +181,13 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 		reason := r.Validate(n.now.ID, nil)
 		if reason != nil {
 			offending = p.offendingModules(r, n)
-		} else if c := p.ownConflict(r, n); c != nil && !k.modules[c.Module] {
+		} else if c := p.ownConflict(r, n); c != nil && !current.modules[c.Module] {
 			reason, offending = c, []string{c.Module}
 		} else {
 			continue
 		}
-		p.invalid.nodes[n.now.ID], found = k.escalate(offending, reason), true
+		p.invalid.nodes[n.now.ID] = current.escalate(offending, reason)
+		found = true
 		for _, name := range offending {
 			p.invalid.modules[name] = p.invalid.modules[name] || p.invalid.attempts >= excludeModuleAfter
 		}
@@ -191,33 +201,34 @@ func (p *plan) ownConflict(r *blueprint.Renderer, n *node) *blueprint.Conflict {
 	if n.in == nil || len(n.in.Own) == 0 {
 		return nil
 	}
-	var begun []api.BlueprintPlacement
+	var changed []api.BlueprintPlacement
 	for _, pl := range p.newPlacements(n) {
-		begun = append(begun, *pl)
+		changed = append(changed, *pl)
 	}
-	return r.OwnConflict(n.now.ID, n.in.Own, begun)
+	return r.OwnConflict(n.now.ID, n.in.Own, changed)
 }
 
-// offendingModules returns the new or updated modules that make a node's declaration
-// invalid, adding them one by one in dependency order. It returns nil if the
-// declaration is invalid even without them.
+// offendingModules returns the new or updated modules that make a node's declaration invalid. To
+// find them, it omits all of them, and adds them back one by one in dependency order. It returns nil
+// if the declaration is invalid even without them.
 func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []string) {
-	without := map[string]bool{}
-	begun := map[string][]string{}
+	omitted := map[string]bool{}
+	changed := map[string][]string{} // placement IDs by module name
 	for _, pl := range p.newPlacements(n) {
-		begun[pl.Module], without[pl.ID] = append(begun[pl.Module], pl.ID), true
+		changed[pl.Module] = append(changed[pl.Module], pl.ID)
+		omitted[pl.ID] = true
 	}
-	if r.Validate(n.now.ID, without) != nil {
+	if r.Validate(n.now.ID, omitted) != nil {
 		return nil
 	}
 	for _, k := range p.order {
-		ids := begun[k.name]
+		ids := changed[k.name]
 		for _, id := range ids {
-			delete(without, id)
+			delete(omitted, id)
 		}
-		if len(ids) > 0 && r.Validate(n.now.ID, without) != nil {
+		if len(ids) > 0 && r.Validate(n.now.ID, omitted) != nil {
 			for _, id := range ids {
-				without[id] = true
+				omitted[id] = true
 			}
 			modules = append(modules, k.name)
 		}
@@ -231,9 +242,13 @@ func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
 	was := p.parentNode(n.now.ID)
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if pl.InDeclaration() && (was == nil || !slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool {
-			return o.ID == pl.ID && o.InDeclaration() && o.Version == pl.Version
-		})) {
+		if !pl.InDeclaration() {
+			continue
+		}
+		isUnchanged := func(old api.BlueprintPlacement) bool {
+			return old.ID == pl.ID && old.InDeclaration() && old.Version == pl.Version
+		}
+		if was == nil || !slices.ContainsFunc(was.Placements, isUnchanged) {
 			all = append(all, pl)
 		}
 	}

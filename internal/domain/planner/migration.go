@@ -14,10 +14,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file runs live migrations. An attempt is a move like any other, from a moving placement to
-// its replacement, but the two agents decide between them who has the guest. The planner
-// starts the attempt, relays what each end has promised, and follows. It never infers the outcome
-// from time or silence, only from a report on this attempt or from a fence.
+// This file runs the live migrations of guests. In the blueprint, a migration is a move from a
+// placement in state moving to its replacement. But the two agents decide between them which node
+// has the guest. The planner starts an attempt, passes on what each end has reported, and records
+// the outcome. It never infers the outcome from time or silence, only from a report on this attempt
+// or from the fencing of a node.
 
 const (
 	// maxMigrations is how many migrations a node takes part in at once.
@@ -30,13 +31,14 @@ const (
 	maxRememberedFailures = 100
 )
 
-// isOutcomeStored reports whether the outcome of the guest's last attempt is in a stored blueprint, so
-// that its record may be replaced.
+// isOutcomeStored reports whether the outcome of the guest's last migration attempt is in a stored
+// blueprint. Only then may a new attempt replace that record.
 func (p *plan) isOutcomeStored(g *api.Guest) bool {
 	return g.Migration == nil || p.in.assumeVerified || p.isStored(g.Migration.ProgressAt)
 }
 
-// migrationAddress returns where the node receives guests. Simulated nodes have only loopback addresses.
+// migrationAddress returns the address at which the node receives migrating guests, or "". Simulated
+// nodes have only a loopback address.
 func (n *node) migrationAddress() string { return cmp.Or(n.now.Address, n.in.Loopback) }
 
 // countMigrations returns how many migrations the node takes part in.
@@ -44,77 +46,96 @@ func (n *node) countMigrations() int {
 	return len(n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() && pl.InMigration() }))
 }
 
-// destinationChooser returns a chooser for the next node of the guest at source. busy also
-// excludes the nodes that are unsuitable only for now.
-func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, busy bool) *chooser {
+// destinationChooser returns a chooser for the node to which the guest at source migrates. It skips
+// the nodes whose IDs are in avoid. If skipBusy is true, it also skips the nodes that are unsuitable
+// only for now: those at their limit of migrations, and those that still have an earlier placement
+// of the guest.
+func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, skipBusy bool) *chooser {
 	pl := source.placement()
-	m, id, from := p.versionOf(pl), pl.Guest, source.n.in.Seen.Profile.Hypervisor
-	if where := k.desired.Place.Where; !maps.Equal(where, m.Place.Where) { // the guest may be leaving for the new labels
+	m := p.versionOf(pl)
+	// The guest keeps its version, but may have to leave because the desired version selects other labels.
+	if where := k.desired.Place.Where; !maps.Equal(where, m.Place.Where) {
 		m = new(*m)
 		m.Place.Where = where
 	}
+	hasGuest := func(other *api.BlueprintPlacement) bool { return other.Guest == pl.Guest && !other.Gone() }
+	sourceHypervisor := source.n.in.Seen.Profile.Hypervisor
 	return p.guestChooser(k, m, func(n *node) rejection {
-		at := slices.IndexFunc(n.now.Placements, func(o api.BlueprintPlacement) bool { return o.Guest == id && !o.Gone() })
 		switch {
 		case n == source.n:
 			return hostsGuest
-		case n.in.Held || n.in.Unchecked:
+		case n.awaitsRecovery():
 			return nodeHeld
 		case n.migrationAddress() == "":
 			return addressMissing
-		case at >= 0 && busy, busy && n.countMigrations() >= maxMigrations, slices.Contains(avoid, n.now.ID):
+		case skipBusy && (n.anyPlacement(hasGuest) || n.countMigrations() >= maxMigrations),
+			slices.Contains(avoid, n.now.ID):
 			return busyMigrating
 		}
-		return n.hypervisorReason(m, from)
+		return n.hypervisorReason(m, sourceHypervisor)
 	})
 }
 
 // migrationBlocker returns why a running guest on node n has nowhere to go, or "".
 func (p *plan) migrationBlocker(n *node) string {
 	for at := range n.now.Placements {
-		pl, s := &n.now.Placements[at], site{n, at}
-		if k := p.moduleState(pl.Module); pl.Guest != "" && pl.Declared() && !pl.InMigration() && k.desired.Guest() != nil && s.guestState() == resource.GuestRunning {
-			c := p.destinationChooser(k, s, nil, false)
-			if _, ok := c.next(); !ok {
-				return pl.Name + " cannot be migrated; " + c.explainShortage()
-			}
+		pl, source := &n.now.Placements[at], site{n, at}
+		if pl.Guest == "" || !pl.Declared() || pl.InMigration() {
+			continue
+		}
+		k := p.moduleState(pl.Module)
+		if k.desired.Guest() == nil || source.guestState() != resource.GuestRunning {
+			continue
+		}
+		c := p.destinationChooser(k, source, nil, false)
+		if _, ok := c.next(); !ok {
+			return pl.Name + " cannot be migrated; " + c.explainShortage()
 		}
 	}
 	return ""
 }
 
-// startMigration begins an attempt to move g off its node, or reports why not. It returns false
-// if waiting may not help: the node is unreachable, no node fits, or an attempt has failed.
+// startMigration begins an attempt to migrate guest g off its node, or reports what that waits for.
+// It returns false if waiting may not help: the node is unreachable, the guest is not running, no
+// node fits, or an attempt has failed during a forced drain. The caller may then stop the guest
+// instead.
 func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason departure) bool {
 	n, pl := source.n, source.placement()
 	about := n.subjectOf(pl)
 	wait := func(format string, args ...any) {
 		p.reportWait(about, "%s must leave %s (%s) but cannot be migrated yet: %s", g.Name, n.title(), reason, fmt.Sprintf(format, args...))
 	}
+
+	// The guest must be known to be running, and the pause after a failed attempt must be over.
 	if n.isReachable() && source.lagsBehindMigration() {
 		wait("waiting for its node to report the end of the previous migration")
 		return true
 	}
 	if state := source.guestState(); state != resource.GuestRunning || n.in.Unchecked {
-		if n.isReachable() && n.currentState(source.at) != nil {
+		hasReport := n.currentState(source.at) != nil
+		if hasReport {
 			wait("the state of the guest is %s", state)
 		} else {
 			wait("%s", n.unavailableReason(pl, source.at))
 		}
-		return n.isReachable() && n.currentState(source.at) == nil
+		return n.isReachable() && !hasReport
 	}
 	if failures := len(g.FailedOn); failures > 0 && g.Migration != nil {
 		pause := backoff.Delay(minMigrationRetry, maxMigrationRetry, failures-1)
 		if n.isForced() && reason == nodeDrained {
 			return false
-		} else if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
+		}
+		if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
 			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
 			return true
 		}
 	}
+
+	// Prefer a destination on which no attempt has failed, then any but that of the last attempt, then any.
 	c := p.destinationChooser(k, source, g.FailedOn, true)
-	if _, ok := c.next(); !ok && g.FailedOn != nil { // any but the last, and then any
-		c = p.destinationChooser(k, source, g.FailedOn[len(g.FailedOn)-1:], true)
+	if _, ok := c.next(); !ok && g.FailedOn != nil {
+		lastFailed := g.FailedOn[len(g.FailedOn)-1:]
+		c = p.destinationChooser(k, source, lastFailed, true)
 		if _, ok := c.next(); !ok {
 			c = p.destinationChooser(k, source, nil, true)
 		}
@@ -126,7 +147,8 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		if reason == nodeDrained {
 			advice = "; to stop it instead, drain with --force"
 		}
-		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
+		shortage := p.destinationChooser(k, source, nil, false).explainShortage()
+		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, shortage, advice)
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")
@@ -136,132 +158,188 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("%s", reason)
 		return true
 	}
-	to := p.addSite(k, g, i, p.versionOf(pl), api.BlueprintPlacement{Replaces: pl.ID, RestartRequested: pl.RestartRequested})
-	made := to.placement()
-	made.Secrets, made.Unverified = pl.Secrets, nil
+
+	// Create the destination's placement with the same revision, and tell its agent to prepare.
+	template := api.BlueprintPlacement{Replaces: pl.ID, RestartRequested: pl.RestartRequested}
+	destination := p.addSite(k, g, i, p.versionOf(pl), template)
+	incoming := destination.placement()
+	incoming.Secrets, incoming.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
 	p.changeGuest(g, func() {
-		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason.String(), Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
-			Source:      api.MigrationEnd{Node: n.now.ID, Placement: pl.ID},
-			Destination: api.MigrationEnd{Node: to.n.now.ID, Placement: made.ID, Address: to.n.migrationAddress(), Action: resource.MigrationStart}}
+		g.Migration = &api.MigrationAttempt{
+			State:      api.MigrationPreparing,
+			Reason:     reason.String(),
+			Attempt:    len(g.FailedOn) + 1,
+			ProgressAt: p.in.CreatedAt,
+			Source:     api.MigrationEnd{Node: n.now.ID, Placement: pl.ID},
+			Destination: api.MigrationEnd{
+				Node:      destination.n.now.ID,
+				Placement: incoming.ID,
+				Address:   destination.n.migrationAddress(),
+				Action:    resource.MigrationStart,
+			},
+		}
 	})
-	p.reportDone(about, "%s is migrated live from %s to %s: %s", g.Name, n.title(), to.n.title(), reason)
+	p.reportDone(about, "%s is migrated live from %s to %s: %s", g.Name, n.title(), destination.n.title(), reason)
 	p.followMigration(g)
 	return true
 }
 
-// hasRoomLater reports whether a node could take the guest at source once other migrations, or
-// the guest's own earlier attempt, have left it.
+// hasRoomLater reports whether some node could take the guest at source later: once that node's
+// other migrations have ended, or once it has removed the placement of an earlier attempt.
 func (p *plan) hasRoomLater(k *moduleState, source site) bool {
-	_, ok := p.destinationChooser(k, source, nil, false).next()
-	return ok || slices.ContainsFunc(k.all, func(r ref) bool {
+	if _, ok := p.destinationChooser(k, source, nil, false).next(); ok {
+		return true
+	}
+	return slices.ContainsFunc(k.all, func(r ref) bool {
 		n, pl := p.at(r)
-		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Gone() && n.isReachable() && !n.isGone()
+		isEarlierAttempt := pl.Guest == source.placement().Guest && isBeingRemoved(pl)
+		return isEarlierAttempt && n.isReachable() && !n.isGone()
 	})
 }
 
 const sourceLostError = "the source was lost"
 
-// An attempt advances one migration during one plan.
+// A migrationAttempt advances the migration of guest g during one pass.
 type attempt struct {
 	*plan
 	g                   *api.Guest
 	source, destination site
-	sent, received      resource.GuestStatus // what each end has reported about this attempt
+	// What each end has reported about this attempt. A report is zero if there is none yet.
+	sourceReport, destinationReport resource.GuestStatus
 }
 
 func (p *plan) newAttempt(g *api.Guest) *attempt {
 	m := g.Migration
-	a := &attempt{plan: p, g: g, source: p.findSite(m.Source.Node, m.Source.Placement), destination: p.findSite(m.Destination.Node, m.Destination.Placement)}
-	for s, status := range map[site]*resource.GuestStatus{a.source: &a.sent, a.destination: &a.received} {
-		if seen := s.seen(); seen != nil && seen.Guest != nil && seen.Guest.Attempt == m.Destination.Placement {
-			*status = *seen.Guest
-		}
+	a := &attempt{
+		plan:        p,
+		g:           g,
+		source:      p.findSite(m.Source.Node, m.Source.Placement),
+		destination: p.findSite(m.Destination.Node, m.Destination.Placement),
 	}
+	reportOf := func(end site) resource.GuestStatus {
+		// The ID of the destination's placement identifies the attempt.
+		if seen := end.seen(); seen != nil && seen.Guest != nil && seen.Guest.Attempt == m.Destination.Placement {
+			return *seen.Guest
+		}
+		return resource.GuestStatus{}
+	}
+	a.sourceReport, a.destinationReport = reportOf(a.source), reportOf(a.destination)
 	return a
 }
 
+// followMigration advances the migration of guest g as far as the agents' reports allow.
 func (p *plan) followMigration(g *api.Guest) {
 	a := p.newAttempt(g)
 	if n, _ := p.claimant(p.moduleState(g.Module), g); n != nil {
 		p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show", g.Name, n.title())
 		return
 	}
-	for _, s := range []site{a.source, a.destination} {
-		if !s.hasEnded() && (s.n.keepsPlacements() || s.n.in.Held || s.n.in.Unchecked) {
-			p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: the declaration of %s cannot be changed", g.Name, s.n.title())
+	for _, end := range []site{a.source, a.destination} {
+		if !end.hasEnded() && (end.n.keepsPlacements() || end.n.awaitsRecovery()) {
+			p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: the declaration of %s cannot be changed", g.Name, end.n.title())
 			return
 		}
 	}
-	for was := (*api.MigrationAttempt)(nil); g.IsMigrating() && was != g.Migration; {
-		was = g.Migration
+	for g.IsMigrating() {
+		before := g.Migration
 		a.step()
+		if g.Migration == before { // every step that makes progress replaces the record
+			break
+		}
 	}
 	if !g.IsMigrating() {
 		return
 	}
 	a.reportProgress()
 	if !a.source.hasEnded() && p.isLeavingDNS(a.source.placement()) {
-		p.stopPlacement(forMigration, a.source.ref(), "") // the withdrawal ends unless a step asks for it
+		// Keep the guest out of DNS. A withdrawal expires unless each plan requests it again.
+		p.stopPlacement(forMigration, a.source.ref(), "")
 	}
 }
 
-// step takes the attempt one step further, if it can.
+// step takes the attempt one step further, if the agents' reports allow it. The order of the cases
+// matters: a known outcome comes first.
 func (a *attempt) step() {
 	m := a.g.Migration
-	gaveUp := a.sent.Step == resource.MigrationGivenUp || a.sent.Step == resource.MigrationReleased
+	sourceStep, destinationStep := a.sourceReport.Step, a.destinationReport.Step
+	// The source has promised never to run the guest again.
+	sourceGaveUp := sourceStep == resource.MigrationGivenUp || sourceStep == resource.MigrationReleased
+	// The destination will never run the guest.
+	destinationIsOut := a.destination.isGone() || destinationStep == resource.MigrationFailed
+	// The source confirms that the destination has the guest, or at least does not contradict it.
+	hasArrived := sourceStep == resource.MigrationDone || destinationStep == resource.MigrationDone && !a.runsAtSource()
+
 	switch {
-	case (a.received.Step == resource.MigrationDone && !a.runsAtSource() || a.sent.Step == resource.MigrationDone) && a.g.Placement != m.Destination.Placement:
+	case hasArrived && a.g.Placement != m.Destination.Placement:
 		a.arrive()
 	case m.State == api.MigrationCleaningUp:
 		a.cleanUp()
-	case a.sent.Step == resource.MigrationFailed:
+	case sourceStep == resource.MigrationFailed:
 		a.stay(lifecycle.SettleMigration, a.failure(), m.SourceLost)
-	case a.source.isGone() && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
+	case a.source.isGone() && destinationIsOut:
 		a.stay(lifecycle.SettleMigration, sourceLostError, true)
 	case m.State == api.MigrationRecovering:
-	case m.State == api.MigrationPreparing && !gaveUp:
+	// Wait for the remaining end to report the outcome.
+	case m.State == api.MigrationPreparing && !sourceGaveUp:
+		// The source has not been told to send, so the attempt can end without asking it.
 		if failure, aborts := a.abortReason(); aborts {
 			a.stay(lifecycle.AbortMigration, failure, a.source.hasEnded())
-		} else if a.received.Step == resource.MigrationPrepared {
+		} else if destinationStep == resource.MigrationPrepared {
 			a.raise(lifecycle.SendGuest, func(m *api.MigrationAttempt) { m.Source.Action = resource.MigrationStart })
 		}
-	case (gaveUp || m.State == api.MigrationHandingOver) && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
+	case destinationIsOut && (sourceGaveUp || m.State == api.MigrationHandingOver):
+		// Neither end runs the guest, so the source has to boot it again.
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
 			m.Source.Action, m.SourceLost = resource.MigrationRecover, false
-			m.Error = cmp.Or(a.received.Error, "the destination was lost") + "; the guest boots again at the source, whose local disks are as they were at the hand-over"
+			m.Error = cmp.Or(a.destinationReport.Error, "the destination was lost") +
+				"; the guest boots again at the source, whose local disks are as they were at the hand-over"
 		})
 	case m.State == api.MigrationHandingOver:
-	case a.sent.Step == resource.MigrationReleased || gaveUp && a.source.isGone():
+	// Wait for the destination to resume the guest.
+	case sourceStep == resource.MigrationReleased || sourceGaveUp && a.source.isGone():
+		// The source's copy is certainly not running, so the destination may resume the guest.
 		a.raise(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
-	case a.source.isGone(): // its word may have reached the destination, so ask
+	case a.source.isGone():
+		// Before it was lost, the source may have released the guest directly to the destination. So the
+		// destination has to report the outcome.
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Destination.Action, m.Error, m.SourceLost = resource.MigrationCancel, sourceLostError, true
-			if pl := a.destination.placement(); a.versionOf(pl).Guest().HasLocalDisks() {
-				m.Destination.Action = resource.MigrationRecover // it then keeps a complete copy for a manual rescue, and does not boot it
+			m.Destination.Action = resource.MigrationCancel
+			m.Error, m.SourceLost = sourceLostError, true
+			if a.versionOf(a.destination.placement()).Guest().HasLocalDisks() {
+				// The destination then keeps a complete copy of the disks for a manual rescue, and does not boot it.
+				m.Destination.Action = resource.MigrationRecover
 			}
 		})
-	case m.State == api.MigrationCopying && !gaveUp:
-		if m.WithProgress(&a.sent).CopiedMiB != m.CopiedMiB && a.isOverdue() {
+	case m.State == api.MigrationCopying && !sourceGaveUp:
+		hasAdvanced := m.WithProgress(&a.sourceReport).CopiedMiB != m.CopiedMiB
+		if hasAdvanced && a.isOverdue() {
+			// Record the progress, which restarts the timeout. Doing so for every report would create too many
+			// blueprints.
 			a.raise("", func(*api.MigrationAttempt) {})
 		} else if failure, aborts := a.abortReason(); aborts {
 			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) {
-				m.Source.Action, m.Error, m.SourceLost = resource.MigrationCancel, failure, a.source.hasEnded()
+				m.Source.Action = resource.MigrationCancel
+				m.Error, m.SourceLost = failure, a.source.hasEnded()
 			})
 		}
 	}
 }
 
-// runsAtSource reports whether the source contradicts a destination that claims to have the guest.
-// A source that was told to send and then lost its connection may have done so since its report.
+// runsAtSource reports whether the source's latest report shows the guest as running there, which
+// contradicts a destination that claims to have it. That report does not count if the source was
+// told to send and has since become unreachable, because it may have handed the guest over
+// afterwards.
 func (a *attempt) runsAtSource() bool {
 	seen := a.source.seen()
-	if a.source.hasEnded() || seen == nil || seen.Guest == nil || seen.Guest.State != resource.GuestRunning {
+	if a.source.hasEnded() || seen == nil || seen.Guest == nil {
 		return false
 	}
-	return a.source.n.isReachable() || a.g.Migration.Source.Action == ""
+	mayBeStale := !a.source.n.isReachable() && a.g.Migration.Source.Action != ""
+	return seen.Guest.State == resource.GuestRunning && !mayBeStale
 }
 
+// isOverdue reports whether the attempt has made no progress within the timeout of its state.
 func (a *attempt) isOverdue() bool {
 	m := a.g.Migration
 	return a.hasMissed(m.ProgressAt, lifecycle.MigrationTimeout(m.State))
@@ -273,11 +351,11 @@ func (a *attempt) failure() string {
 	if m := a.g.Migration; m.State == api.MigrationCanceling || m.State == api.MigrationRecovering {
 		return m.Error
 	}
-	return cmp.Or(a.sent.Error, a.received.Error, "the source gave no reason")
+	return cmp.Or(a.sourceReport.Error, a.destinationReport.Error, "the source gave no reason")
 }
 
-// abortReason reports whether the attempt should stop. failure is empty if it is only no longer
-// wanted.
+// abortReason reports whether the attempt should be aborted, and gives the error to record. failure
+// is empty if nothing went wrong, and the migration is only no longer wanted.
 func (a *attempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
@@ -285,18 +363,22 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 		return sourceLostError, true
 	case a.destination.hasEnded():
 		return "the destination was lost", true
-	case a.destination.n.isFrozen(): // the source does not know that its certificate is revoked
+		// The destination is no longer trusted, and the source cannot know that its certificate is revoked.
+	case a.destination.n.isFrozen():
 		return "the destination is " + string(a.destination.n.in.Registration), true
-	case a.received.Step == resource.MigrationFailed:
-		return cmp.Or(a.received.Error, "the destination gave no reason"), true
-	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == noDeparture || a.departureReason(a.destination.n, a.destination.placement(), desired) != noDeparture:
+	case a.destinationReport.Step == resource.MigrationFailed:
+		return cmp.Or(a.destinationReport.Error, "the destination gave no reason"), true
+	case desired.Guest() == nil, // the module was removed
+		a.departureReason(a.source.n, a.source.placement(), desired) == noDeparture,           // the guest may stay
+		a.departureReason(a.destination.n, a.destination.placement(), desired) != noDeparture: // it would have to leave again
 		return "", true
 	case m.State == api.MigrationPreparing && !a.destination.n.isReachable():
 		return "the destination disconnected", true
 	case m.State == api.MigrationPreparing && !a.source.n.isReachable():
 		return "the source disconnected", true
 	}
-	if seen := a.destination.n.currentState(a.destination.at); m.State == api.MigrationPreparing && seen != nil && seen.Failed {
+	seen := a.destination.n.currentState(a.destination.at)
+	if m.State == api.MigrationPreparing && seen != nil && seen.Failed {
 		return cmp.Or(seen.Reason, "the destination could not apply its declaration"), true
 	}
 	if a.isOverdue() {
@@ -305,9 +387,10 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	return "", false
 }
 
-// raise applies an event and a change to the record. An empty event only records progress.
+// raise applies a lifecycle event to a copy of the guest's migration record, lets change modify that
+// copy, and stores it. An empty event only records progress.
 func (a *attempt) raise(e api.Event, change func(*api.MigrationAttempt)) {
-	m := a.g.Migration.WithProgress(&a.sent)
+	m := a.g.Migration.WithProgress(&a.sourceReport)
 	m.State, _ = lifecycle.ApplyMigration(m.State, e)
 	m.ProgressAt = a.in.CreatedAt
 	a.changeGuest(a.g, func() {
@@ -324,7 +407,8 @@ func (a *attempt) describe(m *api.MigrationAttempt) string {
 		}
 		return s.n.title()
 	}
-	text := fmt.Sprintf("the migration of %s from %s to %s is %s", a.g.Name, title(a.source, m.Source), title(a.destination, m.Destination), strings.ReplaceAll(string(m.State), "_", " "))
+	text := fmt.Sprintf("the migration of %s from %s to %s is %s", a.g.Name,
+		title(a.source, m.Source), title(a.destination, m.Destination), strings.ReplaceAll(string(m.State), "_", " "))
 	if progress := m.Progress(); progress != "" {
 		text += " (" + progress + ")"
 	}
@@ -334,20 +418,24 @@ func (a *attempt) describe(m *api.MigrationAttempt) string {
 // arrive gives the guest to the destination, which has accepted it.
 func (a *attempt) arrive() {
 	if !a.destination.hasEnded() {
-		pl := a.destination.n.editPlacement(a.destination.at)
+		n, at := a.destination.n, a.destination.at
+		pl := n.editPlacement(at)
 		pl.State, pl.Replaces = api.PlacementPlaced, ""
-		if a.destination.n.up[a.destination.at] = a.destination.n.isAvailable(pl, a.destination.at); a.destination.n.up[a.destination.at] {
+		n.up[at] = n.isAvailable(pl, at)
+		if n.up[at] {
 			a.moduleState(pl.Module).available++
 		}
 	}
 	a.raise(lifecycle.SettleMigration, func(m *api.MigrationAttempt) {
-		a.g.Node, a.g.Placement, a.g.FailedOn = m.Destination.Node, m.Destination.Placement, nil
+		a.g.Node, a.g.Placement = m.Destination.Node, m.Destination.Placement
+		a.g.FailedOn = nil
 		m.Source.Action, m.Destination.Action = resource.MigrationFinish, ""
 		m.Error, m.SourceLost = "", false
 	})
 }
 
-// stay leaves the guest with the source, because the destination can no longer get it.
+// stay settles the attempt with the guest at its source, and tells the destination to discard its
+// copy. failure is the error to record, or "" after a cancellation.
 func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
 	a.raise(e, func(m *api.MigrationAttempt) {
 		m.Source.Action, m.Destination.Action = "", resource.MigrationCancel
@@ -355,38 +443,44 @@ func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
 	})
 }
 
-// cleanUp ends the attempt once the end without the guest has deleted its copy. It does not wait
-// long, because the guest cannot move again meanwhile.
+// cleanUp ends the attempt, and removes the placement of the end that does not have the guest. It
+// first waits for that end to delete its copy, but only briefly, because the guest cannot migrate
+// again meanwhile.
 func (a *attempt) cleanUp() {
 	m := a.g.Migration
-	other, step, e, reason := a.destination, a.received.Step, lifecycle.WithdrawMigration, "its migration was canceled"
+	unused, unusedStep := a.destination, a.destinationReport.Step
+	event, reason := lifecycle.WithdrawMigration, "its migration was canceled"
 	switch {
 	case a.g.Placement == m.Destination.Placement:
-		other, step, e, reason = a.source, a.sent.Step, lifecycle.EndMigration, "it has been migrated"
+		unused, unusedStep = a.source, a.sourceReport.Step
+		event, reason = lifecycle.EndMigration, "it has been migrated"
 	case m.Error != "":
-		e, reason = lifecycle.FailMigration, "its migration failed"
+		event, reason = lifecycle.FailMigration, "its migration failed"
 	}
-	if !other.hasEnded() {
-		if !step.IsFinal() && other.n.isReachable() && !a.isOverdue() {
+	if !unused.hasEnded() {
+		if !unusedStep.IsFinal() && unused.n.isReachable() && !a.isOverdue() {
 			return
 		}
-		a.stopPlacement(forDiscard, other.ref(), reason)
+		a.stopPlacement(forDiscard, unused.ref(), reason)
 	}
 	if !a.source.hasEnded() {
 		a.source.n.editPlacement(a.source.at).State = api.PlacementPlaced
 	}
-	a.raise(e, func(m *api.MigrationAttempt) {
-		if m.Source.Action, m.Destination.Action = "", ""; e == lifecycle.FailMigration {
-			a.g.FailedOn = append(slices.Clone(a.g.FailedOn[:min(len(a.g.FailedOn), maxRememberedFailures-1)]), m.Destination.Node)
+	a.raise(event, func(m *api.MigrationAttempt) {
+		m.Source.Action, m.Destination.Action = "", ""
+		if event == lifecycle.FailMigration {
+			kept := a.g.FailedOn[:min(len(a.g.FailedOn), maxRememberedFailures-1)]
+			a.g.FailedOn = append(slices.Clone(kept), m.Destination.Node)
 		}
 	})
 }
 
-// abandon ends an attempt of a restored database, whose guest has since left both ends.
+// abandon cancels an attempt that is recorded in a restored database, because the guest has since
+// moved to a node that is neither of its ends.
 func (a *attempt) abandon(reason string) {
-	for _, s := range []site{a.source, a.destination} {
-		if !s.hasEnded() && s.placement().ID != a.g.Placement {
-			a.stopPlacement(forDiscard, s.ref(), reason)
+	for _, end := range []site{a.source, a.destination} {
+		if !end.hasEnded() && end.placement().ID != a.g.Placement {
+			a.stopPlacement(forDiscard, end.ref(), reason)
 		}
 	}
 	if a.g.Migration.State != api.MigrationCleaningUp {
@@ -395,30 +489,33 @@ func (a *attempt) abandon(reason string) {
 	a.raise(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }
 
-// reportProgress reports what the attempt waits for. It is about the source, whose drain or
-// removal waits for it.
+// reportProgress reports what the attempt waits for, or that it has stalled. The line is attributed
+// to the source node, whose drain or removal waits for the migration.
 func (a *attempt) reportProgress() {
-	m, about := a.g.Migration.WithProgress(&a.sent), a.subjectOfGuest(a.g)
+	m, about := a.g.Migration.WithProgress(&a.sourceReport), a.subjectOfGuest(a.g)
 	if a.source.n != nil {
 		about = a.source.n.subjectOf(a.source.placement())
 	}
-	silent := a.source
+	awaited := a.source // the end that has to report next
 	if m.State == api.MigrationHandingOver || m.State == api.MigrationRecovering && m.Source.Action != resource.MigrationRecover {
-		silent = a.destination
+		awaited = a.destination
 	}
 	switch {
-	case !a.isOverdue() || silent.n == nil:
+	case !a.isOverdue() || awaited.n == nil:
 		a.reportWait(about, "%s", a.describe(&m))
-	case silent.hasEnded():
-		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.copyWait(silent.ref()).String())
+	case awaited.hasEnded():
+		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.copyWait(awaited.ref()).String())
 	default:
-		a.refuseGuest(a.g, about, "%s and has stalled: %s has not answered for %v, and the guest may be paused; repair that node, or expunge and fence it", a.describe(&m), silent.n.title(), lifecycle.MigrationTimeout(m.State))
+		a.refuseGuest(a.g, about,
+			"%s and has stalled: %s has not answered for %v, and the guest may be paused; "+
+				"repair that node, or expunge and fence it",
+			a.describe(&m), awaited.n.title(), lifecycle.MigrationTimeout(m.State))
 	}
 }
 
-// wasMigrating reports whether a placement was last seen during a migration, when its health says
-// nothing about its guest.
-func wasMigrating(was *SeenPlacement) bool { return was.Guest != nil && was.Guest.Attempt != "" }
+// wasMigrating reports whether the report on a placement was made during a migration. Its health
+// then says nothing about the guest.
+func wasMigrating(seen *SeenPlacement) bool { return seen.Guest != nil && seen.Guest.Attempt != "" }
 
 // previewGuest returns what an agent would report about a placement of g if all went well.
 func previewGuest(g *api.Guest, placementID string) *resource.GuestStatus {
@@ -427,14 +524,19 @@ func previewGuest(g *api.Guest, placementID string) *resource.GuestStatus {
 		return s
 	}
 	m := g.Migration
-	arrives := m.Source.Action == resource.MigrationStart || m.Source.Action == resource.MigrationFinish || m.State == api.MigrationHandingOver
-	switch s.Attempt, s.Step = m.Destination.Placement, resource.MigrationFailed; {
+	sourceWasTold := m.Source.Action == resource.MigrationStart || m.Source.Action == resource.MigrationFinish
+	arrives := sourceWasTold || m.State == api.MigrationHandingOver
+	s.Attempt = m.Destination.Placement
+	switch {
 	case arrives:
 		s.Step = resource.MigrationDone
 	case m.State == api.MigrationPreparing:
 		s.Step = resource.MigrationPrepared
+	default: // the attempt is being canceled
+		s.Step = resource.MigrationFailed
 	}
-	if arrives != (placementID == m.Destination.Placement) {
+	// The guest runs at the destination if it arrives, and otherwise at the source.
+	if isDestination := placementID == m.Destination.Placement; arrives != isDestination {
 		s.State = resource.GuestStopped
 	}
 	return s

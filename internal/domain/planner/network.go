@@ -5,26 +5,35 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Removing a network can cut a node off just as changing it can. The node then reverts the removal.
+// Removing a module that configures a node's network can disconnect the node, just as changing the
+// module can. The agent then reverts the removal.
 
+// hasNetwork reports whether the version that pl runs configures its node's network.
 func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
 	m := p.versionOf(pl)
 	return m != nil && m.HasNetwork()
 }
 
-// isRemovingNetwork reports whether a node has yet to confirm the removal of a placement with a
-// network. If it is disconnected, the removal may be the cause.
+// isRemovingNetwork reports whether node n has yet to confirm the removal of pl, which configures
+// its network. That holds for a disconnected node too, because the removal may be what disconnected
+// it.
 func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
-	return pl.State == api.PlacementRemoved && !pl.Gone() && !n.isFrozen() && p.hasNetwork(pl)
+	return isBeingRemoved(pl) && !n.isFrozen() && p.hasNetwork(pl)
 }
 
-// networkRemovalWait returns why a placement of a module that is no longer desired must stay for
-// now, or "". Networks are removed one batch at a time.
+// isBeingRemoved reports whether pl was removed by choice, and is not confirmed gone yet.
+func isBeingRemoved(pl *api.BlueprintPlacement) bool {
+	return pl.State == api.PlacementRemoved && !pl.Gone()
+}
+
+// networkRemovalWait returns why a placement of a removed module must stay for now, or "". A module
+// that configures the network is removed one batch at a time, and only from reachable nodes.
 func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
 	if !pl.InDeclaration() || n.isFrozen() || !p.hasNetwork(pl) {
 		return ""
 	}
-	switch p.countRemovals(k); {
+	p.countRemovals(k)
+	switch {
 	case !n.isReachable():
 		return "its node is unreachable"
 	case k.removing >= p.versionOf(pl).Pace().Batch.Of(len(k.all)):
@@ -33,11 +42,16 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 	return ""
 }
 
-// abandonNetworkRemoval makes way for a new placement on a node that reverted the removal of the
-// old one, and reports whether it did.
+// abandonNetworkRemoval stops waiting for the removal of a placement that configures the network, if
+// the node has reverted that removal. It marks the placement as gone although its configuration is
+// still on the node, so that a new placement can take its place or the node can leave the fleet. It
+// reports whether it did.
 func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
 	pl := &n.now.Placements[at]
-	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) || pl.Forget != nil || p.versionOf(pl).HoldsData() {
+	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) {
+		return false
+	}
+	if pl.Forget != nil || p.versionOf(pl).HoldsData() {
 		return false
 	}
 	p.advanceRunState(n, n.editPlacement(at), lifecycle.WriteOffPlacement)

@@ -32,8 +32,9 @@ func (n *node) diskTitle(id string) string {
 	return id
 }
 
-// editPlacement returns a writable placement, copying the parent blueprint's list on
-// first use.
+// editPlacement returns the node's placement at the given index for modification, and marks the node
+// as changed. On first use it copies the list of placements, which the parent blueprint shares.
+// Pointers obtained before that still point to the parent's placements.
 func (n *node) editPlacement(at int) *api.BlueprintPlacement {
 	if !n.copied {
 		n.now.Placements, n.copied = slices.Clone(n.now.Placements), true
@@ -64,6 +65,8 @@ func (n *node) generationFloor() int64 {
 	return n.in.Floor
 }
 
+// seen returns the node's observed state, or nil if the node is not in the database or its agent has
+// never reported.
 func (n *node) seen() *Seen {
 	if n.in == nil {
 		return nil
@@ -71,20 +74,32 @@ func (n *node) seen() *Seen {
 	return n.in.Seen
 }
 
-// isFrozen reports whether the node is unknown or not approved. It gets no
-// declarations, and its workloads keep running.
+// isFrozen reports whether the node is missing from the database, or its registration is not
+// approved. Such a node gets no declarations, and its workloads keep running.
 func (n *node) isFrozen() bool { return n.in == nil || n.in.Registration != api.Approved }
 
-// keepsPlacements reports whether this plan must leave the node's placements unchanged.
+// keepsPlacements reports whether this pass must leave the node's placements unchanged, because the
+// node is missing from the database or its new declaration would be invalid.
 func (n *node) keepsPlacements() bool { return n.in == nil || n.fallback.level >= fallbackPlacements }
+
+// mustKeepModule reports whether this pass must not place or update the named module on the node,
+// because the node is missing from the database or its new declaration would be invalid.
+func (n *node) mustKeepModule(name string) bool {
+	return n.keepsPlacements() || n.fallback.modules[name]
+}
+
+// awaitsRecovery reports whether the database was restored from a backup, and the node may still be
+// running a declaration that the database has lost. The node must be in the database.
+func (n *node) awaitsRecovery() bool { return n.in.Held || n.in.Unchecked }
 
 // isGone reports whether the node is expunged or decommissioned.
 func (n *node) isGone() bool {
 	return n.in != nil && (n.in.Policy == api.PolicyExpunged || n.in.State == api.NodeDecommissioned)
 }
 
-// findPlacement returns a placement's observed state, or nil. at is a hint: both lists
-// usually have the same order.
+// findPlacement returns the observed state of the placement with the given ID, or nil. at is its
+// index in the blueprint's node. That index is tried first, because both lists usually have the same
+// order.
 func (s *Seen) findPlacement(id string, at int) *SeenPlacement {
 	if at < len(s.Placements) && s.Placements[at].ID == id {
 		return &s.Placements[at]
@@ -132,13 +147,20 @@ func (n *node) diskInService(id string) bool {
 // diskUsable reports whether d can take new placements.
 func (n *node) diskUsable(d *Disk) bool { return n.diskOffered(d) && !d.Failing }
 
-// diskOffered is like diskUsable, but ignores the disk's health.
+// diskOffered reports whether d could take new placements if it were healthy: it is in service,
+// attached, and not in the node's pool.
 func (n *node) diskOffered(d *Disk) bool {
-	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member && n.diskAttached(d.ID)
+	return d.isFreeInService() && n.diskAttached(d.ID)
 }
 
-// isAvailable reports whether a placement is declared and was seen healthy in an
-// inventory no older than that declaration.
+// isFreeInService reports whether the disk is in service, is to stay so, and is not a member of the
+// node's pool.
+func (d *Disk) isFreeInService() bool {
+	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member
+}
+
+// isAvailable reports whether placement pl is declared as running, and its agent has applied that
+// declaration and reports it as healthy and caught up. at is the placement's index on the node.
 func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if !pl.Declared() || !n.isReachable() || pl.IsIncoming() {
 		return false
@@ -147,35 +169,51 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if s == nil || s.Reconciled < pl.Since || n.lacksStart(pl) {
 		return false
 	}
-	o := s.findPlacement(pl.ID, at)
-	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && n.canRun(pl, o)
-}
-
-// canRun reports whether a placement has its disks, and its guest, if any, has not stopped.
-func (n *node) canRun(pl *api.BlueprintPlacement, o *SeenPlacement) bool {
-	return (o.Guest == nil || o.Guest.State != resource.GuestStopped) &&
-		(pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
-}
-
-// isDoubtful reports whether a placement that has been up is not healthy, but not known to be down either.
-func (n *node) isDoubtful(at int) bool {
-	pl, s := &n.now.Placements[at], n.seen()
-	wasUp := pl.State != api.PlacementReserved || pl.Unverified != nil && pl.Unverified.Restarted
-	if !wasUp || !pl.Declared() || pl.IsIncoming() || s == nil || !n.isReachable() {
+	seen := s.findPlacement(pl.ID, at)
+	if seen == nil || !seen.Healthy || !seen.CaughtUp {
 		return false
 	}
-	o := s.findPlacement(pl.ID, at)
-	return o != nil && o.Doubtful && n.canRun(pl, o)
+	// mayServe passes a Since of 0 to accept a probe of an earlier revision.
+	return (!seen.Outdated || pl.Since == 0) && n.canRun(pl, seen)
 }
 
-// servesAsBefore reports whether a placement works in the form that its node reverted it to. Like
-// a doubtful one, it is not available, but not free to stop either.
+// canRun reports whether a placement's disks are attached, and its guest, if it has one, has not
+// stopped.
+func (n *node) canRun(pl *api.BlueprintPlacement, seen *SeenPlacement) bool {
+	if seen.Guest != nil && seen.Guest.State == resource.GuestStopped {
+		return false
+	}
+	if pl.Disk != "" && !n.diskAttached(pl.Disk) {
+		return false
+	}
+	return pl.Transient == "" || n.diskAttached(pl.Transient)
+}
+
+// isDoubtful reports whether the node's placement at the given index has been up, and is now neither
+// healthy nor known to be down. For example, one of its files could not be changed, but its process
+// still runs.
+func (n *node) isDoubtful(at int) bool {
+	pl, s := &n.now.Placements[at], n.seen()
+	wasUp := pl.State != api.PlacementReserved || isUnverifiedRestart(pl)
+	if !wasUp || !pl.Declared() || pl.IsIncoming() {
+		return false
+	}
+	if s == nil || !n.isReachable() {
+		return false
+	}
+	seen := s.findPlacement(pl.ID, at)
+	return seen != nil && seen.Doubtful && n.canRun(pl, seen)
+}
+
+// servesAsBefore reports whether the agent has reverted the latest change to a placement, and the
+// placement works in its earlier form. Like a doubtful placement, it does not count as available,
+// but stopping it needs the budget.
 func (n *node) servesAsBefore(at int) bool {
 	pl := &n.now.Placements[at]
 	return n.lacksStart(pl) && n.mayServe(pl, at)
 }
 
-// answers reports whether a placement is doubtful or reverted, but has passed a probe since its last start.
+// answers reports whether a placement is doubtful or reverted, but has passed its latest probe.
 func (n *node) answers(at int) bool {
 	if n.servesAsBefore(at) {
 		return !n.seen().findPlacement(n.now.Placements[at].ID, at).Failing
@@ -184,12 +222,12 @@ func (n *node) answers(at int) bool {
 	return seen != nil && seen.Answers && n.isDoubtful(at)
 }
 
-// mayServe reports whether a placement was healthy when last seen and is unavailable
-// only because the agent has not applied its latest declaration. The planner neither
-// relies on it nor treats it as down.
+// mayServe reports whether a placement that has been up was healthy when last seen, even if its
+// agent has not yet applied and probed its latest change. The planner neither relies on such a
+// placement nor treats it as down.
 func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
 	before := *pl
-	before.Since = 0
+	before.Since = 0 // makes isAvailable accept a report about any revision
 	return pl.State != api.PlacementReserved && n.isAvailable(&before, at)
 }
 
@@ -201,8 +239,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 	return text
 }
 
-// unavailability is unavailableReason with a code for the report. The control plane times how long a
-// placement keeps the same code.
+// unavailability returns why a placement is not available, as a code and as text. The control plane
+// uses the code to time how long the same reason has lasted.
 func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.PlanReason, text string) {
 	switch s := n.seen(); {
 	case n.in == nil:
@@ -234,18 +272,18 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 	case pl.Transient != "" && !n.diskAttached(pl.Transient):
 		return "transient_disk_missing", fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
 	default:
-		o := s.findPlacement(pl.ID, at)
+		seen := s.findPlacement(pl.ID, at)
 		switch {
-		case o == nil:
+		case seen == nil:
 			return "not_reported", "the agent does not report it"
-		case o.Outdated:
+		case seen.Outdated:
 			return "not_probed", "its agent has not probed it since the last apply"
-		case !o.Healthy:
-			return "unhealthy", "it is unhealthy" + reasonSuffix(o.Reason)
-		case o.Guest != nil && o.Guest.State == resource.GuestStopped:
+		case !seen.Healthy:
+			return "unhealthy", "it is unhealthy" + reasonSuffix(seen.Reason)
+		case seen.Guest != nil && seen.Guest.State == resource.GuestStopped:
 			return "guest_stopped", "its guest is not running"
 		}
-		return "not_caught_up", "it has not caught up" + reasonSuffix(o.Reason)
+		return "not_caught_up", "it has not caught up" + reasonSuffix(seen.Reason)
 	}
 }
 
@@ -274,11 +312,12 @@ func reasonSuffix(reason string) string {
 	return ": " + reason
 }
 
-// nextID returns the ID of the node's next placement. A restore sets the counter back, so the module
-// counts too: an agent must not take a new placement for a change to one that the database lost.
-func (n *node) nextID(seed uint64, module string) string {
+// nextID returns the ID for the node's next placement, of the named module. The module is part of
+// the ID because restoring the database sets the counter back. An agent must not mistake a new
+// placement for one of another module that the database has lost.
+func (n *node) nextID(seed uint64, moduleName string) string {
 	n.now.IDCounter++
-	return deriveID(seed, n.now.IDCounter, n.now.ID+"/"+module)
+	return deriveID(seed, n.now.IDCounter, n.now.ID+"/"+moduleName)
 }
 
 // deriveID returns a version 8 UUID (RFC 9562, section 5.8) that depends only on its
@@ -287,13 +326,16 @@ func deriveID(seed uint64, counter int64, name string) string {
 	b := binary.BigEndian.AppendUint64(nil, seed)
 	b = binary.BigEndian.AppendUint64(b, uint64(counter))
 	sum := sha256.Sum256(append(b, name...))
-	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80
-	id := make([]byte, 36)
-	for i, part := range [][2]int{{0, 4}, {4, 6}, {6, 8}, {8, 10}, {10, 16}} {
-		hex.Encode(id[2*part[0]+i:], sum[part[0]:part[1]])
-		if i < 4 {
-			id[2*part[1]+i] = '-'
+	sum[6] = sum[6]&0x0f | 0x80 // version 8
+	sum[8] = sum[8]&0x3f | 0x80 // variant 10
+
+	// Format it as 8-4-4-4-12 hex digits, with fewer allocations than fmt would make.
+	id := make([]byte, 0, 36)
+	for i, group := range [][]byte{sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16]} {
+		if i > 0 {
+			id = append(id, '-')
 		}
+		id = hex.AppendEncode(id, group)
 	}
 	return string(id)
 }

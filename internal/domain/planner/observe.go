@@ -24,7 +24,8 @@ type Observed struct {
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []string // IDs of the attached disks
-	// Mounted lists the departing disks that the agent has mounted, whatever the ID of their file system.
+	// Mounted lists the IDs of the disks that are being removed and that the agent still has mounted. It
+	// includes a disk whose file system has another ID than the disk's record.
 	Mounted []string
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// resources that remove it from the pool.
@@ -51,8 +52,8 @@ type Owned struct {
 	} `json:"applied"`
 }
 
-// A RefKey stands for a resource.Ref of any length in at most maxRefKey bytes. It is the Ref, or
-// the beginning of a long one and its digest.
+// A RefKey represents a resource.Ref of any length in at most maxRefKey bytes. It is the Ref itself
+// if that is short, and otherwise its beginning followed by its SHA-256 digest.
 type RefKey string
 
 const maxRefKey = 80
@@ -71,28 +72,30 @@ func (k *RefKey) UnmarshalText(ref []byte) error {
 	return nil
 }
 
-// An ObserveCache remembers the comparison of one node's resources with its reports, which would
-// otherwise be most of the cost of every plan. The zero value is empty.
+// An ObserveCache remembers the result of comparing one node's placements with its agent's reports.
+// Repeating that comparison would be most of the cost of every plan. The zero value is empty.
 type ObserveCache struct {
-	share api.BlueprintNode
-	from  Observed
-	seen  *Seen
+	planned  api.BlueprintNode // the input of the comparison
+	observed Observed
+	seen     *Seen // its result
 }
 
-// Observe returns the observed state of a node's part of a blueprint. It recognizes unchanged input by
-// its address, so neither blueprints nor reports may be modified. The lists and maps in the result are shared.
-func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
-	var share api.BlueprintNode
+// Observe returns the observed state of a node's placements in the blueprint of r. It recognizes
+// unchanged input by comparing pointers, so neither blueprints nor reports may be modified. The
+// lists and maps in the result are shared with the cache.
+func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Observed) *Seen {
+	var planned api.BlueprintNode
 	if n := r.Node(nodeID); n != nil {
-		share = *n
+		planned = *n
 	}
-	if !c.isValid(&share, &h) {
-		*c = ObserveCache{share, h, compareReports(r, nodeID, h)}
+	if !c.isValid(&planned, &observed) {
+		*c = ObserveCache{planned, observed, compareReports(r, nodeID, observed)}
 	}
 	s := *c.seen
-	s.CurrentGeneration = max(s.CurrentGeneration, h.CurrentGeneration)
-	s.Age, s.HealthAt, s.Profile, s.Capacity = h.Age, h.HealthAt, h.Profile, h.Capacity
-	s.Unknown, s.RestartedAt = h.Unknown, h.RestartedAt
+	s.CurrentGeneration = max(s.CurrentGeneration, observed.CurrentGeneration)
+	s.Age, s.HealthAt = observed.Age, observed.HealthAt
+	s.Profile, s.Capacity = observed.Profile, observed.Capacity
+	s.Unknown, s.RestartedAt = observed.Unknown, observed.RestartedAt
 	if s.Unknown != "" {
 		s.Placements = slices.Clone(s.Placements)
 		for i := range s.Placements {
@@ -102,64 +105,79 @@ func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, h Observed)
 	return &s
 }
 
-// isValid reports whether all that compareReports reads is unchanged. The generation stands for
-// whatever the placements' resources are rendered from.
-func (c *ObserveCache) isValid(share *api.BlueprintNode, h *Observed) bool {
-	was := &c.from
-	return c.seen != nil && c.share.Generation == share.Generation && isSameSlice(c.share.Placements, share.Placements) &&
-		was.Report == h.Report && isSameSlice(was.Owned, h.Owned) && isSameSlice(was.Own, h.Own) &&
-		isSameSlice(was.Health, h.Health) && slices.Equal(was.Disks, h.Disks) &&
-		slices.Equal(was.Mounted, h.Mounted) && maps.EqualFunc(was.Pooled, h.Pooled, slices.Equal)
+// isValid reports whether everything that compareReports reads is the same as for the cached result.
+func (c *ObserveCache) isValid(planned *api.BlueprintNode, observed *Observed) bool {
+	// The node's generation also changes with anything else that its placements are rendered from.
+	if c.seen == nil || c.planned.Generation != planned.Generation || !isSameSlice(c.planned.Placements, planned.Placements) {
+		return false
+	}
+	old := &c.observed
+	if old.Report != observed.Report || !isSameSlice(old.Health, observed.Health) {
+		return false
+	}
+	if !isSameSlice(old.Owned, observed.Owned) || !isSameSlice(old.Own, observed.Own) {
+		return false
+	}
+	return slices.Equal(old.Disks, observed.Disks) && slices.Equal(old.Mounted, observed.Mounted) &&
+		maps.EqualFunc(old.Pooled, observed.Pooled, slices.Equal)
 }
 
+// isSameSlice reports whether a and b are the same elements in memory.
 func isSameSlice[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
 
-// compareReports returns the fields of Seen that Observe does not copy from h.
-func compareReports(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
+// compareReports compares a node's placements with its agent's reports. It fills the fields of Seen
+// that Observe does not simply copy.
+func compareReports(r *blueprint.Renderer, nodeID string, observed Observed) *Seen {
 	s := new(Seen)
-	o := observer{owned: make(map[RefKey]*Owned, len(h.Owned)), lines: make(map[resource.Ref]*resource.Line, len(h.Owned)), health: map[string]*api.PlacementHealth{}}
-	for i := range h.Health {
-		o.health[h.Health[i].ID] = &h.Health[i]
-		o.noteClock(h.Health[i].Since)
-		if results := h.Health[i].Tasks; len(results) > 0 {
+	o := observer{
+		owned:  make(map[RefKey]*Owned, len(observed.Owned)),
+		lines:  make(map[resource.Ref]*resource.Line, len(observed.Owned)),
+		health: map[string]*api.PlacementHealth{},
+	}
+	for i := range observed.Health {
+		health := &observed.Health[i]
+		o.health[health.ID] = health
+		o.noteClock(health.Since)
+		if len(health.Tasks) > 0 {
 			if s.Tasks == nil {
 				s.Tasks = map[string][]api.TaskResult{}
 			}
-			s.Tasks[h.Health[i].ID] = results
+			s.Tasks[health.ID] = health.Tasks
 		}
 	}
 	s.HealthClock = o.clock
-	mounted := slices.Clone(h.Mounted) // disk IDs; a Ref has only the path
-	for i := range h.Owned {
-		own := &h.Owned[i]
-		if o.owned[own.Ref] = own; resource.Ref(own.Ref).Kind() == resource.KindDisk {
-			mounted = append(mounted, own.Applied.ID)
+	mounted := slices.Clone(observed.Mounted) // disk IDs
+	for i := range observed.Owned {
+		owned := &observed.Owned[i]
+		o.owned[owned.Ref] = owned
+		if resource.Ref(owned.Ref).Kind() == resource.KindDisk {
+			mounted = append(mounted, owned.Applied.ID)
 		}
 	}
-	if h.Report != nil {
-		o.noteClock(h.Report.Finished)
-		o.restarting = h.Report.Restarting
-		for i := range h.Report.Lines {
-			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
+	if observed.Report != nil {
+		o.noteClock(observed.Report.Finished)
+		o.restarting = observed.Report.Restarting
+		for i := range observed.Report.Lines {
+			o.lines[observed.Report.Lines[i].Ref] = &observed.Report.Lines[i]
 		}
-		s.CurrentGeneration = h.Report.Generation
-		s.Reconciled, s.Reverts = o.reconciledGeneration(h.Report), h.Report.Reverts
-		for i := range h.Own {
-			l := o.lines[h.Own[i].Ref()]
+		s.CurrentGeneration = observed.Report.Generation
+		s.Reconciled, s.Reverts = o.reconciledGeneration(observed.Report), observed.Report.Reverts
+		for i := range observed.Own {
+			l := o.lines[observed.Own[i].Ref()]
 			s.OwnFailed = s.OwnFailed || l != nil && l.Outcome == resource.OutcomeFailed
 		}
 	}
-	for _, id := range h.Disks {
+	for _, id := range observed.Disks {
 		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})
 	}
-	for id, refs := range h.Pooled {
+	for id, refs := range observed.Pooled {
 		if s.Pooled == nil {
 			s.Pooled = map[string]string{}
 		}
 		s.Pooled[id] = o.poolReason(refs)
 	}
 	if n := r.Node(nodeID); n != nil {
-		s.Placements = o.observePlacements(r, n, h.Own)
+		s.Placements = o.observePlacements(r, n, observed.Own)
 	}
 	return s
 }
@@ -176,10 +194,10 @@ func (o *observer) poolReason(refs []resource.Ref) string {
 
 // An observer compares an agent's reports with its declaration.
 type observer struct {
-	owned  map[RefKey]*Owned
-	lines  map[resource.Ref]*resource.Line
-	health map[string]*api.PlacementHealth
-	clock  time.Time // the latest time that the node has reported
+	owned  map[RefKey]*Owned               // the resources that the agent manages
+	lines  map[resource.Ref]*resource.Line // the result of its last apply
+	health map[string]*api.PlacementHealth // by placement ID
+	clock  time.Time                       // the latest time that the node has reported
 
 	restarting bool // see resource.Report.Restarting
 }
@@ -203,42 +221,50 @@ func (o *observer) reconciledGeneration(r *resource.Report) int64 {
 // agent's list of owned resources and its last report, since either may be older.
 // Locally created resources do not count.
 func (o *observer) mayExist(ref resource.Ref) bool {
-	if own := o.owned[keyOf(ref)]; own != nil {
-		return !own.Local
+	if owned := o.owned[keyOf(ref)]; owned != nil {
+		return !owned.Local
 	}
-	l := o.lines[ref]
-	return l != nil && !l.Released()
+	line := o.lines[ref]
+	return line != nil && !line.Released()
 }
 
+// observePlacements returns the observed state of those placements of node n that exist there, at
+// least in part. own holds the node's own resources.
 func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
 	var stops []*api.BlueprintPlacement
 	for i := range n.Placements {
-		switch p := &n.Placements[i]; {
-		case p.Declared():
-			now, besides, err := r.Refs(n, p)
-			if err != nil {
-				continue // not declared to the node; Lint reports the error
+		p := &n.Placements[i]
+		if !p.Declared() {
+			if p.DeclaredStopped() || p.StopPending() {
+				stops = append(stops, p)
 			}
-			if seen, found := o.observeDeclared(p, now, besides); found {
-				// Without a check, the health is the state of the placement's services and
-				// containers, if it has any.
-				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
-					o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
-				}
-				if !seen.Healthy && !seen.Locked {
-					o.applyDoubt(&seen, r, p)
-				}
-				if h := o.health[p.ID]; h != nil && h.Guest != nil {
-					seen.Guest, seen.GuestOutdated = h.Guest, h.Generation < p.Since
-					if !r.HasHealthCheck(p) {
-						seen.BootedAt = h.Guest.BootedAt
-					}
-				}
-				all = append(all, seen)
-			}
-		case p.DeclaredStopped(), p.StopPending():
-			stops = append(stops, p)
+			continue
 		}
+		current, anyPhase, err := r.Refs(n, p)
+		if err != nil {
+			continue // it cannot be rendered, so the node never received it; Lint reports the error
+		}
+		seen, found := o.observeDeclared(p, current, anyPhase)
+		if !found {
+			continue
+		}
+		// Without a health check, the agent reports the state of the placement's services and containers. If
+		// it has none of those either, there is no health to apply.
+		health := o.health[p.ID]
+		if health != nil || r.HasHealthCheck(p) {
+			o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
+		}
+		if !seen.Healthy && !seen.Locked {
+			o.applyDoubt(&seen, r, p)
+		}
+		if health != nil && health.Guest != nil {
+			seen.Guest = health.Guest
+			seen.GuestOutdated = health.Generation < p.Since
+			if !r.HasHealthCheck(p) {
+				seen.BootedAt = health.Guest.BootedAt
+			}
+		}
+		all = append(all, seen)
 	}
 	if len(stops) == 0 {
 		return all
@@ -246,39 +272,44 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 	return append(all, o.observeStops(r, n, stops, own)...)
 }
 
-// observeDeclared returns the state of a declared placement and whether any of it
-// exists. A report may omit resources that are ok, provided the agent owns them.
-func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []resource.Ref) (seen SeenPlacement, found bool) {
+// observeDeclared returns the state of a declared placement's resources, and whether any of them
+// exists. current and anyPhase are the results of Renderer.Refs. The agent's report may omit a
+// resource that is ok, provided that the agent lists it as owned.
+func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase []resource.Ref) (seen SeenPlacement, found bool) {
 	seen = SeenPlacement{ID: p.ID}
-	for _, ref := range besides {
+	for _, ref := range anyPhase {
 		found = found || o.mayExist(ref)
 	}
-	for _, ref := range now {
-		own, l := o.owned[keyOf(ref)], o.lines[ref]
-		found = found || own != nil || l != nil
-		seen.Failed = seen.Failed || l != nil && l.Outcome == resource.OutcomeFailed
+	for _, ref := range current {
+		owned, line := o.owned[keyOf(ref)], o.lines[ref]
+		found = found || owned != nil || line != nil
+		seen.Failed = seen.Failed || line != nil && line.Outcome == resource.OutcomeFailed
 		reason := ""
 		switch {
-		case l != nil && l.Locked:
-			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, l.Reason)
-		case l != nil && l.Withheld && l.Released(): // as it must be
-		case l != nil && l.Released():
+		case line != nil && line.Locked:
+			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, line.Reason)
+		case line != nil && line.Withheld && line.Released(): // a revoked account, which is rightly absent
+		case line != nil && line.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
-		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:
-			reason = fmt.Sprintf("%s is %s%s", ref, l.Outcome, reasonSuffix(l.Reason))
+		case line != nil && line.Outcome != resource.OutcomeOK && line.Outcome != resource.OutcomeChanged:
+			reason = fmt.Sprintf("%s is %s%s", ref, line.Outcome, reasonSuffix(line.Reason))
 		case ref == resource.AgentPackage && o.restarting:
 			reason = "the new version of the agent has not connected yet"
-		case l != nil:
-		case own == nil:
+		case line != nil: // it is as declared
+		case owned == nil:
 			reason = fmt.Sprintf("the agent does not report %s", ref)
-		case own.Pending:
+		case owned.Pending:
 			reason = fmt.Sprintf("the agent has not finished creating %s", ref)
-		case own.Conflict:
+		case owned.Conflict:
 			reason = fmt.Sprintf("%s differs from its declaration and the conflict is unresolved", ref)
 		}
 		if seen.Reason == "" && reason != "" {
 			seen.Reason = reason
-			seen.Kept = l != nil && l.Outcome == resource.OutcomeKept && !l.Released() || l == nil && own != nil && own.Conflict
+			if line != nil {
+				seen.Kept = line.Outcome == resource.OutcomeKept && !line.Released()
+			} else {
+				seen.Kept = owned != nil && owned.Conflict
+			}
 		}
 	}
 	seen.Healthy = found && seen.Reason == ""
@@ -286,31 +317,40 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 	return seen, found
 }
 
-// applyDoubt adds what its probe says about a placement that is not healthy.
+// applyDoubt sets Doubtful and Answers for a placement that is not healthy, from the result of its
+// probe.
 func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api.BlueprintPlacement) {
 	passed := !r.HasHealthCheck(p)
-	h := o.health[p.ID]
-	if h != nil {
-		passed = !h.Failing && h.Generation >= p.Since && (h.RanCommand || !r.HasHealthCommand(p))
+	health := o.health[p.ID]
+	if health != nil {
+		isComplete := health.RanCommand || !r.HasHealthCommand(p)
+		passed = isComplete && !health.Failing && health.Generation >= p.Since
 	}
-	seen.Doubtful = h == nil || h.Healthy && h.CaughtUp
+	seen.Doubtful = health == nil || health.Healthy && health.CaughtUp
 	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 
-// applyHealth adds a placement's health check result.
+// applyHealth adds the result of its probe to a placement whose resources are all as declared. since
+// is the placement's Since. hasCommand means that its module has a health command.
 func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool) {
 	if !seen.Healthy {
 		return
 	}
-	h := o.health[seen.ID]
-	if h == nil || hasCommand && !h.RanCommand && h.Generation >= since {
-		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its agent has not reported its health"
+	health := o.health[seen.ID]
+	isMissing := health == nil
+	if !isMissing && hasCommand { // a probe of the current revision counts only if it ran that command
+		isMissing = health.Generation >= since && !health.RanCommand
+	}
+	if isMissing {
+		seen.Healthy, seen.CaughtUp = false, false
+		seen.Reason = "its agent has not reported its health"
 		return
 	}
-	seen.Healthy, seen.CaughtUp = h.Healthy, h.Healthy && h.CaughtUp
-	seen.Outdated, seen.Failing, seen.Since = h.Generation < since, h.Failing, h.Since
-	seen.HealthyFor = o.clock.Sub(h.Since)
+	seen.Healthy, seen.CaughtUp = health.Healthy, health.Healthy && health.CaughtUp
+	seen.Outdated = health.Generation < since
+	seen.Failing, seen.Since = health.Failing, health.Since
+	seen.HealthyFor = o.clock.Sub(health.Since)
 	if !seen.CaughtUp {
-		seen.Reason = h.Reason
+		seen.Reason = health.Reason
 	}
 }

@@ -10,11 +10,13 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// observeStops returns the paused and the ended placements of a node that the agent has not read
-// back as stopped or as removed.
+// observeStops checks the placements in stops, which should be stopped or removed on node n. It
+// returns those for which the agent's reports do not confirm that, each with the reason. own holds
+// the node's own resources.
 func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, own []resource.Resource) (all []SeenPlacement) {
 	// running maps each resource that must keep running to its module, or to "" if it is the node's own.
-	running, paused := make(map[resource.Ref]string, len(own)), map[resource.Ref]bool{}
+	running := make(map[resource.Ref]string, len(own))
+	paused := map[resource.Ref]bool{} // the resources of placements that are declared as stopped
 	for i := range n.Placements {
 		if p := &n.Placements[i]; p.InDeclaration() {
 			refs, _, _ := r.Refs(n, p) // a paused placement's error is reported below
@@ -31,13 +33,13 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 		running[own[i].Ref()] = ""
 	}
 	for _, p := range stops {
-		now, besides, err := r.Refs(n, p)
+		current, anyPhase, err := r.Refs(n, p)
 		seen := SeenPlacement{ID: p.ID}
-		seen.Reason, seen.CanGiveUp = o.findLeftover(slices.Concat(now, besides), running, paused)
+		seen.Reason, seen.CanGiveUp = o.findLeftover(slices.Concat(current, anyPhase), running, paused)
 		if err != nil { // without its list of resources, nothing can be confirmed
 			seen.Reason = err.Error()
 		} else if seen.Reason == "" && r.IsExclusive(p) {
-			seen.Reason = sharedWorkload(p, now, running)
+			seen.Reason = sharedWorkload(p, current, running)
 			seen.Shared = seen.Reason != ""
 		}
 		if seen.Reason != "" {
@@ -47,26 +49,26 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 	return all
 }
 
-// findLeftover describes one of refs that has not been stopped, if a paused placement declares it,
-// or else removed. It ignores those that must keep running, and returns "" if there is none. canGiveUp is
-// that resource, if an operator can give it up.
+// findLeftover describes one of refs that is still there although it should not be, or returns "". A
+// resource in paused only has to be stopped, any other has to be removed, and a resource in running
+// is ignored. canGiveUp is the described resource, if an operator can tell the agent to give it up.
 func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) (first string, canGiveUp resource.Ref) {
 	for _, ref := range refs {
-		left := o.mayExist(ref)
+		remains := o.mayExist(ref)
 		if paused[ref] {
-			left = ref.RunsProgram() && o.mayRun(ref)
+			remains = ref.RunsProgram() && o.mayRun(ref)
 		}
-		if _, stays := running[ref]; stays || !left {
+		if _, stays := running[ref]; stays || !remains {
 			continue
 		}
-		text, l := string(ref), o.lines[ref]
-		if l != nil && l.Reason != "" {
-			text += ": " + l.Reason
+		text, line := string(ref), o.lines[ref]
+		if line != nil && line.Reason != "" {
+			text += ": " + line.Reason
 		}
-		if l != nil && l.CanGiveUp {
+		if line != nil && line.CanGiveUp {
 			return text, ref
 		}
-		if l != nil && l.Outcome == resource.OutcomeFailed { // the others may only be waiting for it
+		if line != nil && line.Outcome == resource.OutcomeFailed { // name it first: the others may only be waiting for it
 			return text, ""
 		}
 		first = cmp.Or(first, text)
@@ -74,28 +76,29 @@ func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]st
 	return first, ""
 }
 
-// mayRun reports whether a workload that is declared as stopped was not read back as stopped. A report
-// may omit the lines that are ok.
+// mayRun reports whether a workload that is declared as stopped has not been confirmed as stopped.
+// If the agent's report has no line for it, the agent's list of owned resources decides.
 func (o *observer) mayRun(ref resource.Ref) bool {
-	if l := o.lines[ref]; l != nil {
-		return l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged
+	if line := o.lines[ref]; line != nil {
+		return line.Outcome != resource.OutcomeOK && line.Outcome != resource.OutcomeChanged
 	}
-	own := o.owned[keyOf(ref)]
-	return own != nil && !own.Stopped
+	owned := o.owned[keyOf(ref)]
+	return owned != nil && !owned.Stopped
 }
 
-// sharedWorkload returns why nothing of placement p has stopped, if others on its node declare all
-// of its workloads, or "". Sharing only some, such as a container runtime, is harmless.
+// sharedWorkload returns why placement p does not count as stopped, if other modules or the node's
+// own declaration keep all its workloads running. Otherwise it returns "". Sharing only some
+// workloads, such as a container runtime, is harmless. running is as in observeStops.
 func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, running map[resource.Ref]string) (reason string) {
 	for _, ref := range refs {
-		switch by, stays := running[ref]; {
+		switch owner, stays := running[ref]; {
 		case !ref.RunsProgram():
-		case !stays || by == p.Module:
+		case !stays || owner == p.Module:
 			return ""
-		case by == "":
+		case owner == "":
 			reason = fmt.Sprintf("%s must not run twice, but the node's own declaration keeps it running; remove it there", ref)
 		default:
-			reason = fmt.Sprintf("%s must not run twice, but module %s keeps it running; remove it there", ref, by)
+			reason = fmt.Sprintf("%s must not run twice, but module %s keeps it running; remove it there", ref, owner)
 		}
 	}
 	return reason

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -16,25 +14,35 @@ import (
 // This file gives nodes their addresses in the WireGuard overlay, and decides which are peers.
 // A change of peers restarts nothing, so it reaches all nodes at once, outside any rollout or budget.
 
-// overlayConflict returns why m cannot be desired beside the overlay that the fleet has, or "".
-// A node has one key and one address, so there is only one overlay.
+// overlayConflict returns why the overlay of m conflicts with the one that the fleet has, or "". A
+// node has one key and one address, so there can be only one overlay, and all nodes must agree on
+// its settings.
 func (p *plan) overlayConflict(m *module.Module) string {
+	if m.Overlay == nil {
+		return ""
+	}
 	other := p.desiredOverlay()
-	for i := 0; other == nil && m.Overlay != nil && p.in.Parent != nil && i < len(p.in.Parent.Nodes); i++ {
-		other = p.placedOverlay(&p.in.Parent.Nodes[i])
+	if other == nil && p.in.Parent != nil {
+		for i := range p.in.Parent.Nodes {
+			other = p.placedOverlay(&p.in.Parent.Nodes[i])
+			if other != nil {
+				break
+			}
+		}
 	}
 	switch {
-	case m.Overlay == nil || other == nil:
+	case other == nil:
 		return ""
 	case other.Name != m.Name:
 		return rivalOverlay(m, []module.Module{*other})
 	case *other.Overlay != *m.Overlay:
-		return fmt.Sprintf("version %d has %s, but this one has %s; all peers must agree, so remove the module first", other.Version, other.Overlay, m.Overlay)
+		return fmt.Sprintf("version %d has %s, but this one has %s; all peers must agree, so remove the module first",
+			other.Version, other.Overlay, m.Overlay)
 	}
 	return ""
 }
 
-// rivalOverlay is like overlayConflict for modules that need not be placed yet.
+// rivalOverlay returns a refusal if both m and another module in all have an overlay, or "".
 func rivalOverlay(m *module.Module, all []module.Module) string {
 	for i := range all {
 		if m.Overlay != nil && all[i].Overlay != nil && all[i].Name != m.Name {
@@ -47,7 +55,11 @@ func rivalOverlay(m *module.Module, all []module.Module) string {
 // desiredOverlay returns the desired module that has an overlay, or nil.
 func (p *plan) desiredOverlay() (found *module.Module) {
 	for _, k := range p.moduleStates {
-		if m := k.desired; m != nil && m.Overlay != nil && (found == nil || m.Name < found.Name) {
+		m := k.desired
+		if m == nil || m.Overlay == nil {
+			continue
+		}
+		if found == nil || m.Name < found.Name { // independent of the order of the map
 			found = m
 		}
 	}
@@ -56,7 +68,10 @@ func (p *plan) desiredOverlay() (found *module.Module) {
 
 // placedOverlay returns the module with an overlay that the node runs or will run again, or nil.
 func (p *plan) placedOverlay(n *api.BlueprintNode) *module.Module {
-	for i := 0; n.Overlay != nil && i < len(n.Placements); i++ {
+	if n.Overlay == nil {
+		return nil
+	}
+	for i := range n.Placements {
 		pl := &n.Placements[i]
 		if m := p.versionOf(pl); m != nil && m.Overlay != nil && !pl.HasEnded() {
 			return m
@@ -71,7 +86,7 @@ func (n *node) overlayRequirement(m *module.Module) rejection {
 	case m.Overlay == nil:
 	case inNetwork(n.now.Address, m.Overlay):
 		return insideOverlay.with(m.Overlay.Network)
-	case n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, m.Overlay):
+	case n.hasAddressIn(m.Overlay):
 	case !overlaykey.IsPublicKey(n.in.OverlayKey):
 		return overlayKeyMissing
 	default:
@@ -80,13 +95,19 @@ func (n *node) overlayRequirement(m *module.Module) rejection {
 	return nil
 }
 
+// hasAddressIn reports whether the node has been assigned an address in the overlay's network.
+func (n *node) hasAddressIn(o *module.Overlay) bool {
+	return n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, o)
+}
+
 func inNetwork(address string, o *module.Overlay) bool {
 	a, err := netip.ParseAddr(address)
 	return err == nil && o.Prefix().Contains(a)
 }
 
-// assignOverlayAddresses gives an address to each node that the overlay's module suits. It goes on
-// from the last one assigned, so that an address is reused as late as possible.
+// assignOverlayAddresses gives an overlay address to each node that meets the requirements of the
+// overlay's module. It continues after the address that was assigned last, so that an address is
+// reused as late as possible.
 func (p *plan) assignOverlayAddresses() {
 	if p.in.Parent != nil {
 		p.lastOverlayAddress = p.in.Parent.LastOverlayAddress
@@ -95,8 +116,11 @@ func (p *plan) assignOverlayAddresses() {
 	if m == nil {
 		return
 	}
-	taken, full, plain := map[string]bool{}, false, *m
-	plain.Overlay = nil
+	// The module's requirements include an overlay address, so check them on a copy without the overlay.
+	withoutOverlay := *m
+	withoutOverlay.Overlay = nil
+	taken := map[string]bool{}
+	isFull := false
 	for i := range p.nodes {
 		if o := p.nodes[i].now.Overlay; o != nil {
 			taken[o.Address] = true
@@ -104,32 +128,43 @@ func (p *plan) assignOverlayAddresses() {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, m.Overlay) || !n.mayPeer() || n.seen() == nil || p.unmetRequirement(n, &plain) != nil {
+		if n.hasAddressIn(m.Overlay) || !p.suitsOverlay(n, &withoutOverlay) {
 			continue
 		}
+		about := subject{node: n.now.ID, module: m.Name}
 		if !overlaykey.IsPublicKey(n.in.OverlayKey) || inNetwork(n.now.Address, m.Overlay) {
-			p.reportNote(subject{node: n.now.ID, module: m.Name}, "node %s does not join the overlay: it is %s", n.title(), n.overlayRequirement(m))
+			p.reportNote(about, "node %s does not join the overlay: it is %s", n.title(), n.overlayRequirement(m))
 			continue
 		}
 		address := ""
-		if !full {
+		if !isFull {
 			address = nextFreeAddress(m.Overlay.Prefix(), p.lastOverlayAddress, taken)
 		}
-		if full = address == ""; full {
-			p.reportRefusal(subject{node: n.now.ID, module: m.Name}, "cannot give %s an overlay address: %s is full; remove module %s, and add it with a larger network", n.title(), m.Overlay.Network, m.Name)
+		if address == "" {
+			isFull = true
+			p.reportRefusal(about, "cannot give %s an overlay address: %s is full; remove module %s, and add it with a larger network", n.title(), m.Overlay.Network, m.Name)
 			continue
 		}
-		n.now.Overlay, n.changed, taken[address], p.lastOverlayAddress = &api.OverlayMember{Address: address}, true, true, address
-		p.reportDone(subject{node: n.now.ID, module: m.Name}, "node %s gets overlay address %s", n.title(), address)
+		n.now.Overlay = &api.OverlayMember{Address: address}
+		n.changed = true
+		taken[address] = true
+		p.lastOverlayAddress = address
+		p.reportDone(about, "node %s gets overlay address %s", n.title(), address)
 	}
+}
+
+// suitsOverlay reports whether node n is trusted, and meets the requirements of m, the overlay's module.
+func (p *plan) suitsOverlay(n *node, m *module.Module) bool {
+	return n.mayPeer() && n.seen() != nil && p.unmetRequirement(n, m) == nil
 }
 
 // nextFreeAddress returns the first free address of the network after last, or "" if there is
 // none. It wraps around, and skips the network's first and last address.
 func nextFreeAddress(network netip.Prefix, last string, taken map[string]bool) string {
-	a, _ := netip.ParseAddr(last) // empty at first
+	a, _ := netip.ParseAddr(last) // last is "" at first, and the loop then begins at the start of the network
 	for range len(taken) + 1 {
-		if a = a.Next(); !network.Contains(a.Prev()) || !network.Contains(a.Next()) {
+		a = a.Next()
+		if !network.Contains(a.Prev()) || !network.Contains(a.Next()) {
 			a = network.Addr().Next()
 		}
 		if !taken[a.String()] {
@@ -144,104 +179,107 @@ func (n *node) mayPeer() bool {
 	return !n.isFrozen() && !n.isGone() && n.now.State != api.NodeDecommissioned
 }
 
-// updateOverlayPeers records each node's key and endpoint, from which the list of peers follows.
-// A node is a peer before its placement is created, so that a rollout does not change the list with
-// each batch.
+// updateOverlayPeers records each node's public key and endpoint, from which the list of peers is
+// derived. A node becomes a peer before its placement is created, so that a rollout does not change
+// the list with each batch.
 func (p *plan) updateOverlayPeers() {
 	desired := p.desiredOverlay()
-	holders := map[string]*node{}
+	holders := map[string]*node{} // by public key
 	for i := range p.nodes {
 		if o := p.nodes[i].now.Overlay; o != nil && o.PublicKey != "" {
 			holders[o.PublicKey] = &p.nodes[i]
 		}
 	}
 	p.setOverlayMembers(func(n *node) api.OverlayMember {
-		is, m := *n.now.Overlay, p.placedOverlay(&n.now)
-		if m == nil && desired != nil && n.mayPeer() && n.seen() != nil && p.unmetRequirement(n, desired) == nil {
+		member := *n.now.Overlay
+		m := p.placedOverlay(&n.now)
+		if m == nil && desired != nil && p.suitsOverlay(n, desired) {
 			m = desired
 		}
 		if m == nil || !n.mayPeer() {
-			return api.OverlayMember{Address: is.Address}
+			return api.OverlayMember{Address: member.Address}
 		}
 		if p.acceptsOverlayKey(n, holders) {
-			if is.PublicKey != "" {
-				is.KeyAt = p.in.CreatedAt
+			if member.PublicKey != "" {
+				member.KeyAt = p.in.CreatedAt
 			}
-			is.PublicKey, holders[n.in.OverlayKey] = n.in.OverlayKey, n
+			member.PublicKey = n.in.OverlayKey
+			holders[member.PublicKey] = n
 		}
-		if is.PublicKey != "" && !inNetwork(n.now.Address, m.Overlay) { // otherwise the tunnel would carry itself
-			is.Endpoint = n.now.Address
-			if is.Endpoint == "" {
-				is.Endpoint = n.in.Loopback
+		// An endpoint inside the overlay's network would be routed through the tunnel itself.
+		if member.PublicKey != "" && !inNetwork(n.now.Address, m.Overlay) {
+			member.Endpoint = n.now.Address
+			if member.Endpoint == "" {
+				member.Endpoint = n.in.Loopback
 			}
 		}
-		return is
+		return member
 	})
 }
 
-// acceptsOverlayKey reports whether the key that the node reports is new and takes effect now.
+// acceptsOverlayKey reports whether node n has reported a new, valid key that may take effect now.
+// holders maps each key in use to its node.
 func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
-	was, reported := n.now.Overlay, n.in.OverlayKey
-	interval := addressDamping * time.Duration(p.in.Budget.MinHealthySeconds) * time.Second
-	switch due := was.KeyAt.Add(interval); {
-	case was.PublicKey == "" && reported == "":
+	current, reported := n.now.Overlay, n.in.OverlayKey
+	switch {
+	case current.PublicKey == "" && reported == "":
 		p.reportNote(subject{node: n.now.ID}, "node %s is not an overlay peer until its agent reports a new key", n.title())
-	case reported == was.PublicKey || !overlaykey.IsPublicKey(reported):
+	case reported == current.PublicKey || !overlaykey.IsPublicKey(reported):
 	case holders[reported] != nil:
 		p.reportRefusal(subject{node: n.now.ID}, "the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it", n.title(), holders[reported].title())
-	case due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due): // each change is sent to every peer
-		p.reportNote(subject{node: n.now.ID}, "node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), interval)
+	case p.isTooSoon(current.KeyAt): // each change is sent to every peer
+		p.reportNote(subject{node: n.now.ID}, "node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), p.dampingInterval())
 	default:
 		return true
 	}
 	return false
 }
 
-// setOverlayMembers calls next for each node that has an address, and applies the results.
+// setOverlayMembers calls next for each node that has an overlay address, stores the result, and
+// reports each change.
 func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.now.Overlay == nil {
 			continue
 		}
-		was, is := *n.now.Overlay, next(n)
-		if is == was {
+		before, after := *n.now.Overlay, next(n)
+		if after == before {
 			continue
 		}
-		switch at := (subject{node: n.now.ID}); {
-		case is.PublicKey == "":
-			p.reportDone(at, "node %s leaves the overlay", n.title())
-		case was.PublicKey == "":
-			p.reportDone(at, "node %s joins the overlay as %s", n.title(), is.Address)
-		case was.PublicKey != is.PublicKey:
-			p.reportDone(at, "node %s has a new overlay key", n.title())
+		switch about := (subject{node: n.now.ID}); {
+		case after.PublicKey == "":
+			p.reportDone(about, "node %s leaves the overlay", n.title())
+		case before.PublicKey == "":
+			p.reportDone(about, "node %s joins the overlay as %s", n.title(), after.Address)
+		case before.PublicKey != after.PublicKey:
+			p.reportDone(about, "node %s has a new overlay key", n.title())
 		default:
-			p.reportDone(at, "the overlay reaches %s at %s", n.title(), cmp.Or(is.Endpoint, "no address"))
+			p.reportDone(about, "the overlay reaches %s at %s", n.title(), cmp.Or(after.Endpoint, "no address"))
 		}
-		n.now.Overlay, n.changed = &is, true
-		if was.PublicKey != is.PublicKey && p.declaresOverlay(n) { // its own declaration has its key
+		n.now.Overlay, n.changed = &after, true
+		if before.PublicKey != after.PublicKey && p.declaresOverlay(n) { // the node's declaration contains its own key
 			n.bumpGeneration()
 		}
 	}
 }
 
+// declaresOverlay reports whether the node has a running placement of a module with an overlay.
 func (p *plan) declaresOverlay(n *node) bool {
-	return n.now.Overlay != nil && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		m := p.versionOf(&pl)
+	return n.now.Overlay != nil && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		m := p.versionOf(pl)
 		return m != nil && m.Overlay != nil && pl.Declared()
 	})
 }
 
-// RevokeOverlayPeers returns a child of in.Parent, which must exist, in which disabled and expunged
-// nodes have left the overlay, and the shared sets have versions above those that a restore has lost. It
-// changes nothing else, so it is safe while planning is stopped. The report's Blueprint is empty if there
-// is nothing to do.
+// RevokeOverlayPeers returns a child of in.Parent in which disabled and expunged nodes are no longer
+// overlay peers. After a restore of the database, it also gives the shared sets versions above those
+// that the nodes may have. It changes nothing else, so it is safe while planning is stopped.
+// in.Parent must not be nil. The report's Blueprint is empty if there is nothing to do.
 func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
-	b, inputs := *in.Parent, make(map[string]*Node, len(in.Nodes))
-	p := &plan{in: &in, defs: map[key]*module.Module{}, nodes: make([]node, len(b.Nodes))}
-	for i := range b.Modules {
-		p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
-	}
+	b := *in.Parent
+	p := &plan{in: &in, defs: versionsOf(in.Parent), nodes: make([]node, len(b.Nodes))}
+	inputs := make(map[string]*Node, len(in.Nodes))
 	for i := range in.Nodes {
 		inputs[in.Nodes[i].ID] = &in.Nodes[i]
 	}
@@ -264,7 +302,9 @@ func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 		n := &p.nodes[i]
 		n.now.Generation = cmp.Or(n.newGeneration, n.now.Generation)
 	}
-	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Nodes = in.ID, b.ID, in.CreatedAt, reason, p.blueprintNodes()
+	b.ID, b.Parent = in.ID, in.Parent.ID
+	b.CreatedAt, b.Reason = in.CreatedAt, reason
+	b.Nodes = p.blueprintNodes()
 	blueprint.VersionShared(in.Parent, &b, p.sharedFloors())
 	p.report.Parent, p.report.Blueprint = b.Parent, b.ID
 	return b, p.report

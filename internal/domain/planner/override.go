@@ -36,9 +36,11 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	for _, d := range blueprint.DataGivenUp(in.Parent, b) {
 		i := slices.IndexFunc(all, func(i api.Impact) bool { return i.Module == d.Module })
 		if i < 0 {
-			i, all = len(all), append(all, api.Impact{Module: d.Module})
+			i = len(all)
+			all = append(all, api.Impact{Module: d.Module})
 		}
-		all[i].AbandonsData, all[i].Data = true, append(all[i].Data, d)
+		all[i].AbandonsData = true
+		all[i].Data = append(all[i].Data, d)
 	}
 	return all
 }
@@ -60,6 +62,8 @@ func RebootImpacts(in Input, nodeIDs []string) []api.Impact {
 	})
 }
 
+// stopsAtOnce returns the effect of a stop outside the disruption budget, or no effect if affected
+// is false.
 func stopsAtOnce(affected bool) effect {
 	if !affected {
 		return effect{}
@@ -67,8 +71,9 @@ func stopsAtOnce(affected bool) effect {
 	return effect{fate: fateStops, atOnce: true}
 }
 
-// LossImpacts returns the impact of treating nodes and disks as lost. A module's last copy of its data
-// counts as abandoned if its node and disk still work: then there was another way.
+// LossImpacts returns the impact of treating the given nodes and disks as lost. If that loses the
+// last copy of a module's data although its node and disk still work, the data counts as abandoned,
+// because the operator could have saved it.
 func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 	nodes, disks := setOf(nodeIDs), setOf(diskIDs)
 	impacts := sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
@@ -85,11 +90,11 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 
 // diskWorks reports whether a disk is attached and not failing.
 func (n *node) diskWorks(id string) bool {
-	d, s := n.disk(id), n.seen()
-	return d != nil && !d.Failing && s != nil && slices.ContainsFunc(s.Disks, func(o SeenDisk) bool { return o.ID == id })
+	d := n.disk(id)
+	return d != nil && !d.Failing && n.diskAttached(id)
 }
 
-// ForcedRolloutImpacts returns the impact of forcing r, which then makes all its remaining
+// ForcedRolloutImpacts returns the impact of forcing rollout r, which then makes all its remaining
 // changes at once.
 func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 	if r.Kind == api.RolloutReboot {

@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file makes a node's own resources count in plans and previews. The planner never changes them:
-// where they are in the way, it names them and asks the operator.
+// This file accounts for a node's own resources, which an operator has declared outside any module,
+// in plans and previews. The planner never changes those resources. If one is in the way, the
+// planner names it and waits for the operator.
 
 // ownDisk returns how the node's own resources mount a disk, or nil if they do not.
 func (n *Node) ownDisk(id string) *blueprint.OwnDisk {
@@ -30,7 +31,8 @@ func (n *Node) ownMounts(match func(blueprint.OwnDisk) bool) (all []resource.Ref
 	return all
 }
 
-// ownInEffect returns the own resources that the node receives.
+// ownInEffect returns the node's own resources as the node receives them, without those on expunged
+// disks.
 func (n *Node) ownInEffect() blueprint.Own {
 	expunged := n.ownMounts(func(d blueprint.OwnDisk) bool { return d.Expunged })
 	if len(expunged) == 0 {
@@ -40,29 +42,34 @@ func (n *Node) ownInEffect() blueprint.Own {
 	return kept
 }
 
+// publishesOwn reports whether a container in the node's own declaration publishes the port.
 func (n *node) publishesOwn(port int) bool {
 	if n.in == nil {
 		return false
 	}
-	ref, _ := n.in.Own.FindPort(func(its int, _ string) bool { return its == port })
+	ref, _ := n.in.Own.FindPort(func(published int, _ string) bool { return published == port })
 	return ref != ""
 }
 
+// declareCommand returns the command, without "muster", that replaces the node's own declaration.
 func (n *node) declareCommand() string { return "machine config set " + n.now.ID + " FILE" }
 
-// ownBlocksRemoval reports whether the graceful removal of disk d waits for an operator to stop declaring it.
+// ownBlocksRemoval reports whether the node's own declaration still mounts disk d, and so blocks its
+// graceful removal. If so, it asks the operator to change that declaration.
 func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 	own := n.in.ownDisk(d.ID)
 	if own == nil || d.Policy == api.DiskPolicyExpunged {
 		return false
 	}
 	p.reportNeed(subject{node: n.now.ID, disk: d.ID}, api.AttentionDataWaiting, n.declareCommand(),
-		"disk %s of %s cannot be removed yet: the node's own declaration has it as %s; copy its data, then declare the node without it",
+		"disk %s of %s cannot be removed yet: the node's own declaration has it as %s; "+
+			"copy its data, then declare the node without it",
 		d.title(), n.title(), own.Ref)
 	return true
 }
 
-// reportExpungedOwn reports what a node does not get because its own declaration still has an expunged disk.
+// reportExpungedOwn reports the own resources that a node does not get or run because they use an
+// expunged disk.
 func (p *plan) reportExpungedOwn(n *node) {
 	if n.in == nil || n.isGone() {
 		return
@@ -81,7 +88,8 @@ func (p *plan) reportExpungedOwn(n *node) {
 	}
 }
 
-// ownLossImpacts is LossImpacts for the data in the nodes' own declarations, which has no known copy.
+// ownLossImpacts returns the impact of losing the given nodes and disks on the data of the nodes'
+// own resources. No copy of that data is ever known.
 func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) {
 	for i := range in.Nodes {
 		n := &node{in: &in.Nodes[i]}
@@ -109,7 +117,8 @@ func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) 
 	return all
 }
 
-// addOwnEffects adds what the change does to the own resources of n, a node that it names.
+// addOwnEffects adds to entry what the change does to the own resources of node n, which is one of
+// its targets.
 func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 	own := n.ownInEffect()
 	switch c.Event {
@@ -118,13 +127,14 @@ func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 			entry.Removed = append(entry.Removed, own[i].Ref())
 		}
 		if data := own.Data(); len(data) > 0 {
-			entry.Other = append(entry.Other, "cannot be removed while its own declaration keeps data in "+api.JoinList(data))
+			entry.Other = append(entry.Other,
+				"cannot be removed while its own declaration keeps data in "+api.JoinList(data))
 		}
 	case WhatIfReboot:
-		if !c.Reboots() {
-			entry.Kept = own.Running()
-		} else {
+		if c.Reboots() {
 			entry.Restarted = own.Running()
+		} else {
+			entry.Kept = own.Running()
 		}
 	case WhatIfCutPower, lifecycle.Expunge, lifecycle.FactoryReset:
 		entry.Stopped = own.Running()
@@ -140,7 +150,8 @@ func (c *change) ownDiskEffects() (all []api.NodeImpact) {
 	}
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
-		if lost := n.ownMounts(func(d blueprint.OwnDisk) bool { return c.disks[d.ID] && !d.Expunged }); len(lost) > 0 {
+		lost := n.ownMounts(func(d blueprint.OwnDisk) bool { return c.disks[d.ID] && !d.Expunged })
+		if len(lost) > 0 {
 			entry := api.NodeImpact{ID: n.ID, Name: n.shortName()}
 			_, entry.Removed, entry.Stopped = blueprint.WithoutDisks(n.ownInEffect(), lost)
 			all = append(all, entry)

@@ -22,21 +22,23 @@ const maxPasses = 8
 func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(in) }
 
 // Plan returns the next blueprint and its report.
-func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
-	return k.planUntilStable(in, maxPasses)
+func (planner *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
+	return planner.planUntilStable(in, maxPasses)
 }
 
-// planUntilStable repeats the pass on its own result until that changes nothing, because a late step can
-// allow an early one: it frees a part of the budget, or removes the last user of a dependency.
+// planUntilStable runs a pass, and repeats it on its own result until nothing changes, at most limit
+// times in all. Repeating helps because a late step can unblock an earlier one. For example, it
+// frees part of the disruption budget, or removes the last user of a dependency.
 //
-// A repetition has the same time and the same reports from the nodes, so it is the plan that would follow
-// at once if the result were stored. It finds the budget that earlier passes have spent in the blueprint, no
-// deadline comes nearer, and no node has acknowledged a new generation. A state that must be stored
-// before it is replaced waits for a later time: see isStored.
+// A repetition has the same time and the same reports from the nodes, so it is exactly the plan that
+// would follow at once if the result were stored. The budget that earlier passes have used is
+// recorded in the blueprint, no deadline comes nearer, and no node has acknowledged a new
+// generation. Some states must be stored before the planner may move on from them; see isStored.
 //
-// Each pass leaves a valid blueprint. At the limit the last one is the result, and the next plan continues from it.
-func (k *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanReport) {
-	b, report := k.firstPass(in)
+// Each pass leaves a valid blueprint. At the limit, the last of them is the result, and the next
+// plan continues from it.
+func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanReport) {
+	b, report := planner.firstPass(in)
 	if report.Blueprint == "" {
 		return b, report
 	}
@@ -48,8 +50,9 @@ func (k *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanR
 		if later.Blueprint == "" {
 			return b, report
 		}
-		// The control plane compares the result with in.Parent alone. If that no longer shows why data may
-		// go, it would refuse every plan, so the step between must be stored first.
+		// The control plane checks the result against in.Parent alone. After several passes, that comparison
+		// may no longer show why some data may be given up, and the control plane would refuse every plan.
+		// In that case, stop here, so that the intermediate blueprint is stored first.
 		if len(blueprint.DataGivenUp(in.Parent, &next)) > 0 {
 			return b, report
 		}
@@ -65,9 +68,10 @@ func (k *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanR
 // stored it and acted on it. All passes of a plan have the same time.
 func (p *plan) isStored(t time.Time) bool { return p.hasPassed(t.Add(time.Microsecond)) }
 
-// mergeReports returns the report of two passes that both changed the blueprint. Their changes add up.
-// Every pass finds all waits and refusals anew, so only the later ones still hold. A note may be about an
-// event, so it stays unless the later pass has one on the same subject.
+// mergeReports returns the report of two passes that both changed the blueprint. It keeps the
+// changes of both. It keeps only the waits and refusals of the later pass, because every pass finds
+// them anew. A note may describe a single event, so an earlier note stays unless the later pass has
+// a note on the same subject.
 func mergeReports(earlier, later api.PlanReport) api.PlanReport {
 	later.Parent, later.Blueprint = earlier.Parent, earlier.Blueprint
 	later.Done = mergeLines(earlier.Done, later.Done, func(l api.PlanLine) string { return l.Placement + l.Text })
@@ -77,7 +81,8 @@ func mergeReports(earlier, later api.PlanReport) api.PlanReport {
 	return later
 }
 
-// mergeLines returns the earlier lines that no later one with the same key replaces, and then the later ones.
+// mergeLines returns the earlier lines followed by the later ones. It drops an earlier line if a
+// later line has the same key.
 func mergeLines[K comparable](earlier, later []api.PlanLine, keyOf func(api.PlanLine) K) []api.PlanLine {
 	replaced := map[K]bool{}
 	for _, l := range later {
@@ -98,27 +103,39 @@ func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report a
 	return b, report, p.findInvalid(&b)
 }
 
-// loadPlan is the first phase. It brings the parent blueprint up to date with what has happened, and counts
-// what is available. It makes no choice that needs the budget, so descriptions and previews run it alone.
+// loadPlan is the first phase of a pass. It brings the parent blueprint up to date with what the
+// nodes report, and counts what is available. It makes no choice that needs the disruption budget,
+// so descriptions and previews run it by itself.
 func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
-	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: versionsOf(in.Parent),
-		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
-	p.strays, p.wasExclusive, p.awaitedNodes = blueprint.FindStrays(in.Parent, in.Lost), map[string]bool{}, map[[2]string]bool{}
-	p.stopped = findStoppedGuests(in.Parent)
+	p := &plan{
+		in:           in,
+		invalid:      invalid,
+		moduleStates: map[string]*moduleState{},
+		defs:         versionsOf(in.Parent),
+		stopped:      findStoppedGuests(in.Parent),
+		strays:       blueprint.FindStrays(in.Parent, in.Lost),
+		wasExclusive: map[string]bool{},
+		awaitedNodes: map[fenceWait]bool{},
+		inputs:       map[*module.Module]*moduleInputs{},
+		workloads:    map[[2]*module.Module]bool{},
+	}
 
-	// The rollouts say which version stays in use if the desired one is rejected. The modules precede
-	// the guests and nodes, whose placements would add modules that are no longer desired to p.order.
+	// loadModules needs the rollouts, which say which version stays in use if the desired one is
+	// rejected. It must precede the guests and nodes: they create states for modules that are no longer
+	// desired, which do not belong in p.order.
 	p.loadRollouts()
 	p.loadModules()
 	p.loadGuests()
 	p.loadNodes()
 
-	// A node whose address is inside the overlay's network cannot join it.
+	// The addresses come first, because a node whose address is inside the overlay's network cannot join
+	// the overlay.
 	p.updateAddresses()
 	p.assignOverlayAddresses()
 
-	// confirmProgress drops placements, which would move the indexes of a ref. It also finds which are
-	// up, and handleExpunged corrects that before indexPlacements counts them.
+	// confirmProgress may drop placements, which shifts their indexes, so it runs before they are
+	// indexed. It also finds which placements are up. handleExpunged corrects that before
+	// indexPlacements counts them.
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		p.confirmProgress(n)
@@ -130,8 +147,8 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.noteDisputed()
 	p.noteBelowMinimum()
 
-	// Reboots and withdrawals from DNS use the fleet's budget, so they are known before it is counted.
-	// The limit on faulty nodes is a share of the fleet, whose size countUnavailable finds.
+	// Reboots and withdrawals from DNS use the fleet's budget, so countUnavailable needs them.
+	// avoidFaulty in turn needs the size of the fleet, which countUnavailable finds.
 	p.markRebooting()
 	p.loadZone()
 	p.countUnavailable()
@@ -142,19 +159,21 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 // settleDesired is the second phase. It decides which placements and guests still belong to a desired
 // module, and which revision each module runs. It needs the health and the counts of loadPlan.
 func (p *plan) settleDesired() {
-	// A placement that is held back must be stopped before placeModules takes it through the gate for
-	// starts. A lapsed decision about data must be gone before a removal could use it.
+	// holdBackAccepted stops the placements that placeModules must then check before it starts them
+	// again. An operator's decision to abandon data must be withdrawn, if it is obsolete, before any
+	// removal can use it.
 	p.holdBackAccepted()
 	p.withdrawAbandonments()
 
-	// removeUnwanted leaves both ends of a migration alone until that has ended, and a guest is retired
-	// only once its placement is removed.
+	// removeUnwanted skips both ends of a migration until the migration has ended, and a guest is
+	// retired only once its placement is removed.
 	p.followGuests()
 	p.removeUnwanted()
 	p.retireGuests()
 
-	// restoreRetained recognizes a module that returns by its lack of a rollout. beginRollouts keeps the
-	// rollout of a module for which removeUnwanted still waits.
+	// restoreRetained recognizes a module that is deployed again by its lack of a rollout, so it
+	// precedes beginRollouts. beginRollouts also needs to know for which modules removeUnwanted is still
+	// waiting, because they keep their rollouts.
 	p.restoreRetained()
 	p.beginRollouts()
 }
@@ -173,9 +192,10 @@ func (p *plan) placeModules() {
 	p.placeReplicas()
 }
 
-// disrupt is the fourth phase. It offers what is left of the disruption budget to reboots, drains and
-// removals, updates, requested restarts and changed variables, in that order. It needs placeModules to
-// have marked the replicas that move and the guests that cannot, because a drain stops only the rest.
+// disrupt is the fourth phase. It offers what is left of the disruption budget to reboots, then
+// drains and removals, then updates, then requested restarts, and then changed variables. It needs
+// placeModules to have marked the replicas that move and the guests that cannot, because a drain
+// stops only what does not move.
 func (p *plan) disrupt() {
 	p.advanceReboots()
 	for _, i := range p.inRequestOrder() {
@@ -185,7 +205,7 @@ func (p *plan) disrupt() {
 		p.reportExpungedOwn(&p.nodes[i])
 	}
 
-	// An update also fulfills a request to restart.
+	// Updates come first, because an update also fulfills a request to restart.
 	p.updatePlacements()
 	p.restartRequested()
 
@@ -193,19 +213,21 @@ func (p *plan) disrupt() {
 	// remain must be protected again before refreshInputs can change the path of their data.
 	p.withdrawAbandonments()
 
-	// The inputs of a placement include its node's variables, and lists of members that are final only now.
+	// refreshInputs needs the nodes' current variables, and member lists that are final only now.
 	p.updateVariables()
 	p.refreshInputs()
 }
 
-// recordOutcome is the fifth phase. It records the questions, progress and deadlines that follow from the
-// earlier phases. It needs every stop and start to have happened, and makes none.
+// recordOutcome is the fifth phase. It records the tasks for the modules' commands, the progress of
+// rollouts, and deadlines. All stops and starts of this pass must have happened, and it makes none
+// itself.
 func (p *plan) recordOutcome() {
-	// A stop outdates the answers of the module's other placements.
+	// A stop invalidates the results of the commands of the module's other placements, so tasks are
+	// requested only now.
 	p.updateTasks()
 
-	// loadZone has found the servers too, but placements have come and gone since. The deadlines
-	// below allow for the servers that remain, and finishZone keeps a zone only if there are any.
+	// Placements of DNS servers may have been added or removed since loadZone. The deadlines below allow
+	// for the servers that remain, and finishZone keeps a zone only if there are any.
 	p.findServers()
 
 	// A stalled rollout and an overdue placement quote the waits that the steps before them have reported.

@@ -8,13 +8,14 @@ import (
 )
 
 // This file adds package updates to reboot rollouts. Every node first selects and downloads its
-// updates, which needs no budget. In its turn it is drained, installs them, applies its declaration, and
-// reboots. The control plane queues the instruction that each node's NodePatch names.
+// updates, which needs no disruption budget. In its turn, the node is drained, installs the updates,
+// applies its declaration, and reboots. The planner only records each node's next instruction in its
+// NodePatch; the control plane sends it.
 
 // maxPreparing limits how many nodes of a rollout download at once.
 const maxPreparing = 200
 
-// maxPatchNote bounds the texts that a node adds to the blueprint.
+// maxPatchNote limits the length of each text from a node's result that is stored in the blueprint.
 const maxPatchNote = 300
 
 // A PatchCommand is the state of a node's patch instruction. It is zero if there is none.
@@ -30,7 +31,8 @@ func (b *reboot) instruct(entry *api.RolloutNode, stage api.PatchStage) {
 	entry.Patch.Instructions++
 }
 
-// commandOf returns the state of a node's instruction, or zero if that is not queued.
+// commandOf returns the state of a node's current patch instruction. It is zero if the node has no
+// instruction, or the control plane has not queued it yet.
 func (b *reboot) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
 	if entry.Patch.Stage == "" || n.in.Boot.Patch.ID != b.r.Instruction(*entry).ID {
 		return PatchCommand{}
@@ -38,31 +40,40 @@ func (b *reboot) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
 	return n.in.Boot.Patch
 }
 
-// keepsInstruction reports whether a node's instruction outlasts a change of its step. An installation
-// that fails may be half done, so it keeps the node drained until the next attempt.
+// keepsInstruction reports whether a node keeps its patch instruction when it moves from one step to
+// another. A failed installation may be half done, so its instruction stays until the next attempt,
+// and keeps the node drained.
 func keepsInstruction(from, to api.RebootStep) bool {
-	return to == api.RebootInstalling || from == api.RebootInstalling && to == api.RebootFailed || from == api.RebootFailed && to == api.RebootPending
+	installationFails := from == api.RebootInstalling && to == api.RebootFailed
+	isRetried := from == api.RebootFailed && to == api.RebootPending
+	return to == api.RebootInstalling || installationFails || isRetried
 }
 
-// prepareNodes lets the reachable nodes select and download their updates. It reports whether any has not finished.
+// prepareNodes tells the reachable nodes of a patch rollout to select and download their updates. It
+// reports whether any node is still doing that.
 func (b *reboot) prepareNodes() (unfinished bool) {
 	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
-	for i := 0; b.r.State.Running() && i < len(b.r.Nodes); i++ {
+	if !b.r.State.Running() || b.r.Patch == nil {
+		return preparing > 0
+	}
+	for i := range b.r.Nodes {
 		entry := &b.r.Nodes[i]
-		if entry.Step != api.RebootPending || b.r.Patch == nil {
+		if entry.Step != api.RebootPending {
 			continue
 		}
 		n := b.findNode(entry.ID)
-		if boot := &n.in.Boot; entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "" && !boot.changesImage() {
-			entry.Image, b.rolloutsChanged = api.ImageRef{}, true // the image has nothing new for it, but its mirror may
+		if alreadyRunsImage(entry, &n.in.Boot) && !n.in.Boot.changesImage() {
+			// The image has nothing new for this node, but its package mirror may. So patch it instead.
+			entry.Image = api.ImageRef{}
+			b.rolloutsChanged = true
 		}
 		switch {
 		case !b.r.Patches(*entry), b.deferral(n) != "":
 		case n.in.Illumos:
 			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
 		case n.in.Boot.changesImage():
-			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+n.in.Boot.Assigned.Name+
-				", which would undo the updates; reboot it first")
+			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+
+				n.in.Boot.Assigned.Name+", which would undo the updates; reboot it first")
 		case b.turnOf(entry).unprepared && preparing < maxPreparing:
 			b.setStep(entry, api.RebootPreparing, "")
 			b.instruct(entry, api.PatchPrepare)
@@ -72,8 +83,15 @@ func (b *reboot) prepareNodes() (unfinished bool) {
 	return preparing > 0
 }
 
-// awaitResult returns the successful result of a node's instruction, or nil. It fails the node if the
-// instruction fails or is overdue.
+// alreadyRunsImage reports whether the rollout has an image for a node, and the node was running
+// that image before its turn began.
+func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
+	return entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == ""
+}
+
+// awaitResult returns the result of a node's patch instruction if that has succeeded, and otherwise
+// nil. It fails the node if the instruction has failed or is overdue. doing describes the
+// instruction, as in "installing its updates".
 func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
 	switch result := b.commandOf(entry, n).Result; {
 	case result == nil && b.isOverdue(entry):
@@ -85,8 +103,10 @@ func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api
 	case result.Error != "":
 		b.fail(entry, "%s", result.Error)
 	default:
-		p := &entry.Patch
-		p.Sources, p.Updates, p.Skipped = display.Truncate(result.Sources, 64), result.Updates, display.Truncate(result.Skipped, maxPatchNote)
+		const maxSources = 64
+		entry.Patch.Sources = display.Truncate(result.Sources, maxSources)
+		entry.Patch.Updates = result.Updates
+		entry.Patch.Skipped = display.Truncate(result.Skipped, maxPatchNote)
 		return result
 	}
 	return nil
@@ -136,7 +156,8 @@ func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
 		}
 		entry.Patch.Reboot = display.Truncate(result.Reboot, maxPatchNote)
 		if b.r.Patch.NoReboot {
-			entry.Patch.Reboot, entry.Patch.DeclinedReboot = "", entry.Patch.Reboot
+			entry.Patch.DeclinedReboot = entry.Patch.Reboot
+			entry.Patch.Reboot = ""
 		}
 		if entry.Patch.Reboot == "" {
 			b.setStep(entry, api.RebootVerifying, "")
@@ -144,13 +165,19 @@ func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
 		}
 		entry.BootID, entry.Reboots = n.in.Boot.ID, n.in.Boot.Completed
 		b.setStep(entry, api.RebootRebooting, "")
-	case entry.Step == api.RebootRebooting && !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots && b.isStored(entry.StepAt):
-		b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+	case entry.Step == api.RebootRebooting:
+		// The reboot command is queued when this step is stored. If it has then gone without completing, it
+		// was canceled.
+		hasNoCommand := !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots
+		if hasNoCommand && b.isStored(entry.StepAt) {
+			b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+		}
 	}
 }
 
-// isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it had one.
-// Its last instruction must also be gone, because the node stays drained until then.
+// isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it
+// had one. The control plane must also have removed the node's last instruction, because the node
+// stays drained until then.
 func (b *reboot) isPatchVerified(entry *api.RolloutNode, n *node) bool {
 	if entry.Patch.Stage == api.PatchVerify && b.awaitResult(entry, n, "confirming its updates") != nil {
 		entry.Patch.Stage, b.rolloutsChanged = "", true

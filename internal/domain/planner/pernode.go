@@ -24,63 +24,88 @@ func (p *plan) removeUnwanted() {
 			p.reportWait(subject{module: name}, "module %s is not removed yet: %s", name, reason)
 			continue
 		}
-		all := p.moduleStates[name].all
-		// Replicas whose first member was lost before any joined have nothing to return to.
-		// Retaining them would keep the module from ever starting again.
-		started := slices.ContainsFunc(all, func(r ref) bool { _, pl := p.at(r); return p.mayHoldData(pl) })
-		wasLive := map[string]bool{}
-		for _, r := range all {
-			if _, pl := p.at(r); !pl.HasEnded() {
-				wasLive[pl.ID] = true
-			}
+		p.removeModule(p.moduleStates[name])
+	}
+}
+
+// removeModule removes the placements of a module that is no longer desired, and has left DNS. It
+// marks those with data as retained, so that they return if the module is deployed again.
+func (p *plan) removeModule(k *moduleState) {
+	// If the first replica was lost before any other had joined it, the others have no data. Retaining
+	// them would keep the module from ever starting again, because only a first replica may start empty.
+	moduleHasData := p.anyPlacement(k.all, p.mayHoldData)
+	wasLive := map[string]bool{} // by placement ID
+	for _, r := range k.all {
+		if _, pl := p.at(r); !pl.HasEnded() {
+			wasLive[pl.ID] = true
 		}
-		for _, r := range all {
-			if n, pl := p.at(r); !pl.HasEnded() && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
-				if reason := p.networkRemovalWait(p.moduleStates[name], n, pl); reason != "" {
-					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
-					continue
-				}
-				arriving := pl.State == api.PlacementReserved && !pl.IsSuspended() && wasLive[pl.Replaces]
-				hasData := started && p.versionOf(pl).HoldsData() && pl.Since > 0 && !pl.Abandoned && !arriving
-				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
-					n.editPlacement(r.at).Retained = hasData
-				}
-			}
+	}
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		// A migration must first settle which node has the guest.
+		if pl.HasEnded() || n.fallback.level >= fallbackPlacements || pl.InMigration() {
+			continue
+		}
+		if reason := p.networkRemovalWait(k, n, pl); reason != "" {
+			p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
+			continue
+		}
+		// A replacement that is not up yet has no data of its own. The placement that it replaces is retained.
+		isArriving := pl.State == api.PlacementReserved && !pl.IsSuspended() && wasLive[pl.Replaces]
+		hasOwnData := pl.Since > 0 && !pl.Abandoned && !isArriving
+		retain := moduleHasData && hasOwnData && p.versionOf(pl).HoldsData()
+		if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" {
+			n.editPlacement(r.at).Retained = retain
 		}
 	}
 }
 
-// mayHoldData reports whether a placement has been up, or was allowed to start empty.
+// mayHoldData reports whether a placement may have data of its own, because it has been up or was
+// allowed to start empty. A replica that has yet to copy its data from another has none.
 func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 	if !pl.Declared() {
 		return pl.IsSuspendedAfterStart() || pl.Retained
 	}
-	return pl.First || pl.Guest != "" || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
+	joinsOthers := !pl.First && pl.Guest == "" && p.isReplica(pl)
+	return !joinsOthers || !isInFirstStart(pl)
 }
 
-// restoreRetained brings back the placements that held data when their module was
-// removed, once it is desired again. They start like placements stopped by a drain. A guest can
-// also return later, when the removal of its node is canceled.
+// restoreRetained brings back the placements that held data when their module was removed, once the
+// module is desired again. They return as suspended, and later steps start them.
 func (p *plan) restoreRetained() {
 	for _, k := range p.order {
-		for i := 0; k.desired != nil && (p.moduleRollouts[k.name] == nil || k.guests != nil) && i < len(k.all); i++ {
-			n, pl := p.at(k.all[i])
+		// A module that has just been deployed again has no rollout yet. A guest can also return later, when
+		// the removal of its node is canceled.
+		if k.desired == nil || p.moduleRollouts[k.name] != nil && k.guests == nil {
+			continue
+		}
+		for _, r := range k.all {
+			n, pl := p.at(r)
 			if !pl.Retained {
 				continue
 			}
+			// Another placement may have taken its port meanwhile.
 			port := pl.Port
-			if port != 0 && slices.ContainsFunc(n.now.Placements, func(o api.BlueprintPlacement) bool { return o.Port == port && o.ID != pl.ID && !o.Gone() }) {
-				if port = n.freePort(k.desired.Ports); port == 0 {
+			hasPort := func(other *api.BlueprintPlacement) bool {
+				return other.Port == port && other.ID != pl.ID && !other.Gone()
+			}
+			if port != 0 && n.anyPlacement(hasPort) {
+				port = n.freePort(k.desired.Ports)
+				if port == 0 {
 					p.reportRefusal(n.subjectOf(pl), "%s cannot return to its data on %s: the node is out of free ports", pl.Name, n.title())
 					continue
 				}
 			}
-			pl = n.editPlacement(k.all[i].at)
-			pl.State, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, false, "", port
+			pl = n.editPlacement(r.at)
+			pl.State, pl.Port = api.PlacementReserved, port
+			pl.Retained, pl.Replaces = false, ""
 			p.advanceRunState(n, pl, lifecycle.ReturnPlacement)
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
-			if pl.Transient != "" && n.in != nil && !n.diskInService(pl.Transient) && p.otherTransient(n, pl) != "" {
-				p.switchTransient(forCatchUp, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
+			if pl.Transient == "" || n.in == nil || n.diskInService(pl.Transient) {
+				continue
+			}
+			if other := p.otherTransient(n, pl); other != "" {
+				p.switchTransient(forCatchUp, n, r.at, other, "its transient disk is no longer in service")
 			}
 		}
 	}
@@ -90,28 +115,35 @@ func (p *plan) restoreRetained() {
 // disk.
 func (p *plan) placeEverywhere(kind api.PlacementKind) {
 	for _, k := range p.order {
-		if k.desired != nil && len(k.desired.Place.Pinned) == 0 && k.desired.Place.Replicas == 0 && kindOf(k.desired) == kind {
+		if k.desired != nil && k.desired.Copies() == 0 && kindOf(k.desired) == kind {
 			p.placeOnAllNodes(k)
 		}
 	}
 }
 
+// placeOnAllNodes plans a per-node or per-disk module on every node.
 func (p *plan) placeOnAllNodes(k *moduleState) {
-	next, was := 0, k.all // sorted by node, except for the placements created below
-	var failing []func()
+	type nodeWork struct {
+		node     int
+		existing []ref
+	}
+	var failing []nodeWork
+	remaining := k.all // sorted by node; the placements created below are not part of it
 	for i := range p.nodes {
-		from := next
-		for next < len(was) && was[next].node == i {
-			next++
+		count := 0
+		for count < len(remaining) && remaining[count].node == i {
+			count++
 		}
-		if there := was[from:next]; k.canaryPassed() || !p.nodes[i].isFailing(k.name) {
-			p.placeOnNode(k, i, there)
+		existing := remaining[:count]
+		remaining = remaining[count:]
+		if k.canaryPassed() || !p.nodes[i].isFailing(k.name) {
+			p.placeOnNode(k, i, existing)
 		} else {
-			failing = append(failing, func() { p.placeOnNode(k, i, there) })
+			failing = append(failing, nodeWork{i, existing})
 		}
 	}
-	for _, place := range failing { // last, so that another node becomes the canary
-		place()
+	for _, f := range failing { // failing nodes come last, so that another node becomes the canary
+		p.placeOnNode(k, f.node, f.existing)
 	}
 	p.reportNoFit(k)
 }
@@ -119,7 +151,7 @@ func (p *plan) placeOnAllNodes(k *moduleState) {
 // reportNoFit reports a module that has no placement and fits no node. If some node
 // fits, the module was placed or the reason is already in the report.
 func (p *plan) reportNoFit(k *moduleState) {
-	if slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
+	if p.anyPlacement(k.all, isNotGone) {
 		return
 	}
 	for i := range p.nodes {
@@ -127,7 +159,8 @@ func (p *plan) reportNoFit(k *moduleState) {
 			return
 		}
 	}
-	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], k.desired) }))
+	summary := p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], k.desired) })
+	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, summary)
 }
 
 // misfitReason returns why a per-node or per-disk module does not fit node n, or nil if
@@ -157,50 +190,58 @@ func (p *plan) misfitReason(n *node, m *module.Module) rejection {
 	return p.noDiskReason(n, m, module.DurableDisk, reason)
 }
 
-// placeOnNode plans a per-node or per-disk module on node i.
-func (p *plan) placeOnNode(k *moduleState, i int, there []ref) {
+// placeOnNode plans a per-node or per-disk module on node i. existing holds the module's placements
+// on that node.
+func (p *plan) placeOnNode(k *moduleState, i int, existing []ref) {
 	n, m := &p.nodes[i], k.desired
 	if n.keepsPlacements() || n.isGone() {
 		return
 	}
 	if !m.Place.EachDisk {
-		p.reconcileSlot(k, i, "", there)
+		p.reconcileSlot(k, i, "", existing)
 		return
 	}
 	for d := range n.in.Disks {
 		disk := &n.in.Disks[d]
-		var here []ref
-		for _, r := range there {
+		var onDisk []ref
+		for _, r := range existing {
 			if n.now.Placements[r.at].Disk == disk.ID {
-				here = append(here, r)
+				onDisk = append(onDisk, r)
 			}
 		}
-		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.diskAttached(disk.ID); {
-		case len(here) > 0 || n.diskUsable(disk):
-			p.reconcileSlot(k, i, disk.ID, here)
+		about := subject{node: n.now.ID, disk: disk.ID, module: k.name}
+		switch {
+		case len(onDisk) > 0 || n.diskUsable(disk):
+			p.reconcileSlot(k, i, disk.ID, onDisk)
 		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == nil && p.unmetRequirement(n, m) == nil:
-			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
-		case absent && n.ineligibleReason(m) == nil:
-			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
+			p.reportWait(about, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
+		case disk.isFreeInService() && !n.diskAttached(disk.ID) && n.ineligibleReason(m) == nil:
+			p.reportWait(about, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}
 	}
 }
 
-// reconcileSlot plans a module's single placement on a node, or on one of its disks.
-func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
+// reconcileSlot plans a module's single placement on node i, or on the disk with the given ID if
+// that is not "". existing holds the module's placements there, including those that have ended. It
+// creates, starts or removes the placement, depending on whether the module's labels select the node
+// and disk.
+func (p *plan) reconcileSlot(k *moduleState, i int, disk string, existing []ref) {
 	n, m := &p.nodes[i], k.desired
 	selected := module.Selects(m.Place.Where, n.in.Labels)
 	if d := n.disk(disk); d != nil {
 		selected = selected && module.Selects(m.Place.WhereDisk, d.Labels)
 	}
-	going := false
-	for _, r := range there {
+	awaitsPredecessor := false // an ended placement is still in the way of a new one
+	for _, r := range existing {
 		_, pl := p.at(r)
 		switch {
-		case pl.Gone() && pl.Forget == nil: // otherwise its successor, of the same name and disk, could be forgotten
+		case pl.Gone() && pl.Forget == nil:
+			// It is out of the way. A pending forget task would still block: a new placement has the same name
+			// and disk, so the task could make the application forget the wrong one.
 		case pl.HasEnded():
-			going = going || !selected || !p.abandonNetworkRemoval(n, r.at)
-		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
+			awaitsPredecessor = awaitsPredecessor || !selected || !p.abandonNetworkRemoval(n, r.at)
+		case !selected && pl.Declared() && n.in.Disconnected:
+			// It may be serving clients, and the budget cannot tell whether it is needed.
 			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
 			k.deferred = append(k.deferred, n.now.ID)
 			return
@@ -210,17 +251,19 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			}
 			return
-		case pl.IsSuspended() && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
-			p.stopPlacement(forDeparture, r, "its disk is being removed") == "": // no point in restarting it just to remove it
+		case pl.IsSuspended():
+			// If its disk is being removed, remove it at once. Starting it first would be pointless.
+			mustLeaveDisk := n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl)
+			if mustLeaveDisk && p.stopPlacement(forDeparture, r, "its disk is being removed") == "" {
+				return
+			}
+			p.startSuspended(k, r)
 			return
 		default:
-			if pl.IsSuspended() {
-				p.startSuspended(k, r)
-			}
 			return
 		}
 	}
-	if selected && !going {
+	if selected && !awaitsPredecessor {
 		p.placeNew(k, i, disk)
 	}
 }
@@ -229,14 +272,19 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 // paused) as running. It reports whether it did.
 func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	n, pl := p.at(r)
-	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
+	if n.isFrozen() || n.mustKeepModule(k.name) || n.keepsStopped(pl) {
 		return false
 	}
-	if n.keepsStopped(pl) {
-		return false
-	}
-	if n.in.Policy == api.PolicyGracefulRemove && (pl.RunState == api.RunUnstarted || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n)) {
-		return false
+	switch n.in.Policy {
+	case api.PolicyQuiesce:
+		if !p.runsWhileDrained(pl) {
+			return false
+		}
+	case api.PolicyGracefulRemove:
+		// On a node that is being removed, a placement starts again only so that data can be handed over.
+		if pl.RunState == api.RunUnstarted || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n) {
+			return false
+		}
 	}
 	if w := p.startBlocker(k, n, pl); w.reason != "" {
 		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
@@ -246,7 +294,9 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	pl = p.restartPlacement(n, r.at)
 	pl.AsOf = 0
 	p.advanceRunState(n, pl, lifecycle.StartPlacement)
-	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == nil) {
+	// A placement that has run keeps its revision until the rollout has proven the desired one.
+	takesStartRevision := !hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)
+	if takesStartRevision && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == nil) {
 		p.setRevision(n, pl, k.startRevision)
 	}
 	k.markChanged(r.node)
@@ -254,56 +304,70 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	return true
 }
 
-// isProvenFor reports whether a stopped placement on node n may get the desired revision. Until
-// then, one that has run keeps its own.
+// isProvenFor reports whether a stopped placement on node n may get the desired revision: the canary
+// has passed, and the rollout is not paused or halted. An unreachable node also waits for the
+// rollout to end, because the revision may fail before the node returns.
 func (k *moduleState) isProvenFor(n *node) bool {
-	return k.starts == k.desired && !k.isOnHold() && (n.isReachable() || !k.isRollingOut())
+	if k.starts != k.desired || k.isOnHold() {
+		return false
+	}
+	return n.isReachable() || !k.isRollingOut()
 }
 
-// isSurplusCanary reports whether pl was drained while it was the canary, has been
-// succeeded by another, and has no data that the stable revision could not read.
+// isSurplusCanary reports whether pl should return to the stable revision when it starts again. That
+// is so if a drain stopped pl while it was the canary, another placement has become the canary
+// since, and pl has no data that the stable revision might be unable to read.
 func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
-	return k.isUpdated(pl) && !k.canaryPassed() && k.progress.updated >= k.desired.Rollout.CanarySize() &&
-		(k.desired.RollsBack() || (&service{p: p, k: k}).isActiveReplacement(pl))
+	if !k.isUpdated(pl) || k.canaryPassed() || k.progress.updated < k.desired.Rollout.CanarySize() {
+		return false
+	}
+	return k.desired.RollsBack() || (&service{p: p, k: k}).isActiveReplacement(pl)
 }
 
-// placeNew places a module on a node or disk for the first time.
+// placeNew creates a module's placement on node i, or on the disk with the given ID if that is not
+// "". If it cannot, it reports why, unless the module simply does not apply to that node or disk.
 func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
-	ineligible, later := n.eligibility(m)
-	if p.invalid.modules[k.name] || ineligible != nil && !later || p.unmetRequirement(n, m) != nil ||
-		d != nil && !n.diskUsable(d) {
+	ineligible, deferred := n.eligibility(m)
+	if p.invalid.modules[k.name] || ineligible != nil && !deferred {
 		return
 	}
-	at := subject{node: n.now.ID, disk: disk, module: k.name}
+	if p.unmetRequirement(n, m) != nil || d != nil && !n.diskUsable(d) {
+		return
+	}
+
+	// The module applies here. Check what it has to wait for.
+	about := subject{node: n.now.ID, disk: disk, module: k.name}
 	if d != nil {
 		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != nil {
-			p.reportNote(at, "%s is not placed on disk %s of %s: the disk is taken by %s", k.name, d.title(), n.title(), holder)
+			p.reportNote(about, "%s is not placed on disk %s of %s: the disk is taken by %s", k.name, d.title(), n.title(), holder)
 			return
 		}
 	}
-	if later {
+	if deferred {
 		k.deferred = append(k.deferred, n.now.ID)
-		p.reportWait(at, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)
+		p.reportWait(about, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)
 		return
 	}
 	if kindOf(m) == api.PlacementPerDisk {
 		if reason := p.notInitialized(n); reason != "" {
-			p.reportWait(at, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), reason)
+			p.reportWait(about, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), reason)
 			return
 		}
 	}
-	if p.blockedByDependency(m, at, k.name+" on "+n.title()) {
+	if p.blockedByDependency(m, about, k.name+" on "+n.title()) {
 		k.unplaced++
 		return
 	}
 	if other, pl := p.unpinnedData(k); pl != nil {
 		k.unplaced++
 		p.needRelease(other, pl, noEvidence)
-		p.reportWait(at, "%s is pending on %s: it would start without the data of %s on %s", k.name, n.title(), pl.Name, other.title())
+		p.reportWait(about, "%s is pending on %s: it would start without the data of %s on %s", k.name, n.title(), pl.Name, other.title())
 		return
 	}
+
+	// Check the node's capacity, and then whether the rollout allows another placement.
 	p.computeCapacity()
 	shortfall := p.capacityShortfall(n, m)
 	if shortfall == nil && d != nil {
@@ -313,7 +377,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	}
 	if shortfall != nil {
 		k.refused = true
-		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), shortfall)
+		p.reportRefusal(about, "cannot place %s on %s: node is %s", k.name, n.title(), shortfall)
 		return
 	}
 	reason := p.newPlacementWait(k, n)
@@ -326,11 +390,13 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		} else {
 			k.deferred = append(k.deferred, n.now.ID)
 		}
-		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), reason)
+		p.reportWait(about, "%s is pending on %s: %s", k.name, n.title(), reason)
 		return
 	}
+
 	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
-	if k.progress.total++; pl.IsSuspended() {
+	k.progress.total++
+	if pl.IsSuspended() {
 		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
 		p.reuseData(n, pl)
 		p.startSuspended(k, k.all[len(k.all)-1]) // reports what it waits for
@@ -366,8 +432,7 @@ func (p *plan) activateNodes() {
 		case n.now.State == api.NodeQuiesced && p.runsToEvacuate(n):
 			n.now.State, n.changed = api.NodeInService, true
 			p.reportDone(subject{node: n.now.ID}, "node %s is no longer drained: its placements must run to hand over their data", n.title())
-		case n.now.State != api.NodeInitializing:
-		default:
+		case n.now.State == api.NodeInitializing:
 			if reason := p.notInitialized(n); reason != "" {
 				p.reportWait(subject{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), reason)
 				continue
@@ -378,7 +443,8 @@ func (p *plan) activateNodes() {
 	}
 }
 
-// notInitialized returns why a node is still initializing, or "" if it is ready.
+// notInitialized returns what a new node waits for before it can enter service, or "" if it is ready
+// or is not new.
 func (p *plan) notInitialized(n *node) string {
 	switch {
 	case n.now.State != api.NodeInitializing:
@@ -399,15 +465,16 @@ func (p *plan) notInitialized(n *node) string {
 			continue
 		}
 		if p.unmetRequirement(n, k.desired) != nil && !n.fallback.modules[k.name] {
-			// The profile arrives after the inventory. Until then, every need looks unmet.
-			if n.in.Seen.Profile.Arch == "" && n.in.InitrdOnlyImage == "" && len(k.desired.Needs) > 0 && module.Selects(k.desired.Place.Where, n.in.Labels) {
+			// The module does not apply to the node. But the agent reports its OS profile after its inventory,
+			// and until then every need of a module looks unmet.
+			lacksProfile := n.in.Seen.Profile.Arch == "" && n.in.InitrdOnlyImage == ""
+			if lacksProfile && len(k.desired.Needs) > 0 && module.Selects(k.desired.Place.Where, n.in.Labels) {
 				return "it may need " + k.name + ", and its agent has not reported its operating system yet"
 			}
 			continue
 		}
-		if !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.Module == k.name && pl.State == api.PlacementPlaced
-		}) {
+		isUp := func(pl *api.BlueprintPlacement) bool { return pl.Module == k.name && pl.State == api.PlacementPlaced }
+		if !n.anyPlacement(isUp) {
 			if image := n.in.InitrdOnlyImage; image != "" {
 				return "it needs " + k.name + ", and its image " + image + " cannot apply declarations"
 			}
@@ -423,19 +490,21 @@ func (p *plan) placePinned() {
 		if k.desired == nil || len(k.desired.Place.Pinned) == 0 {
 			continue
 		}
-		there := map[int][]ref{}
+		byNode := map[int][]ref{}
 		for _, r := range k.all {
-			there[r.node] = append(there[r.node], r)
+			byNode[r.node] = append(byNode[r.node], r)
 		}
 		for _, id := range k.desired.Place.Pinned {
-			i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return compareID(n.now.ID, id) })
-			if !found || p.nodes[i].in == nil || p.nodes[i].isGone() {
+			n := p.findNode(id)
+			if n == nil || n.isGone() {
 				k.refused = true
 				p.reportRefusal(subject{node: id, module: k.name}, "%s is pinned to node %s, which is not in the fleet", k.name, id)
 				continue
 			}
-			p.placePinnedOnNode(k, i, there[i])
+			p.placePinnedOnNode(k, n.index, byNode[n.index])
 		}
+
+		// Remove the placements on nodes that are no longer pinned.
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
 			if !pl.HasEnded() && n.fallback.level < fallbackPlacements && !isPinnedTo(k.desired, n) {
@@ -454,26 +523,33 @@ func (p *plan) placePinned() {
 
 func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place.Pinned, n.now.ID) }
 
-// repinWait returns which pinned node does not run the module yet, so that placement r must stay
-// although it is no longer pinned, or "". A module that stops first needs only a reservation there.
+// repinWait returns why placement old must stay although its node is no longer pinned, or "". It
+// waits until the module is verified on every pinned node. A module that must not run twice stops
+// first, and so needs only a reserved placement there.
 func (p *plan) repinWait(k *moduleState, old ref) string {
 	if k.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || k.isForced() {
 		return ""
 	}
 	for _, id := range k.desired.Place.Pinned {
-		if !slices.ContainsFunc(k.all, func(r ref) bool {
+		takesOver := func(r ref) bool {
 			n, pl := p.at(r)
-			return n.now.ID == id && (n.isVerified(r.at) || !k.desired.StartsFirst() && !pl.HasEnded())
-		}) {
+			if n.now.ID != id {
+				return false
+			}
+			return n.isVerified(r.at) || !k.desired.StartsFirst() && !pl.HasEnded()
+		}
+		if !slices.ContainsFunc(k.all, takesOver) {
 			return "it is not up on pinned node " + id + " yet"
 		}
 	}
 	return ""
 }
 
-func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
+// placePinnedOnNode plans a module on node i, to which it is pinned. existing holds the module's
+// placements on that node.
+func (p *plan) placePinnedOnNode(k *moduleState, i int, existing []ref) {
 	n := &p.nodes[i]
-	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
+	if !p.anyPlacement(existing, isNotGone) {
 		if reason := cmp.Or(p.misfitReason(n, k.desired), n.staleDataReason(k.name)); reason != nil {
 			k.refused = true
 			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
@@ -481,16 +557,6 @@ func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
 		}
 	}
 	if !n.keepsPlacements() {
-		p.reconcileSlot(k, i, "", there)
+		p.reconcileSlot(k, i, "", existing)
 	}
-}
-
-func compareID(a, b string) int {
-	switch {
-	case a < b:
-		return -1
-	case a > b:
-		return 1
-	}
-	return 0
 }

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -11,8 +10,8 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// phaseOf returns a placement's phase in its lifecycle. It does not depend on what the node reports,
-// so a node cannot make it change back and forth.
+// phaseOf returns a placement's phase in its lifecycle. The phase does not depend on what the node
+// reports, so a node cannot make it change back and forth.
 func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 	switch {
 	case pl.Gone():
@@ -24,9 +23,10 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 		return api.PhaseRemoving
 	case pl.IsStopping():
 		return api.PhaseStopping
-	case pl.IsSuspended() && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl)):
-		return api.PhaseStopped
 	case pl.IsSuspended():
+		if n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl) {
+			return api.PhaseStopped
+		}
 		return api.PhasePending
 	case pl.State == api.PlacementMoving:
 		return api.PhaseMoving
@@ -36,13 +36,17 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 	return api.PhaseRunning
 }
 
-// trackPhases times the transitional phases of all placements, and reports those that are overdue
-// or flapping. It runs after the other steps, whose waits give the reasons.
+// trackPhases times the transitional phases of all placements, such as starting or moving, and
+// reports the placements that are overdue or flapping. It runs after the other steps, because it
+// quotes their waits as the reasons.
 func (p *plan) trackPhases() {
 	var obstacles map[string]api.PlanLine // built on first use
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		for at := 0; n.in != nil && at < len(n.now.Placements); at++ {
+		if n.in == nil {
+			continue
+		}
+		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			if pl.Flaps != nil {
 				p.reportFlapping(n, pl)
@@ -61,7 +65,9 @@ func (p *plan) trackPhases() {
 	}
 }
 
-// timePhase records when a placement entered its phase. It returns the deadline if that has passed.
+// timePhase records in the blueprint when a placement entered the given phase. If the placement has
+// been in that phase for too long, it returns the time limit that was exceeded. Otherwise it returns
+// 0.
 func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time.Duration) {
 	pl, deadline := &n.now.Placements[at], module.DefaultDeadline
 	m := p.versionOf(pl)
@@ -69,25 +75,31 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 		deadline = m.Rollout.DeadlineTime()
 	}
 	deadline = lifecycle.PlacementDeadline(phase, deadline)
-	was, generation := pl.Progress, max(pl.Since, pl.AsOf)
-	if deadline == 0 && was == nil {
+	previous, generation := pl.Progress, max(pl.Since, pl.AsOf)
+	if deadline == 0 && previous == nil {
 		return 0
 	}
-	if was == nil || was.Phase != phase || was.Generation != generation {
-		if pl = n.editPlacement(at); deadline == 0 {
+	if previous == nil || previous.Phase != phase || previous.Generation != generation {
+		pl = n.editPlacement(at)
+		if deadline == 0 {
 			pl.Progress = nil
 		} else {
 			pl.Progress = &api.PhaseProgress{Phase: phase, Generation: generation, BeganAt: p.in.CreatedAt}
 		}
-		if len(p.report.Done) == 0 {
+		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
 			p.reportDone(n.subjectOf(pl), "%s on %s is %s", pl.Name, n.title(), describePhase(phase))
 		}
 	}
-	// Migrations and hand-overs may take hours, and are reported when they stop making progress.
-	if deadline == 0 || pl.InMigration() || pl.Evacuation != nil || p.in.assumeVerified {
+	if deadline == 0 || p.in.assumeVerified {
 		return 0
 	}
-	if m != nil && n.up[at] { // it or its replacement may have come up just in time
+	// Migrations and evacuations may take hours. They are reported when they stop making progress.
+	if pl.InMigration() || pl.Evacuation != nil {
+		return 0
+	}
+	// The placement or its replacement may have come up just before the deadline. Allow time to verify
+	// it, and for the old placement to leave DNS.
+	if m != nil && n.up[at] {
 		deadline += p.minHealthy(m) + p.maxDNSWait() + startupGrace
 	}
 	if pl.Progress.Overdue == "" && !p.hasMissed(pl.Progress.BeganAt, deadline) {
@@ -97,13 +109,17 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 }
 
 func describePhase(phase api.PlacementPhase) string {
-	if phase == api.PhaseRemoving {
+	switch phase {
+	case api.PhaseRemoving:
 		return "being removed"
+	case api.PhaseAwaitingFence:
+		return "awaiting a fence"
 	}
-	return strings.Replace(string(phase), "_", " a ", 1)
+	return string(phase)
 }
 
-// obstaclesByPlacement returns the line that best explains why each placement waits.
+// obstaclesByPlacement returns the report line that best explains why each placement waits, by
+// placement ID. That is the first line that needs a person, or else the first refusal or wait.
 func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 	all := map[string]api.PlanLine{}
 	for _, l := range slices.Concat(p.report.Refused, p.report.Waits) {
@@ -114,11 +130,13 @@ func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 	return all
 }
 
-// reportOverdue marks a placement as overdue, which causes an event, and asks for a person unless its
-// obstacle already does.
+// reportOverdue marks a placement as overdue, which makes the control plane raise an event. It also
+// asks for a person's attention, unless obstacle, the report line that explains the wait, already
+// does.
 func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle api.PlanLine) {
 	pl := &n.now.Placements[at]
-	phase, reason, text := describePhase(pl.Progress.Phase), obstacle.Reason, obstacle.Text
+	phase := describePhase(pl.Progress.Phase)
+	reason, text := obstacle.Reason, obstacle.Text
 	if pl.Progress.Phase == api.PhaseStarting && !n.up[at] || text == "" {
 		reason, text = n.unavailability(pl, at)
 	}

@@ -10,13 +10,18 @@
 // pass.go lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
 //
-// stop.go is the gate for stopping a placement, evidence.go asks for the probes that this needs,
-// and verify.go decides when it counts as serving again. rollout.go and reboot.go run the rollouts.
-// start.go is the gate for starting a placement that must not run twice, and data.go the one for giving up data.
-// phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
-// guest.go and migration.go place and move virtual machines, and request.go stops and restarts on request.
-// dns.go keeps the DNS records, and
-// overlay.go the WireGuard peers; shared.go gives both their versions.
+// Three checks guard every dangerous change: stop.go for stopping a placement, start.go for starting
+// a placement that must not run twice, and data.go for giving up data. The other main files are:
+//
+//   - budget.go and evidence.go: the disruption budget, and the probes that it needs
+//   - verify.go: when a started placement counts as serving
+//   - pernode.go and replicas.go: where the placements of a module go
+//   - rollout.go, update.go and reboot.go: rollouts of versions, and of reboots
+//   - drain.go: drains, and the removal of nodes and disks
+//   - guest.go and migration.go: virtual machines
+//   - request.go: operators' requests to stop and restart
+//   - phase.go and flap.go: deadlines, and placements that keep failing
+//   - dns.go, overlay.go and shared.go: DNS records, WireGuard peers, and the versions of both
 package planner
 
 import (
@@ -30,39 +35,40 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
+// A plan is the working state of one pass of the planner.
 type plan struct {
 	in           *Input
 	invalid      *invalidDeclarations
-	nodes        []node
-	moduleStates map[string]*moduleState
-	order        []*moduleState // dependencies first
-	defs         map[key]*module.Module
+	nodes        []node                  // sorted by ID
+	moduleStates map[string]*moduleState // by name
+	order        []*moduleState          // the desired modules, dependencies first
+	defs         map[key]*module.Module  // the module versions of the parent blueprint, and the desired ones
 	report       api.PlanReport
 
 	dropped          bool                         // a node of the parent blueprint was dropped
 	capacityComputed bool                         // each node's free capacity and placement count are computed
-	conflicts        map[string]map[string]string // for two modules that cannot share a node, what both use
-	indexed          bool                         // placements are grouped by module
+	conflicts        map[string]map[string]string // see conflictsOf
+	indexed          bool                         // each moduleState lists its placements
 
 	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module
-	rollouts        []api.Rollout           // the other rollouts
-	reboots         []*reboot               // those of them that have not ended
+	rollouts        []api.Rollout           // the reboot rollouts
+	reboots         []*reboot               // the reboot rollouts that have not ended
 	rolloutsChanged bool
 	guests          []*api.Guest
 	guestsChanged   bool
 	stopped         *stoppedGuests
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
-	faulty          []*node // nodes in service with a critical condition, oldest first
+	faulty          []*node // nodes in service with a critical hardware condition, oldest fault first
 
 	zone *zone // nil in a fleet without a DNS module
 
-	strays       *blueprint.Strays  // nil unless the database went back in time
+	strays       *blueprint.Strays  // nil unless the database was restored from a backup
 	wasExclusive map[string]bool    // modules with an exclusive version in the parent blueprint
-	awaitedNodes map[[2]string]bool // the module and node of each reported need for a fence
+	awaitedNodes map[fenceWait]bool // the waits for which the report already asks for a person
 
 	lastOverlayAddress string
-	unreleased         map[string]bool // placements that are reported as waiting for an operator to give up their data
+	unreleased         map[string]bool // IDs of the placements that needRelease has reported
 
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
@@ -71,9 +77,10 @@ type plan struct {
 	digests    map[string]string            // by group name
 	groups     map[string][]api.GroupMember // by digest
 	diskUses   map[diskUseKey]module.DiskUse
-	firstStart *api.Verification // shared by all placements created in this plan
+	firstStart *api.Verification // shared by all placements created in this pass
 }
 
+// A key identifies one version of a module.
 type key struct {
 	name    string
 	version int64
@@ -81,88 +88,89 @@ type key struct {
 
 // A node is the working state of one node during planning.
 type node struct {
-	index         int
-	drained       bool  // this plan has allowed its drain
-	in            *Node // nil if the node is not in the database
-	now           api.BlueprintNode
+	index         int               // in plan.nodes
+	drained       bool              // this pass has allowed its drain
+	in            *Node             // its record and observed state; nil if the node is not in the database
+	now           api.BlueprintNode // its entry in the new blueprint, which starts as that of the parent
 	fallback      fallback
 	stopped       *stoppedGuests // of the whole fleet
 	newGeneration int64          // the new generation, or 0 if the declaration is unchanged
-	up            []bool         // availability of each placement
-	stoppable     []string       // placements of guests that a drain stops instead of migrating them
+	up            []bool         // whether each placement is available, by its index
+	stoppable     []string       // IDs of the guests' placements that a drain stops instead of migrating them
 	free          module.Capacity
 	total         int  // number of placements that use capacity
-	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
+	copied        bool // its placements have been copied from the parent blueprint and may be modified
 	changed       bool // the node differs from the parent blueprint
 	added         bool // the node is not in the parent blueprint
-	probed        bool // fresh health has been requested
+	probed        bool // this pass has requested a probe
 	rebooting     bool // a reboot rollout has reserved the budget for the node
 	forcedReboot  bool // that rollout is exempt from the budget
 	unavailable   bool // the node uses the fleet's disruption budget
-	avoided       bool // it gets no new placements because of a critical condition
+	avoided       bool // it gets no new placements because of a critical hardware condition
 }
 
 // A moduleState is a module and all its placements during planning.
 type moduleState struct {
 	name      string
 	desired   *module.Module // desired version, or nil if the module is no longer desired
-	all       []ref
+	all       []ref          // including those that have ended
 	guests    []*api.Guest
-	available int
-	moved     moved        // the node on which the module's set of placements changed
+	available int          // placements that are up
+	moved     int          // index of the only node on which a placement started or stopped; see markChanged
 	numbers   map[int]bool // replica numbers in use
 	lowest    int          // all lower replica numbers are in use
 	evidence  *evidence    // nil until needed
 	readiness *readiness   // nil until a dependent module needs it
 	tasks     moduleTasks
-	// hasAbandoned means that an operator has given up data of one of the placements.
-	hasAbandoned bool
+
+	hasAbandoned bool           // an operator has abandoned data of one of the placements
 	hasRestarts  bool           // an operator has asked to restart one of the placements
 	stopped      *stoppedGuests // of the whole fleet
 
-	cachedPace module.Pace // of paceOf; see pace
-	paceOf     *module.Module
+	cachedPace module.Pace
+	paceOf     *module.Module // the version that cachedPace belongs to
 
 	byGuest        map[string][]ref // see placementsOfGuest
-	indexedByGuest int              // how much of all it covers
+	indexedByGuest int              // how many of the placements byGuest covers
 
 	rollout       *api.Rollout   // the latest rollout, or nil
 	target        api.Revision   // the desired version with the newest secrets
-	starts        *module.Module // what new placements run: the desired or the stable version
-	startRevision api.Revision   // the revision of starts
+	starts        *module.Module // the version of new placements: the desired or the stable one
+	startRevision api.Revision   // that version with its secrets
 	progress      progress
-	settled       bool     // every placement has the desired revision, and keeps it throughout this plan
-	leavingDNS    bool     // it is no longer desired, but its removal waits for DNS and can still be canceled
+	settled       bool     // every placement has the desired revision, and keeps it throughout this pass
+	leavingDNS    bool     // the module is no longer desired, but its removal waits for DNS
 	unplaced      int      // placements that are waiting to be created
 	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed
 	removing      int      // placements that are being removed, or -1 until counted
-	deferred      []string // disconnected, drained or faulty nodes that get the module later
-	probes        int      // nodes that were asked to confirm that they are alive
+	deferred      []string // IDs of disconnected, drained or faulty nodes that get the module later
+	probes        int      // nodes whose change waits for them to answer a probe
 	mostRoom      int      // see probeLimit
 	replaced      int      // old replicas whose replacement is verified, and that have not begun to leave
 }
 
-// moved is the index of the one node on which a module's set of placements changed, or
-// one of the constants nowhere and several.
-type moved int
-
+// Values of moduleState.moved that are not the index of a node.
 const (
-	nowhere moved = -1
-	several moved = -2
+	nowhere = -1
+	several = -2
 )
 
+// markChanged records that a placement of the module has started or stopped on the node with the
+// given index. Member lists in templates may then have changed.
 func (k *moduleState) markChanged(node int) {
 	if k.moved == nowhere {
-		k.moved = moved(node)
-	} else if k.moved != moved(node) {
+		k.moved = node
+	} else if k.moved != node {
 		k.moved = several
 	}
 }
 
-// A ref locates a placement by node index and placement index.
+// A placementRef locates a placement by the index of its node in plan.nodes, and its index among
+// that node's placements.
 type ref struct{ node, at int }
 
+// resolve returns the placement that r locates, and its node. Use editPlacement to modify the placement.
 func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
 	n := &p.nodes[r.node]
 	return n, &n.now.Placements[r.at]
@@ -171,7 +179,10 @@ func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
 // versionsOf indexes the module versions of b, which may be nil.
 func versionsOf(b *api.Blueprint) map[key]*module.Module {
 	all := map[key]*module.Module{}
-	for i := 0; b != nil && i < len(b.Modules); i++ {
+	if b == nil {
+		return all
+	}
+	for i := range b.Modules {
 		all[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
 	}
 	return all
@@ -195,11 +206,11 @@ func (p *plan) loadModules() {
 			}
 			continue
 		}
-		k := key{m.Name, m.Version}
-		if p.defs[k] == nil {
-			p.defs[k] = m
+		v := key{m.Name, m.Version}
+		if p.defs[v] == nil {
+			p.defs[v] = m
 		}
-		p.moduleState(m.Name).desired = p.defs[k]
+		p.moduleState(m.Name).desired = p.defs[v]
 		if p.invalid.modules[m.Name] {
 			p.reportRefusal(subject{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
 		}
@@ -208,45 +219,55 @@ func (p *plan) loadModules() {
 	p.sortModules()
 }
 
-// currentVersion returns the version of a module that stays in use if the desired one is
-// rejected.
+// currentVersion returns the version of a module that stays in use if the desired version is
+// rejected, or the module cannot be removed yet. It returns nil if the module has no known version.
 func (p *plan) currentVersion(name string) *module.Module {
-	if r := p.moduleRollouts[name]; r != nil && r.State == api.RolloutRolledBack {
-		return cmp.Or(p.defs[key{name, r.From.Version}], p.newestVersion(name))
-	} else if r != nil {
-		return cmp.Or(p.defs[key{name, r.To.Version}], p.newestVersion(name))
+	r := p.moduleRollouts[name]
+	if r == nil {
+		return p.newestVersion(name)
 	}
-	return p.newestVersion(name)
+	version := r.To.Version
+	if r.State == api.RolloutRolledBack {
+		version = r.From.Version
+	}
+	return cmp.Or(p.defs[key{name, version}], p.newestVersion(name))
 }
 
-// newestVersion returns the newest known version of a module.
-func (p *plan) newestVersion(name string) (m *module.Module) {
-	for k, d := range p.defs {
-		if k.name == name && (m == nil || d.Version > m.Version) {
-			m = d
+// newestVersion returns the newest known version of a module, or nil.
+func (p *plan) newestVersion(name string) (newest *module.Module) {
+	for v, other := range p.defs {
+		if v.name == name && (newest == nil || other.Version > newest.Version) {
+			newest = other
 		}
 	}
-	return m
+	return newest
 }
 
+// validateModule returns why m cannot become the desired version of its module, or "".
 func (p *plan) validateModule(m *module.Module) string {
 	if p.moduleStates[m.Name] != nil {
 		return "it is listed twice"
 	}
-	if d := p.defs[key{m.Name, m.Version}]; d != nil && !d.Equal(m) {
-		return "the blueprint has this version with different content; use a new version number"
-	} else if d != nil {
+	if known := p.defs[key{m.Name, m.Version}]; known != nil {
+		if !known.Equal(m) {
+			return "the blueprint has this version with different content; use a new version number"
+		}
 		return p.overlayConflict(m)
 	}
 	if errs := m.Validate(); len(errs) > 0 {
 		return errs[0].Error()
 	}
-	if old := p.newestVersion(m.Name); old != nil && describePlacement(old) != describePlacement(m) {
-		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name", old.Version, describePlacement(old), describePlacement(m))
-	} else if old != nil && old.Ports.String() != m.Ports.String() {
-		return fmt.Sprintf("version %d has %s, but this one has %s; existing placements keep their ports, so use a different module name", old.Version, old.Ports, m.Ports)
-	} else if old.Guest() != nil && m.GuestChange(old) != "" {
-		return fmt.Sprintf("compared with version %d, this one %s; existing guests keep their names and disks, so use a different module name", old.Version, m.GuestChange(old))
+	switch old := p.newestVersion(m.Name); {
+	case old == nil:
+	case describePlacement(old) != describePlacement(m):
+		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name",
+			old.Version, describePlacement(old), describePlacement(m))
+	case old.Ports.String() != m.Ports.String():
+		return fmt.Sprintf("version %d has %s, but this one has %s; "+
+			"existing placements keep their ports, so use a different module name", old.Version, old.Ports, m.Ports)
+	case old.Guest() != nil && m.GuestChange(old) != "":
+		return fmt.Sprintf("compared with version %d, this one %s; "+
+			"existing guests keep their names and disks, so use a different module name", old.Version, m.GuestChange(old))
 	}
 	return p.overlayConflict(m)
 }
@@ -266,112 +287,124 @@ func describePlacement(m *module.Module) string {
 	return "as replicas"
 }
 
-// loadNodes merges the parent blueprint's nodes with the input's, by ID.
+// loadNodes fills p.nodes by merging the parent blueprint's nodes with those of the input. Both
+// lists are in the order of their IDs.
 func (p *plan) loadNodes() {
-	in := p.in.Nodes
-	for i := 1; i < len(in); i++ { // use indexes: a Node is expensive to copy
-		if in[i-1].ID > in[i].ID {
-			in = slices.SortedStableFunc(slices.Values(in), func(a, b Node) int { return strings.Compare(a.ID, b.ID) })
+	inputs := p.in.Nodes
+	// Sort the input only if necessary. This loop avoids slices.IsSortedFunc, which would copy each
+	// large Node.
+	for i := 1; i < len(inputs); i++ {
+		if inputs[i-1].ID > inputs[i].ID {
+			inputs = slices.SortedStableFunc(slices.Values(inputs), func(a, b Node) int { return strings.Compare(a.ID, b.ID) })
 			break
 		}
 	}
-	var was []api.BlueprintNode
+	var parents []api.BlueprintNode
 	if p.in.Parent != nil {
-		was = p.in.Parent.Nodes
+		parents = p.in.Parent.Nodes
 	}
-	p.nodes = make([]node, 0, max(len(was), len(in))+8)
-	p.report.Done = make([]api.PlanLine, 0, max(0, len(in)-len(was)))
-	for i, k := 0, 0; i < len(was) || k < len(in); {
+	const spare = 8 // for a few nodes that are in only one of the lists
+	p.nodes = make([]node, 0, max(len(parents), len(inputs))+spare)
+	p.report.Done = make([]api.PlanLine, 0, max(0, len(inputs)-len(parents))) // each new node adds a line
+	for i, j := 0, 0; i < len(parents) || j < len(inputs); {
 		switch {
-		case k > 0 && k < len(in) && in[k].ID == in[k-1].ID:
-			p.reportRefusal(subject{node: in[k].ID}, "node %s appears twice in the database; ignoring the second", in[k].ID)
-			k++
-		case k == len(in) || i < len(was) && was[i].ID < in[k].ID:
-			p.loadMissingNode(&was[i])
+		case j > 0 && j < len(inputs) && inputs[j].ID == inputs[j-1].ID:
+			p.reportRefusal(subject{node: inputs[j].ID}, "node %s appears twice in the database; ignoring the second", inputs[j].ID)
+			j++
+		case j == len(inputs) || i < len(parents) && parents[i].ID < inputs[j].ID:
+			p.loadMissingNode(&parents[i])
 			i++
-		case i == len(was) || was[i].ID > in[k].ID:
-			p.loadNewNode(&in[k])
-			k++
+		case i == len(parents) || parents[i].ID > inputs[j].ID:
+			p.loadNewNode(&inputs[j])
+			j++
 		default:
-			p.loadKnownNode(&was[i], &in[k])
-			i, k = i+1, k+1
+			p.loadKnownNode(&parents[i], &inputs[j])
+			i++
+			j++
 		}
 	}
 }
 
 // loadMissingNode keeps a node that is in the parent blueprint but not in the database.
 // Its absence is not a request to remove it.
-func (p *plan) loadMissingNode(was *api.BlueprintNode) {
-	if was.State == api.NodeDecommissioned && !p.needsCleanup(was) {
+func (p *plan) loadMissingNode(parent *api.BlueprintNode) {
+	if parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
 		p.dropped = true
-		p.reportDone(subject{node: was.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
+		p.reportDone(subject{node: parent.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(parent.ID, parent.Hostname, ""))
 		return
 	}
-	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *was, stopped: p.stopped})
-	p.reportNote(subject{node: was.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(was.ID, was.Hostname, ""))
+	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *parent, stopped: p.stopped})
+	p.reportNote(subject{node: parent.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(parent.ID, parent.Hostname, ""))
 }
 
 // needsCleanup reports whether the node has a placement that is not cleaned up yet.
-func (p *plan) needsCleanup(was *api.BlueprintNode) bool {
-	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !p.isCleaned(&pl) })
+func (p *plan) needsCleanup(n *api.BlueprintNode) bool {
+	return slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return !p.isCleaned(&pl) })
 }
 
-// addNode adds a node that is in the database. It fills the node in place, because a
-// node is expensive to copy.
+// addNode appends a node for the given input to p.nodes. It fills the node in place, because a node
+// is expensive to copy.
 func (p *plan) addNode(in *Node) *node {
 	i := len(p.nodes)
 	p.nodes = slices.Grow(p.nodes, 1)[:i+1]
 	n := &p.nodes[i]
-	n.index, n.in, n.fallback, n.stopped = i, in, p.invalid.nodes[in.ID], p.stopped
+	n.index, n.in = i, in
+	n.fallback = p.invalid.nodes[in.ID]
+	n.stopped = p.stopped
 	return n
 }
 
+// loadNewNode adds a node that is in the database but not in the parent blueprint.
 func (p *plan) loadNewNode(in *Node) {
 	if in.State == api.NodeDecommissioned {
 		return
 	}
 	n := p.addNode(in)
-	n.now, n.changed, n.added = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}, true, true
+	n.now = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}
+	n.changed, n.added = true, true
 	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
 	p.reportFallback(n)
 }
 
-func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
-	if in.State == api.NodeDecommissioned && was.State == api.NodeDecommissioned && !p.needsCleanup(was) {
+// loadKnownNode adds a node that is in both the parent blueprint and the database. It drops the node
+// if both have it as decommissioned, and nothing is left to clean up.
+func (p *plan) loadKnownNode(parent *api.BlueprintNode, in *Node) {
+	if in.State == api.NodeDecommissioned && parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
 		p.dropped = true
 		p.reportDone(subject{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
 	n := p.addNode(in)
-	n.now = *was
+	n.now = *parent
 	p.reportFallback(n)
-	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
-	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
+	isLeaving := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
+	if parent.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !isLeaving {
 		n.now.State, n.changed = in.State, true
 		p.reportDone(subject{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
 	}
-	if was.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
+	if parent.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
 		n.now.State, n.changed = in.State, true
 		p.reportDone(subject{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
 	}
 }
 
-// indexPlacements adds a node's placements to those of their modules.
+// indexPlacements adds a node's placements to the lists and counts of their modules.
 func (p *plan) indexPlacements(n *node) {
-	elsewhere := n.changed && p.addressChanged(n)
+	hasNewAddress := n.changed && p.addressChanged(n)
 	for at := range n.now.Placements {
-		k := p.moduleState(n.now.Placements[at].Module)
+		pl := &n.now.Placements[at]
+		k := p.moduleState(pl.Module)
 		if len(k.all) == cap(k.all) { // grow faster than append, which would copy a long list many times
 			k.all = slices.Grow(k.all, 3*len(k.all))
 		}
 		k.all = append(k.all, ref{n.index, at})
-		k.hasAbandoned = k.hasAbandoned || n.now.Placements[at].Abandoned || n.now.Placements[at].AbandonedFor != 0
-		k.hasRestarts = k.hasRestarts || n.now.Placements[at].RestartRequested
-		k.tasks.active = k.tasks.active || hasTask(&n.now.Placements[at])
+		k.hasAbandoned = k.hasAbandoned || pl.Abandoned || pl.AbandonedFor != 0
+		k.hasRestarts = k.hasRestarts || pl.RestartRequested
+		k.tasks.active = k.tasks.active || hasTask(pl)
 		if n.up[at] {
 			k.available++
 		}
-		if elsewhere {
+		if hasNewAddress {
 			k.markChanged(n.index)
 		}
 	}
@@ -390,21 +423,13 @@ func (p *plan) moduleState(name string) *moduleState {
 // addressChanged reports whether the node's address or hostname differs from the parent
 // blueprint.
 func (p *plan) addressChanged(n *node) bool {
-	was := p.parentNode(n.now.ID)
-	return was != nil && (was.Address != n.now.Address || was.Hostname != n.now.Hostname)
+	parent := p.parentNode(n.now.ID)
+	return parent != nil && (parent.Address != n.now.Address || parent.Hostname != n.now.Hostname)
 }
 
 // parentNode returns the node in the parent blueprint, or nil.
 func (p *plan) parentNode(id string) *api.BlueprintNode {
-	if p.in.Parent == nil {
-		return nil
-	}
-	all := p.in.Parent.Nodes
-	i, found := slices.BinarySearchFunc(all, id, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) })
-	if !found {
-		return nil
-	}
-	return &all[i]
+	return blueprint.FindNode(p.in.Parent, id)
 }
 
 func kindOf(m *module.Module) api.PlacementKind { return blueprint.KindOf(m) }

@@ -18,111 +18,139 @@ const maxPreviewSteps = 24
 // nothing else changes.
 func Preview(in Input) api.PlanPreview { return simulate(in, func(*api.Blueprint) {}) }
 
-// simulate is Preview, and calls visit with each blueprint.
+// simulate is like Preview, and also calls visit with the blueprint of each step.
 func simulate(in Input, visit func(*api.Blueprint)) api.PlanPreview {
 	b, report := Plan(in)
 	visit(&b)
 	d := api.PlanPreview{Diff: in.namedDiff(in.Parent, &b), Report: report}
-	quiet, id := 0, in.ID
+	firstID := in.ID
+	unchanged := 0 // plans in a row that changed nothing
 	if report.Blueprint == "" {
-		quiet = 1
+		unchanged = 1
 	}
 	for len(d.LaterSteps) < maxPreviewSteps {
-		was := &b
-		in = in.afterApplying(was)
-		in.ID = fmt.Sprintf("%s+%d", id, len(d.LaterSteps)+1)
+		previous := &b
+		in = in.afterApplying(previous)
+		in.ID = fmt.Sprintf("%s+%d", firstID, len(d.LaterSteps)+1)
 		next, report := Plan(in)
 		if report.Blueprint == "" {
-			if quiet++; quiet > 1 { // the first unchanged plan may predate the last step's effects
+			// One unchanged plan is not enough, because it may have run before the agents applied the last step.
+			unchanged++
+			if unchanged > 1 {
 				d.Final = &report
 				return d
 			}
 			continue
 		}
-		quiet = 0
-		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.namedDiff(was, &next), Report: report})
+		unchanged = 0
+		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.namedDiff(previous, &next), Report: report})
 		b = next
 		visit(&b)
 	}
 	return d
 }
 
-func (in *Input) namedDiff(was, is *api.Blueprint) api.BlueprintDiff {
-	if was == nil {
-		was = &api.Blueprint{}
+// namedDiff returns the differences between two blueprints, and names nodes without a hostname by
+// their serial numbers. before may be nil.
+func (in *Input) namedDiff(before, after *api.Blueprint) api.BlueprintDiff {
+	if before == nil {
+		before = &api.Blueprint{}
 	}
 	serials := make(map[string]string, len(in.Nodes))
 	for i := range in.Nodes {
 		serials[in.Nodes[i].ID] = in.Nodes[i].Serial
 	}
-	return blueprint.NameBySerial(blueprint.Diff(was, is), func(id string) string { return serials[id] })
+	return blueprint.NameBySerial(blueprint.Diff(before, after), func(id string) string { return serials[id] })
 }
 
 // afterApplying returns the input as it would be once b is applied.
 func (in Input) afterApplying(b *api.Blueprint) Input {
-	in.Parent, in.Nodes, in.assumeVerified = b, slices.Clone(in.Nodes), true
+	in.Parent = b
+	in.Nodes = slices.Clone(in.Nodes)
+	in.assumeVerified = true
 	in.Cleaned = maps.Clone(in.Cleaned)
 	if in.Cleaned == nil {
 		in.Cleaned = map[string]bool{}
 	}
-	at := make(map[string]int, len(in.Nodes))
+	indexByID := make(map[string]int, len(in.Nodes))
 	for i := range in.Nodes {
-		at[in.Nodes[i].ID] = i
+		indexByID[in.Nodes[i].ID] = i
 	}
 	for i := range b.Nodes {
-		share := &b.Nodes[i]
-		for k := range share.Placements {
-			if p := &share.Placements[k]; IsFinished(p) {
-				in.Cleaned[p.ID] = true
+		planned := &b.Nodes[i]
+		for j := range planned.Placements {
+			if pl := &planned.Placements[j]; IsFinished(pl) {
+				in.Cleaned[pl.ID] = true
 			}
 		}
-		if k, there := at[share.ID]; there {
-			in.Nodes[k].simulateApply(b, share)
+		if j, found := indexByID[planned.ID]; found {
+			in.Nodes[j].simulateApply(b, planned)
 		}
 	}
 	return in
 }
 
-// simulateApply updates the node as if it had applied its part of a blueprint. A
-// disconnected or expunged agent applies nothing.
-func (n *Node) simulateApply(b *api.Blueprint, share *api.BlueprintNode) {
-	if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; share.State != api.NodeDecommissioned || leaves {
-		n.State = share.State
+// simulateApply updates the node as if its agent had applied planned, its entry in blueprint b. A
+// disconnected, held or expunged agent applies nothing.
+func (n *Node) simulateApply(b *api.Blueprint, planned *api.BlueprintNode) {
+	isLeaving := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
+	if planned.State != api.NodeDecommissioned || isLeaving {
+		n.State = planned.State
 	}
 	n.Disks = slices.Clone(n.Disks)
-	for _, d := range share.Disks {
-		if k := slices.IndexFunc(n.Disks, func(x Disk) bool { return x.ID == d.ID }); d.Ready && k >= 0 {
-			n.Disks[k].State = api.DiskDecommissioned
+	for _, d := range planned.Disks {
+		if j := slices.IndexFunc(n.Disks, func(x Disk) bool { return x.ID == d.ID }); d.Ready && j >= 0 {
+			n.Disks[j].State = api.DiskDecommissioned
 		}
 	}
-	if n.Seen == nil || n.Disconnected || n.Held || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.CurrentGeneration {
+	hasLeft := n.Policy == api.PolicyExpunged || planned.State == api.NodeDecommissioned
+	if hasLeft || n.Disconnected || n.Held {
 		return
 	}
-	n.Floor = max(n.Floor, share.Generation)
+	if n.Seen == nil || planned.Generation < n.Seen.CurrentGeneration { // an agent rejects an older generation
+		return
+	}
+	n.Floor = max(n.Floor, planned.Generation)
 	seen := *n.Seen
-	seen.CurrentGeneration, seen.Reconciled, seen.Placements, seen.Age = share.Generation, share.Generation, nil, 0
+	seen.CurrentGeneration, seen.Reconciled = planned.Generation, planned.Generation
+	seen.Placements, seen.Age = nil, 0
 	seen.ZoneVersion = b.Shared[resource.SharedZone].Version
-	seen.Tasks = nil // pollTask assumes that every command succeeds
-	used := map[string]bool{}
-	for i := range share.Placements {
-		if p := &share.Placements[i]; p.InDeclaration() {
-			if used[p.Disk], used[p.Transient] = true, true; p.DeclaredStopped() {
-				continue
-			}
-			next := SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true}
-			if g := b.Guest(p.Guest); g != nil {
-				next.Guest = previewGuest(g, p.ID)
-			}
-			// A placement that has failed does not recover unless it is restarted.
-			if was := n.Seen.findPlacement(p.ID, i); was != nil && !was.Healthy && !was.Outdated && n.Seen.Reconciled >= p.Since && (p.Unverified == nil || was.Failed) && !p.InMigration() && !wasMigrating(was) {
-				next = *was
-			}
-			seen.Placements = append(seen.Placements, next)
+	seen.Tasks = nil          // pollTask assumes that every command succeeds
+	used := map[string]bool{} // by disk ID
+	for i := range planned.Placements {
+		pl := &planned.Placements[i]
+		if !pl.InDeclaration() {
+			continue
 		}
+		used[pl.Disk], used[pl.Transient] = true, true
+		if pl.DeclaredStopped() {
+			continue
+		}
+		next := SeenPlacement{ID: pl.ID, Healthy: true, CaughtUp: true}
+		if g := b.Guest(pl.Guest); g != nil {
+			next.Guest = previewGuest(g, pl.ID)
+		}
+		// A placement that has failed does not recover unless it is restarted, which raises its Since.
+		if last := n.Seen.findPlacement(pl.ID, i); n.Seen.Reconciled >= pl.Since && showsFailure(last, pl) {
+			next = *last
+		}
+		seen.Placements = append(seen.Placements, next)
 	}
 	seen.Disks = slices.Clone(seen.Disks)
 	for i := range seen.Disks {
 		seen.Disks[i].InUse = used[seen.Disks[i].ID]
 	}
 	n.Seen = &seen
+}
+
+// showsFailure reports whether seen, the report on placement pl, shows a real failure rather than a
+// placement that is still starting or migrating. seen may be nil.
+func showsFailure(seen *SeenPlacement, pl *api.BlueprintPlacement) bool {
+	if seen == nil || seen.Healthy || seen.Outdated {
+		return false
+	}
+	if pl.InMigration() || wasMigrating(seen) {
+		return false
+	}
+	return pl.Unverified == nil || seen.Failed
 }

@@ -19,14 +19,22 @@ type ChangePreview struct {
 	Impact api.ImpactPreview
 }
 
-// PreviewChange previews a hypothetical change. It learns what moves, stops or ends by running the
-// planner. It returns an *api.Problem if the change is invalid.
+// PreviewChange previews the hypothetical change w. For most changes, it learns what moves, stops or
+// ends by running the planner on a changed copy of before. It returns an *api.Problem if the change
+// is invalid.
 func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 	if w.Window != nil {
 		before.Window = *w.Window
 	}
-	c := &change{WhatIf: w, before: before, after: before,
-		nodes: setOf(w.Nodes), disks: setOf(w.Disks), modules: setOf(w.RemoveModules), placements: setOf(w.Placements)}
+	c := &change{
+		WhatIf:     w,
+		before:     before,
+		after:      before,
+		nodes:      setOf(w.Nodes),
+		disks:      setOf(w.Disks),
+		modules:    setOf(w.RemoveModules),
+		placements: setOf(w.Placements),
+	}
 	if w.Event == WhatIfReboot && !w.Force {
 		c.findFirstTurn()
 	}
@@ -65,39 +73,47 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 // A change is a hypothetical change while its impact is worked out.
 type change struct {
 	WhatIf
-	before, after                     Input
-	nodes, disks, modules, placements map[string]bool // what it names
+	before, after Input
+	// The targets of the change, by ID or, for modules, by name.
+	nodes, disks, modules, placements map[string]bool
 
 	health     api.FleetHealth   // read on first use
 	existing   map[string]placed // the placements that have not ended before the change, by ID
 	outcome    map[string]placed // the placements that have not ended once the plans converge
-	replacedBy map[string]string // placement IDs
-	final      *api.Blueprint    // the last one of the simulation
-	abandoned  map[string]bool   // the placements that leave without their data
+	replacedBy map[string]string // maps the ID of a placement to that of its replacement
+	final      *api.Blueprint    // the last blueprint of the simulation
+	abandoned  map[string]bool   // IDs of the placements that leave without their data
 }
 
+// A placed is a placement with the ID of its node.
 type placed struct {
 	node string
 	*api.BlueprintPlacement
 }
 
-// restartsReaders reports whether the change may restart placements of m on any node: they read its
-// secret, or a list of members that has the renamed node.
+// restartsReaders reports whether the change may restart placements of m on any node. It may if they
+// restart on the secret that changes, or on a member list, which may contain the node that is
+// renamed.
 func (c *change) restartsReaders(m *module.Module) bool {
-	if c.Secret+c.Hostname == "" {
+	if c.Secret == "" && c.Hostname == "" {
 		return false
 	}
 	variables, secrets := m.RestartInputs()
-	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, func(name string) bool {
+	isList := func(name string) bool {
 		_, _, isList := module.SplitListName(name)
 		return isList
-	})
+	}
+	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, isList)
 }
 
-// unpacedReaders returns the modules that get the new value of the secret without a rollout. Their
-// programs may restart on it by themselves.
+// unpacedReaders returns the modules that get the secret's new value on all nodes at once, without a
+// rollout. muster does not restart them, but their programs may react to the new value by
+// themselves.
 func (c *change) unpacedReaders() (names []string) {
-	for i := 0; c.Secret != "" && i < len(c.before.Modules); i++ {
+	if c.Secret == "" {
+		return nil
+	}
+	for i := range c.before.Modules {
 		if m := &c.before.Modules[i]; slices.Contains(m.Secrets(), c.Secret) && !c.restartsReaders(m) {
 			names = append(names, m.Name)
 		}
@@ -105,20 +121,24 @@ func (c *change) unpacedReaders() (names []string) {
 	return names
 }
 
-// ownReaders returns the nodes whose own resources get the new value of the secret, with those
-// resources and the ones that they restart. No budget paces that.
+// ownReaders returns the nodes whose own resources get the secret's new value. Each entry lists
+// those resources, and the resources that restart or reload with them. The disruption budget does
+// not apply to them.
 func (c *change) ownReaders() (all []api.NodeImpact) {
-	for i := 0; c.Secret != "" && i < len(c.before.Nodes); i++ {
+	if c.Secret == "" {
+		return nil
+	}
+	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
 		var readers, restarted []resource.Ref
-		for k := range n.Own {
-			if d := (resource.Declaration{Resources: n.Own[k : k+1]}); slices.Contains(d.Secrets(), c.Secret) {
-				readers = append(readers, n.Own[k].Ref())
+		for j := range n.Own {
+			if d := (resource.Declaration{Resources: n.Own[j : j+1]}); slices.Contains(d.Secrets(), c.Secret) {
+				readers = append(readers, n.Own[j].Ref())
 			}
 		}
-		for k := range n.Own {
-			if slices.ContainsFunc(n.Own[k].Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
-				restarted = append(restarted, n.Own[k].Ref())
+		for j := range n.Own {
+			if slices.ContainsFunc(n.Own[j].Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
+				restarted = append(restarted, n.Own[j].Ref())
 			}
 		}
 		if len(readers) > 0 && !(&node{in: n}).isGone() {
@@ -137,8 +157,9 @@ func (c *change) stopAll() []api.Impact {
 	})
 }
 
-// freeze returns the impact of disabling the nodes. Their placements lose their grants. The others
-// keep running, but the planner can no longer count on them.
+// freeze returns the impact of disabling the nodes. Placements that use a grant, which is an account
+// of the node at another service, stop working. The others keep running, but the planner can no
+// longer count on them.
 func (c *change) freeze() []api.Impact {
 	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
 		if c.nodes[n.now.ID] && !usesGrant(m, "") {
@@ -148,16 +169,19 @@ func (c *change) freeze() []api.Impact {
 	})
 }
 
-// isLoss reports whether the change ends placements without the planner's consent.
+// isLoss reports whether the change ends placements at once, as an expunge does, instead of leaving
+// that to the planner.
 func (c *change) isLoss() bool { return assumedPolicies[c.Event] == api.PolicyExpunged }
 
-// concerns reports whether the change names a placement's node, disk or module. Whatever happens to
-// other placements meanwhile is not its doing.
+// concerns reports whether the change targets placement pl, or its node, disk or module. Whatever
+// the simulation does to other placements is not attributed to the change.
 func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
-	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module] || c.placements[pl.ID]
+	onTarget := c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient]
+	return onTarget || c.modules[pl.Module] || c.placements[pl.ID]
 }
 
-// assumeAbandoned records the decisions about data that confirming the change would make.
+// assumeAbandoned records in c.after the decisions to abandon data that the operator would make by
+// confirming the change.
 func (c *change) assumeAbandoned() {
 	all := Abandonments(&c.before, &c.after)
 	for _, d := range c.dataOnTargets() {
@@ -166,7 +190,8 @@ func (c *change) assumeAbandoned() {
 		}
 	}
 	if pl, isLive := livePlacementsByID(c.before.Parent)[c.Release]; isLive {
-		all, c.modules[pl.Module] = append(all, Releasable(c.before, pl.Module, api.ReleaseDataRequest{Placement: pl.ID})...), true
+		all = append(all, Releasable(c.before, pl.Module, api.ReleaseDataRequest{Placement: pl.ID})...)
+		c.modules[pl.Module] = true
 	}
 	if b := c.after.Parent; len(all) > 0 {
 		next, _ := blueprint.Abandon(b, b.ID, b.CreatedAt, all)
@@ -183,14 +208,16 @@ func (c *change) dataOnTargets() (all []api.PlacementData) {
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
 		if c.nodes[n.ID] || slices.ContainsFunc(n.Disks, func(d Disk) bool { return c.disks[d.ID] }) {
-			all = append(all, slices.DeleteFunc(blueprint.ProtectedData(c.before.Parent, n.ID, ""), func(d api.PlacementData) bool {
-				return !c.nodes[d.Node] && !c.disks[d.Disk]
-			})...)
+			isElsewhere := func(d api.PlacementData) bool { return !c.nodes[d.Node] && !c.disks[d.Disk] }
+			onNode := blueprint.ProtectedData(c.before.Parent, n.ID, "")
+			all = append(all, slices.DeleteFunc(onNode, isElsewhere)...)
 		}
 	}
 	return all
 }
 
+// simulate runs the planner until the fleet converges after the change, and derives the impact from
+// the difference between the placements before and after.
 func (c *change) simulate() (d ChangePreview) {
 	c.assumeAbandoned()
 	c.replacedBy = map[string]string{}
@@ -208,6 +235,8 @@ func (c *change) simulate() (d ChangePreview) {
 	})
 	c.existing, c.outcome = livePlacementsByID(c.before.Parent), livePlacementsByID(c.final)
 	c.pairRepinned()
+
+	// Work out the impact on each module.
 	var impacts []api.Impact
 	if c.isLoss() {
 		impacts = LossImpacts(c.before, c.Nodes, c.Disks)
@@ -215,13 +244,15 @@ func (c *change) simulate() (d ChangePreview) {
 		impacts = sumEffects(c.before, c.plannedEffects())
 	}
 	impacts = c.addStarts(impacts)
-	for _, i := range impacts { // the change may set another minimum
-		if i.Effect == nil {
+	for _, impact := range impacts {
+		e := impact.Effect
+		if e == nil {
 			continue
 		}
-		i.Effect.Minimum, i.Effect.StaysStopped = 0, c.Request == api.RequestStop
-		if m := module.Find(c.after.Modules, i.Module); m != nil {
-			i.Effect.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
+		e.StaysStopped = c.Request == api.RequestStop
+		e.Minimum = 0 // the change may remove the module, or set another minimum
+		if m := module.Find(c.after.Modules, impact.Module); m != nil {
+			e.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
 		}
 	}
 	if c.Event == "" && len(c.placements) == 0 {
@@ -231,9 +262,9 @@ func (c *change) simulate() (d ChangePreview) {
 		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)
 	}
 	if c.isLoss() || c.Event == lifecycle.GracefulRemove {
-		for _, d := range c.dataOnTargets() {
-			if d.Ended { // a removed module has left it behind
-				impacts = append(impacts, api.Impact{Module: d.Module, Data: []api.PlacementData{d}})
+		for _, data := range c.dataOnTargets() {
+			if data.Ended { // a removed module has left it behind
+				impacts = append(impacts, api.Impact{Module: data.Module, Data: []api.PlacementData{data}})
 			}
 		}
 	}
@@ -241,39 +272,49 @@ func (c *change) simulate() (d ChangePreview) {
 	if c.Event == "" {
 		d.Impact.Include(Impacts(&c.before, &c.after))
 	}
+
+	// Add what remains blocked or pending in the end.
 	if d.Final == nil {
-		d.Impact.Unchecked = append(d.Impact.Unchecked, fmt.Sprintf("what follows the plan's first %d steps", maxPreviewSteps))
+		d.Impact.Unchecked = append(d.Impact.Unchecked,
+			fmt.Sprintf("what follows the plan's first %d steps", maxPreviewSteps))
 	} else {
 		c.addOutlook(&d.Impact, d.Final)
 	}
-	if window := c.before.Window; c.Event == WhatIfReboot && window.Closed {
-		d.Impact.Blocked = append(d.Impact.Blocked, "the maintenance window is "+window.String()+"; only a rollback or a repair goes on before then")
-	}
-	turnWait, leftOut := c.checkTurns()
-	if turnWait != "" {
-		d.Impact.Blocked = append(d.Impact.Blocked, turnWait)
-	}
-	d.Impact.Notes = append(d.Impact.Notes, leftOut...)
-	if c.Event == WhatIfReboot && len(c.nodes) > 1 {
-		if turnWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
-			// A rollout does not wait for a node that is slow to download its updates or to answer.
-			d.Impact.Notes = append(d.Impact.Notes, c.nodeNames()[c.Nodes[0]]+" will go first, unless another node is ready sooner")
-		}
-		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: that is decided as each node takes its turn")
-		return ChangePreview{Impact: d.Impact} // the steps of one turn would mislead
-	}
-	if turnWait != "" {
-		return ChangePreview{Impact: d.Impact} // so would those of a turn that cannot begin
+	if c.Event == WhatIfReboot && !c.addRebootOutlook(&d.Impact, impacts) {
+		return ChangePreview{Impact: d.Impact}
 	}
 	return d
 }
 
-// checkTurns returns why a reboot's first turn cannot begin now, or "", and the later nodes that the rollout
-// would pass over. The simulation cannot tell, because it assumes that the first turn has begun.
-func (c *change) checkTurns() (wait string, leftOut []string) {
-	if c.Event != WhatIfReboot {
-		return "", nil
+// addRebootOutlook adds to p what the reboot rollout would wait for, and which nodes it would take
+// first or leave out. It reports whether the simulated steps are worth showing. They cover only the
+// first node's turn, and so would mislead if there are more nodes or that turn cannot begin.
+func (c *change) addRebootOutlook(p *api.ImpactPreview, impacts []api.Impact) (showSteps bool) {
+	if window := c.before.Window; window.Closed {
+		p.Blocked = append(p.Blocked,
+			"the maintenance window is "+window.String()+"; only a rollback or a repair goes on before then")
 	}
+	turnWait, leftOut := c.checkTurns()
+	if turnWait != "" {
+		p.Blocked = append(p.Blocked, turnWait)
+	}
+	p.Notes = append(p.Notes, leftOut...)
+	if len(c.nodes) <= 1 {
+		return turnWait == ""
+	}
+	if turnWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
+		// A rollout does not wait for a node that is slow to download its updates or to answer.
+		p.Notes = append(p.Notes, c.nodeNames()[c.Nodes[0]]+" will go first, unless another node is ready sooner")
+	}
+	p.Unchecked = append(p.Unchecked,
+		"where replicas move, and whether the budget allows each turn: that is decided as each node takes its turn")
+	return false
+}
+
+// checkTurns returns why the first node of a reboot cannot begin its turn now, or "". leftOut has a
+// note for each later node that the rollout would skip. The simulation cannot tell either, because
+// it assumes that the first turn has begun.
+func (c *change) checkTurns() (wait string, leftOut []string) {
 	in := c.before
 	b := &reboot{plan: loadPlan(&in, newInvalidDeclarations()), r: new(api.Rollout)}
 	for i, id := range c.Nodes {
@@ -290,31 +331,39 @@ func (c *change) checkTurns() (wait string, leftOut []string) {
 		case i == 0:
 			wait = "node " + n.title() + " cannot begin its turn yet: " + reason
 		default:
-			leftOut = append(leftOut, n.in.shortName()+" will be left out, unless this changes before the others are done: "+reason)
+			leftOut = append(leftOut,
+				n.in.shortName()+" will be left out, unless this changes before the others are done: "+reason)
 		}
 	}
 	return wait, leftOut
 }
 
-// pairRepinned counts a new placement of a pinned module without data as the replacement of one that ends.
+// pairRepinned makes a module that is pinned to other nodes appear as moving. It pairs each
+// placement that ends with a new one. It skips modules with data, whose new placements do not
+// continue the old ones.
 func (c *change) pairRepinned() {
 	for _, m := range c.AddModules {
 		if len(m.Place.Pinned) == 0 || m.HoldsData() {
 			continue
 		}
-		only := func(in, notIn map[string]placed) []string {
-			return slices.DeleteFunc(sortedKeys(in), func(id string) bool { return in[id].Module != m.Name || notIn[id].node != "" })
+		// onlyIn returns the IDs of the module's placements that are in a but not in b.
+		onlyIn := func(a, b map[string]placed) []string {
+			return slices.DeleteFunc(sortedKeys(a), func(id string) bool { return a[id].Module != m.Name || b[id].node != "" })
 		}
-		ended, started := only(c.existing, c.outcome), only(c.outcome, c.existing)
+		ended, started := onlyIn(c.existing, c.outcome), onlyIn(c.outcome, c.existing)
 		for i := range min(len(ended), len(started)) {
 			c.replacedBy[ended[i]] = cmp.Or(c.replacedBy[ended[i]], started[i])
 		}
 	}
 }
 
+// livePlacementsByID returns the placements of b that have not ended. b may be nil.
 func livePlacementsByID(b *api.Blueprint) map[string]placed {
 	all := map[string]placed{}
-	for i := 0; b != nil && i < len(b.Nodes); i++ {
+	if b == nil {
+		return all
+	}
+	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			if pl := &b.Nodes[i].Placements[at]; !pl.HasEnded() {
 				all[pl.ID] = placed{b.Nodes[i].ID, pl}
@@ -332,15 +381,17 @@ func (c *change) nodeNames() map[string]string {
 	return names
 }
 
-// plannedEffects returns a function that compares a placement with the end of the simulation.
+// plannedEffects returns a function that finds the effect on a placement by comparing it with the
+// end of the simulation.
 func (c *change) plannedEffects() effectFunc {
 	names := c.nodeNames()
-	stranded := map[string]bool{} // the modules that could not leave the node with the first turn
+	stranded := map[string]bool{} // in a reboot, the modules that could not move off the first node
 	for _, pl := range c.outcome {
 		if c.Event == WhatIfReboot && pl.node == c.Nodes[0] {
 			stranded[pl.Module] = true
 		}
 	}
+	disruptiveRequests := []api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}
 	return func(n *node, pl *api.BlueprintPlacement, m *module.Module) (e effect) {
 		if !c.concerns(n.now.ID, pl) {
 			return e
@@ -352,7 +403,8 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate, e.to = fateMoves, names[next.node]
 		case !remains:
 			e.fate = fateEnds
-		case c.awaitsTurn(n.now.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]: // only the first turn is simulated
+		case c.awaitsTurn(n.now.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]:
+			// Only the first turn is simulated. Assume that replicas move in later turns if they did in that one.
 			e.fate = fateMoves
 		case c.Reboots(), c.Event == WhatIfReboot && !m.RunsWhileDrained(): // a patch without a reboot only drains
 			e.fate, e.inTurn = fateStops, true
@@ -360,31 +412,38 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts
-		case c.placements[pl.ID] && slices.Contains([]api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}, c.Request):
+		case c.placements[pl.ID] && slices.Contains(disruptiveRequests, c.Request),
+			replaced,
+			c.Event == lifecycle.GracefulRemove,
+			c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(),
+			c.modules[pl.Module] && c.isOutdated(pl):
+			// The change asks for something that has not happened by the end.
 			e.fate = fateWaits
-		case replaced, c.Event == lifecycle.GracefulRemove, c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(), c.modules[pl.Module] && c.isOutdated(pl):
-			e.fate = fateWaits
-		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0: // the budget would have counted it
+		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0:
+			// It keeps running, but stops counting toward a minimum that the forced drain ignores.
 			return effect{fate: fateKept}
 		}
 		if c.Event == WhatIfReboot && len(c.nodes) > 1 {
-			e.to = "" // it may be a node whose turn is still to come
+			e.to = "" // the destination may be a node whose own reboot is still to come
 		}
 		e.atOnce = c.Force && e.fate != fateStays && e.fate != fateWaits
 		return e
 	}
 }
 
-// isOutdated reports whether a placement still has another version than the desired one in the end.
+// isOutdated reports whether a placement still lacks the desired version at the end of the
+// simulation, or its module is no longer desired.
 func (c *change) isOutdated(pl *api.BlueprintPlacement) bool {
 	m := module.Find(c.after.Modules, pl.Module)
 	return m == nil || m.Version != c.outcome[pl.ID].Version
 }
 
-// addStarts adds the new placements that are not the other end of a move.
+// addStarts adds to impacts the placements that start anew, rather than as the destination of a move.
 func (c *change) addStarts(impacts []api.Impact) []api.Impact {
-	names, moved := c.nodeNames(), map[string]bool{}
+	names := c.nodeNames()
+	moved := map[string]bool{} // IDs of the destinations
 	for old, id := range c.replacedBy {
+		// The replacement of a placement that is lost, or whose data is abandoned, starts anew.
 		if _, remains := c.outcome[old]; remains || !c.isLoss() && !c.abandoned[old] {
 			moved[id] = true
 		}
@@ -396,7 +455,8 @@ func (c *change) addStarts(impacts []api.Impact) []api.Impact {
 		}
 		at := slices.IndexFunc(impacts, func(i api.Impact) bool { return i.Module == pl.Module })
 		if at < 0 && c.Event == "" && c.concerns(pl.node, pl.BlueprintPlacement) {
-			at, impacts = len(impacts), append(impacts, c.unaffected(pl.Module))
+			at = len(impacts)
+			impacts = append(impacts, c.unaffected(pl.Module))
 		}
 		if at >= 0 {
 			e := impacts[at].Effect
@@ -429,8 +489,8 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 		if !c.nodes[n.ID] || c.Event == "" {
 			continue
 		}
-		alive := (&node{in: n}).isAlive()
-		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: alive && c.Event == lifecycle.Expunge}
+		isConnected := (&node{in: n}).isAlive()
+		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: isConnected && c.Event == lifecycle.Expunge}
 		c.addOwnEffects(&entry, n)
 		p.Nodes = append(p.Nodes, entry)
 	}

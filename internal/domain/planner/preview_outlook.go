@@ -9,35 +9,41 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file decides whether the operation that a preview is about will finish or wait. That follows from
-// the blueprint at the end of the simulation. The planner's lines only supply the reasons.
+// This file predicts whether a previewed operation will finish or will be left waiting. That follows
+// from the blueprint at the end of the simulation. The lines of the plan report only supply the
+// reasons.
 
-// unfinished holds the targets with which an operation has not finished in the end.
+// unfinished holds the targets for which an operation has not finished by the end of the simulation.
 type unfinished struct{ nodes, disks, modules map[string]bool }
 
-// addOutlook sorts the lines of the last plan that concern the change into p.
+// addOutlook adds to p the lines of last, the report of the simulation's last plan, that concern the
+// change. A line that keeps the operation from finishing goes to p.Blocked, and any other to
+// p.Afterwards or p.Notes.
 func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 	affected := map[string]bool{}
 	for _, i := range p.Modules {
 		affected[i.Module] = true
 	}
-	open, drains := c.findUnfinished(p.Modules), c.Event == lifecycle.Quiesce || c.Event == WhatIfReboot
-	for _, l := range slices.Concat(last.Refused, last.Waits) {
-		isNamed := c.nodes[l.Node] || c.disks[l.Disk] || c.modules[l.Module]
-		pl, existed := c.existing[l.Placement]
+	open := c.findUnfinished(p.Modules)
+	isDrain := c.Event == lifecycle.Quiesce || c.Event == WhatIfReboot
+	for _, line := range slices.Concat(last.Refused, last.Waits) {
+		isNamed := c.nodes[line.Node] || c.disks[line.Disk] || c.modules[line.Module]
+		pl, existed := c.existing[line.Placement]
 		isBystander := existed && !c.concerns(pl.node, pl.BlueprintPlacement)
-		switch text := cmp.Or(l.Forecast, l.Text); {
-		case c.awaitsTurn(l.Node): // the simulated turn never ends, so it would seem to wait forever
-		case open.nodes[l.Node], open.disks[l.Disk], open.modules[l.Module] && !isBystander:
+		switch text := cmp.Or(line.Forecast, line.Text); {
+		case c.awaitsTurn(line.Node):
+			// The simulated first turn never ends, so a later node would seem to wait forever.
+		case open.nodes[line.Node], open.disks[line.Disk], open.modules[line.Module] && !isBystander:
 			p.Blocked = append(p.Blocked, text)
-		case drains: // the rest ends with the drain, and the impact shows what is unavailable meanwhile
-		case isNamed, affected[l.Module]:
-			p.Afterwards = append(p.Afterwards, l.Text)
+		case isDrain:
+			// Other waits end when the node returns, and the impact already shows what is unavailable meanwhile.
+		case isNamed, affected[line.Module]:
+			p.Afterwards = append(p.Afterwards, line.Text)
 		}
 	}
-	for _, l := range last.Notes {
-		if l.Forecast != "" && c.nodes[l.Node] && !c.awaitsTurn(l.Node) {
-			p.Notes = append(p.Notes, l.Forecast)
+	for _, line := range last.Notes {
+		if line.Forecast != "" && c.nodes[line.Node] && !c.awaitsTurn(line.Node) {
+			p.Notes = append(p.Notes, line.Forecast)
 		}
 	}
 }
@@ -47,8 +53,9 @@ func (c *change) awaitsTurn(nodeID string) bool {
 	return c.Event == WhatIfReboot && c.nodes[nodeID] && nodeID != c.Nodes[0]
 }
 
-// findUnfinished returns what the operation still waits for in the end. An expunge, a cordon and a new
-// label, name or secret never wait: they are complete once they are stored.
+// findUnfinished returns the nodes, disks and modules that the operation still waits for at the end
+// of the simulation. An expunge, a cordon and a new label, name or secret never wait: they are
+// complete once they are stored.
 func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 	open := unfinished{map[string]bool{}, map[string]bool{}, map[string]bool{}}
 	for i := range c.final.Nodes {
@@ -87,7 +94,8 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 	return open
 }
 
-// awaitsAgent reports whether the change stops or removes pl, and its agent has not confirmed that in the end.
+// awaitsAgent reports whether the change stops or removes pl, a placement of the final blueprint,
+// and its agent has not confirmed that.
 func (c *change) awaitsAgent(pl *api.BlueprintPlacement) bool {
 	if pl.StopConfirmed() {
 		return false
@@ -98,7 +106,8 @@ func (c *change) awaitsAgent(pl *api.BlueprintPlacement) bool {
 	return pl.State == api.PlacementRemoved && slices.Contains(c.RemoveModules, pl.Module)
 }
 
-// hasFinishedWith reports whether a node that the change names has reached the state that it asks for.
+// hasFinishedWith reports whether n, a target of the change, has reached the state that the change
+// asks for.
 func (c *change) hasFinishedWith(n *api.BlueprintNode) bool {
 	switch c.Event {
 	case lifecycle.Quiesce, WhatIfReboot:
@@ -109,7 +118,8 @@ func (c *change) hasFinishedWith(n *api.BlueprintNode) bool {
 	return true
 }
 
-// isRolledOut reports whether the rollout of a module's desired version has completed in the end.
+// isRolledOut reports whether the rollout of a module's desired version has completed by the end of
+// the simulation.
 func (c *change) isRolledOut(name string) bool {
 	desired := module.Find(c.after.Modules, name)
 	return slices.ContainsFunc(c.final.Rollouts, func(r api.Rollout) bool {
@@ -117,8 +127,9 @@ func (c *change) isRolledOut(name string) bool {
 	})
 }
 
-// findFirstTurn moves the node that a reboot rollout would take first to the front of c.Nodes. The rollout
-// puts drained nodes last, and passes over those that it cannot reach or that the budget cannot spare.
+// findFirstTurn moves the node that a reboot rollout would take first to the front of c.Nodes. The
+// rollout takes drained nodes last, and skips nodes that it cannot reach or that the budget cannot
+// spare.
 func (c *change) findFirstTurn() {
 	if len(c.Nodes) < 2 {
 		return

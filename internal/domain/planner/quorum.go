@@ -9,26 +9,36 @@ import (
 	"muster.internal/internal/domain/membership"
 )
 
-// quorumBlocker returns why the trust quorum cannot spare node n now, or "". Members that are
-// drained or rebooting do not count, and neither do those for which isDown, which may be nil, is
-// true. Unlike the fleet's budget, it also applies to the first node, and to one that is already
-// drained, because a member may have failed since.
+// quorumBlocker returns why the trust quorum of node n would have too few members without n, or "".
+// Members that are drained or rebooting do not count, and neither do those for which isDown returns
+// true. isDown may be nil. Unlike the fleet's budget, this check also applies if no other node is
+// unavailable, or if n is already drained, because a member may have failed by itself.
 func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 	q := n.in.Quorum
-	if q == nil || n.isForced() || n.in.Disconnected || len(q.Members(func(id string) bool { return id == n.now.ID })) == 0 {
+	if q == nil || n.isForced() || n.in.Disconnected {
 		return ""
 	}
+	if len(q.Members(func(id string) bool { return id == n.now.ID })) == 0 {
+		return "" // the node is assigned to the quorum, but is not a member yet
+	}
 	check := func(needFresh bool) error {
-		return q.Group.CheckDisruption(q.Members(func(id string) bool {
-			other := p.findNode(id)
-			return other == nil || other == n || other.isGone() || other.unavailable || other.in.State == api.NodeQuiesced ||
-				isDown != nil && isDown(other) || needFresh && !other.isFresh()
-		}), q.Reports())
+		isMissing := func(id string) bool {
+			switch other := p.findNode(id); {
+			case other == nil, other == n, other.isGone():
+				return true
+			case other.unavailable, other.in.State == api.NodeQuiesced, isDown != nil && isDown(other):
+				return true
+			default:
+				return needFresh && !other.isFresh()
+			}
+		}
+		return q.Group.CheckDisruption(q.Members(isMissing), q.Reports())
 	}
 	if err := check(false); err != nil {
 		return err.Error()
 	}
-	// A member that died a moment ago still counts as connected.
+	// A member that died a moment ago still counts as connected, so require fresh probes from enough
+	// members.
 	if p.in.assumeVerified || check(true) == nil {
 		return ""
 	}
@@ -40,21 +50,24 @@ func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 	return fmt.Sprintf("waiting for the members of quorum %s to confirm that they are alive", q.Name())
 }
 
-// agentRestartBlocker returns why a module that installs the agent may not change on node n now,
-// or "". The agent is the node's member of the quorum, and a new version may fail to start.
+// agentRestartBlocker returns why a module that installs the agent itself may not change on node n
+// now, or "". The agent is the node's member of its trust quorum, and a new version of the agent may
+// fail to start. A node whose agent was changed counts as down until it is verified.
 func (p *plan) agentRestartBlocker(k *moduleState, n *node) string {
-	if n.in.Quorum == nil || !slices.ContainsFunc(k.desired.Resources, func(r resource.Resource) bool { return r.Ref() == resource.AgentPackage }) {
+	isAgent := func(r resource.Resource) bool { return r.Ref() == resource.AgentPackage }
+	if n.in.Quorum == nil || !slices.ContainsFunc(k.desired.Resources, isAgent) {
 		return ""
 	}
 	return p.quorumBlocker(n, func(other *node) bool {
-		return slices.ContainsFunc(other.now.Placements, func(pl api.BlueprintPlacement) bool {
+		return other.anyPlacement(func(pl *api.BlueprintPlacement) bool {
 			return pl.Module == k.name && pl.Declared() && pl.Unverified != nil
 		})
 	})
 }
 
-// quorumWait returns why a node's joining or leaving its quorum is not complete, or "". A preview
-// does not simulate epochs.
+// quorumWait returns what node n waits for to leave its trust quorum if leaving is true, or else to
+// join it. It returns "" if there is no such wait. A preview does not simulate changes of
+// membership, and so never waits.
 func (p *plan) quorumWait(n *node, leaving bool) string {
 	if p.in.assumeVerified || leaving != (n.in.Policy == api.PolicyGracefulRemove) {
 		return ""
@@ -62,8 +75,11 @@ func (p *plan) quorumWait(n *node, leaving bool) string {
 	return n.in.QuorumWait
 }
 
-// quorumImpacts returns the impacts of a change to the given nodes on each of their trust quorums.
-func quorumImpacts(in *Input, selected map[string]bool, of func(*membership.Quorum, []string) []api.Impact) (all []api.Impact) {
+// quorumImpacts returns the impacts of a change to the selected nodes on their trust quorums. It
+// calls impactsOf for each such quorum, with the IDs of its selected nodes.
+func quorumImpacts(
+	in *Input, selected map[string]bool, impactsOf func(*membership.Quorum, []string) []api.Impact,
+) (all []api.Impact) {
 	var quorums []*membership.Quorum
 	members := map[*membership.Quorum][]string{}
 	for i := range in.Nodes {
@@ -75,7 +91,7 @@ func quorumImpacts(in *Input, selected map[string]bool, of func(*membership.Quor
 		}
 	}
 	for _, q := range quorums {
-		all = append(all, of(q, members[q])...)
+		all = append(all, impactsOf(q, members[q])...)
 	}
 	return all
 }
@@ -85,7 +101,8 @@ func QuorumImpacts(in Input, nodeIDs []string) []api.Impact {
 	return quorumImpacts(&in, setOf(nodeIDs), (*membership.Quorum).Impacts)
 }
 
-// encryptionNote returns a suffix that names the encrypted disks of a placement.
+// encryptionNote returns a suffix for a report line that names the encrypted disks of a placement,
+// or "" if it has none.
 func (n *node) encryptionNote(pl *api.BlueprintPlacement) string {
 	var titles []string
 	for _, id := range slices.Compact([]string{pl.Disk, pl.Transient}) {

@@ -2,10 +2,12 @@ package planner
 
 import "fmt"
 
-// This file has the reasons that the planner decides on or counts, and their texts. To find the cause of a
-// message, search for the constant beside its text.
+// This file has the reasons that the planner's decisions depend on, or that it counts, together with
+// their texts. To find the cause of a message, find its text here, and then search for the constant
+// beside it.
 //
-// A wait that is only reported is a string, which is empty if there is none. Nothing may depend on its wording.
+// A wait that is only reported is a plain string, which is empty if there is no wait. No code may
+// depend on its wording.
 // If other code has to recognize a line of the report, give the line an api.PlanReason with subject.because.
 
 // A departure is why a replica or a guest must leave its node or disk.
@@ -38,9 +40,9 @@ var departureTexts = [...]string{
 
 func (d departure) String() string { return departureTexts[d] }
 
-// A rejection is why a node cannot take a placement or a new version of one. It is nil if the node can.
-// Otherwise it is a rejectionKind, or the result of rejectionKind.with. Rejections are comparable, so that
-// equal ones can be counted, and only those that reach the report are formatted.
+// A rejection is why a node cannot take a placement, or a new version of a placement. It is nil if
+// the node can. Otherwise it is a rejectionKind, or the result of rejectionKind.with. Rejections are
+// comparable, so that equal ones can be counted. Only those that reach the report are formatted.
 type rejection fmt.Stringer
 
 type rejectionKind int
@@ -104,7 +106,8 @@ const (
 	hostsSibling
 )
 
-// rejectionTexts must read well both after a count and after "node is".
+// rejectionTexts holds the format of each kind. A text must read well both after a count, as in "2
+// short of memory", and after "node is".
 var rejectionTexts = [...]string{
 	notInDatabase:      "not in the database",
 	leftFleet:          "removed",
@@ -165,11 +168,12 @@ var rejectionTexts = [...]string{
 	hostsSibling:       "hosting another replica, which this version does not allow",
 }
 
-func (k rejectionKind) String() string { return rejectionTexts[k] }
+func (kind rejectionKind) String() string { return rejectionTexts[kind] }
 
-// with returns the rejection of a kind whose text has one or two arguments, which must be comparable.
-func (k rejectionKind) with(args ...any) rejection {
-	r := detailedRejection{kind: k}
+// with returns a rejection of this kind with the one or two arguments that its text needs. The
+// arguments must be comparable.
+func (kind rejectionKind) with(args ...any) rejection {
+	r := detailedRejection{kind: kind}
 	r.count = copy(r.args[:], args)
 	return r
 }

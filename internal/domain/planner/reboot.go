@@ -12,43 +12,44 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file runs reboot rollouts. The planner only changes each node's step. The control
-// plane assigns boot images and queues or cancels drained reboots to match, in the
-// transaction that stores the blueprint. reboot_start.go begins a node's turn, and
-// reboot_follow.go follows it to its end.
+// This file runs reboot rollouts, in which nodes take turns to be drained, rebooted and verified.
+// The planner only changes each node's step. The control plane assigns boot images, and queues or
+// cancels reboot commands to match, in the transaction that stores the blueprint. reboot_start.go
+// begins a node's turn, and reboot_follow.go follows it to its end.
 
-// A Booter is a booter's input to reboot rollouts.
+// A Booter is what reboot rollouts need to know about a booter.
 type Booter struct {
 	Name     string
 	Running  bool
-	Networks []string // the names of those that it serves
+	Networks []string // names of the networks that it serves
 	Offline  bool     // it is running, but cannot serve
 	Seq      int64    // change feed position that it has applied
 	Staged   []string // digests of the images that it can serve
-	Errors   []string // a staging error contains its image's digest
+	Errors   []string // its current errors; an error in staging an image contains the image's digest
 }
 
-// A Boot is a node's input to reboot rollouts.
+// A Boot is what reboot rollouts need to know about a node.
 type Boot struct {
 	ID                string       // the kernel's boot ID
-	Running           api.ImageRef // zero if the agent does not report it
-	Assigned          api.ImageRef // zero if the machine boots an installed system
-	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
+	Running           api.ImageRef // the image that it runs; zero if the agent does not report it
+	Assigned          api.ImageRef // the image for its next boot; zero if the machine boots an installed system
+	OnDisk            api.ImageRef // the image that it boots when no booter answers; zero if there is none
 	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
 	RecordSeq         int64        // change feed position of the last change to its boot records
-	Networks          []string     // of its boot records
-	Queued, Delivered bool         // the state of its drained reboot command
-	Completed         int64        // number of drained reboots that it has completed
+	Networks          []string     // names of the networks of its boot records
+	Queued, Delivered bool         // whether its command to reboot after a drain is queued, and has reached the agent
+	Completed         int64        // how many such reboots it has completed
 	ApplyFailed       bool         // the agent's last apply failed
 	RestartedAt       time.Time    // when it last completed a forced reboot, or its power was cut
-	OtherWork         string       // describes the work for which its turn has to wait, or is ""
+	OtherWork         string       // describes other work, such as an erasure, that its turn has to wait for, or is ""
 	Patch             PatchCommand
 
-	FailedResources []resource.Ref // in that apply
+	FailedResources []resource.Ref // the resources that failed in the agent's last apply
 	Services        Services
 }
 
-// changesImage reports whether the node's next boot uses another image, and so another root.
+// changesImage reports whether the node's next boot uses another image than it runs now, and so
+// replaces its root file system.
 func (b *Boot) changesImage() bool {
 	return b.Running.Digest != "" && b.Assigned.Digest != "" && b.Assigned.Digest != b.Running.Digest
 }
@@ -62,8 +63,9 @@ func (p *plan) findNode(id string) *node {
 	return &p.nodes[i]
 }
 
-// markRebooting follows the nodes whose turn has begun, and marks those that still hold a
-// share of the budget.
+// markRebooting advances the nodes whose turn in a reboot rollout has begun, and marks those that
+// still use the disruption budget as rebooting. It also starts the rollback of each reboot rollout
+// that was undone.
 func (p *plan) markRebooting() {
 	if n := p.findNode(p.in.assumeRebooting); n != nil {
 		n.rebooting = true
@@ -85,8 +87,8 @@ func (p *plan) markRebooting() {
 			b.followNodes()
 			p.reboots = append(p.reboots, b)
 		}
-		for k := range r.Nodes {
-			if entry := &r.Nodes[k]; entry.Step.InFlight() {
+		for j := range r.Nodes {
+			if entry := &r.Nodes[j]; entry.Step.InFlight() {
 				if n := p.findNode(entry.ID); n != nil {
 					n.rebooting, n.forcedReboot = true, r.Forced
 				}
@@ -104,77 +106,104 @@ func (p *plan) advanceReboots() {
 	}
 }
 
-// startRebootRollback starts the rollout that returns the nodes of an undone upgrade to
-// their previous images, unless it exists.
+// startRebootRollback starts the rollout that returns the nodes of an undone image upgrade to their
+// previous images, unless that rollout already exists.
 func (p *plan) startRebootRollback(undone api.Rollout) {
-	if !undone.ChangedImages() || slices.ContainsFunc(p.rollouts, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }) {
+	isItsRollback := func(r api.Rollout) bool { return r.RollbackOf == undone.ID }
+	if !undone.ChangedImages() || slices.ContainsFunc(p.rollouts, isItsRollback) {
 		return
 	}
-	r := api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+undone.ID), Kind: api.RolloutReboot, State: api.RolloutProgressing, RollbackOf: undone.ID,
-		StartedAt: p.in.CreatedAt, ProgressAt: p.in.CreatedAt, DeadlineSeconds: undone.DeadlineSeconds}
+	r := api.Rollout{
+		ID:              deriveID(p.in.Seed, 0, p.in.ID+"/"+undone.ID),
+		Kind:            api.RolloutReboot,
+		State:           api.RolloutProgressing,
+		RollbackOf:      undone.ID,
+		StartedAt:       p.in.CreatedAt,
+		ProgressAt:      p.in.CreatedAt,
+		DeadlineSeconds: undone.DeadlineSeconds,
+	}
 	for _, entry := range undone.Nodes {
 		if entry.ChangedImage() {
-			r.Nodes = append(r.Nodes, api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
+			r.Nodes = append(r.Nodes,
+				api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
 		}
 	}
 	r.Total = len(r.Nodes)
-	p.rollouts, p.rolloutsChanged = append(p.rollouts, r), true
+	p.rollouts = append(p.rollouts, r)
+	p.rolloutsChanged = true
 	p.reportDone(subject{}, "%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
 }
 
-// A reboot advances one reboot rollout during one plan.
+// A rebootRollout advances one reboot rollout during one pass.
 type reboot struct {
 	*plan
 	r        *api.Rollout
 	obstacle string // the first thing that the rollout waits for
-	probes   int    // waiting nodes that were asked to confirm that they are alive
+	probes   int    // waiting nodes that have yet to answer a probe
 }
 
-// A turn holds what differs between a turn that only reboots a node and one that installs its updates.
+// A turn holds what differs between a node's turn that only reboots it and a turn that installs its
+// updates.
 type turn struct {
 	verb             string         // as in "cannot reboot yet"
 	change           string         // as in "healthy after its reboot"
-	mayReboot        bool           // it can end in a reboot
-	unprepared       bool           // the node has yet to select its updates
+	mayReboot        bool           // the turn can include a reboot
+	unprepared       bool           // the node has yet to select and download its updates
 	firstInstruction api.PatchStage // given when the turn begins, or ""
 	follow           func(*reboot, *api.RolloutNode, *node)
 }
 
-// turnOf returns the kind of a node's turn. A patch only reboots a node whose updates come with an image.
+// turnOf returns the kind of a node's turn. Even in a patch rollout, a node that gets its updates
+// from a new image is only rebooted.
 func (b *reboot) turnOf(entry *api.RolloutNode) turn {
 	if !b.r.Patches(*entry) {
 		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*reboot).followReboot}
 	}
-	return turn{verb: "be patched", change: "its updates", mayReboot: !b.r.Patch.NoReboot,
-		unprepared: entry.Patch.Sources == "", firstInstruction: api.PatchInstall, follow: (*reboot).followPatch}
+	return turn{
+		verb:             "be patched",
+		change:           "its updates",
+		mayReboot:        !b.r.Patch.NoReboot,
+		unprepared:       entry.Patch.Sources == "",
+		firstInstruction: api.PatchInstall,
+		follow:           (*reboot).followPatch,
+	}
 }
 
+// setStep moves a node to another step of the rollout, clears what belonged to its previous step,
+// and counts that as progress. reason may be "".
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	if !keepsInstruction(entry.Step, step) {
 		entry.Patch.Stage = ""
 	}
-	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
-	entry.Deferral, entry.Difference, entry.LastStart = "", nil, 0
-	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
+	entry.Step, entry.StepAt = step, b.in.CreatedAt
+	entry.Reason, entry.Deferral = reason, ""
+	entry.HealthyAt, entry.LastStart = time.Time{}, 0
+	entry.Difference = nil
+	b.r.ProgressAt = b.in.CreatedAt
+	b.rolloutsChanged = true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
 	b.transition(b.r, lifecycle.AdvanceRollout, "")
 }
 
-// deferNode takes a node back to the pending ones, where the rollout passes over it.
+// deferNode returns a node to the pending step, where the rollout skips it for reason d.
 func (b *reboot) deferNode(entry *api.RolloutNode, d api.Deferral) {
 	b.setStep(entry, api.RebootPending, d.Describe())
 	entry.Deferral = d
 }
 
+// wait reports what a node of the rollout waits for. The text follows the node's name.
 func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
 	text := "node " + entry.Title + " " + fmt.Sprintf(format, args...)
 	b.obstacle = cmp.Or(b.obstacle, text)
 	b.reportWait(subject{node: entry.ID}, "%s", text)
 }
 
+// fail marks a node's turn as failed, and halts the rollout unless it is forced.
 func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	entry.Repair = !b.turnOf(entry).unprepared // a failed download has disturbed nothing
+	// The node's next turn is a repair, which needs no maintenance window, unless only its download has
+	// failed.
+	entry.Repair = !b.turnOf(entry).unprepared
 	if b.r.Forced {
 		return
 	}
@@ -185,8 +214,8 @@ func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.transition(b.r, lifecycle.HaltRollout, reason)
 }
 
-// withdrawDrains cancels the reboots that no agent has received, so that a paused or
-// halted rollout spreads no further.
+// withdrawDrains returns the nodes that are still draining to the pending step, which cancels their
+// reboots. A paused or halted rollout then spreads no further.
 func (b *reboot) withdrawDrains() {
 	for i := range b.r.Nodes {
 		if entry := &b.r.Nodes[i]; entry.Step == api.RebootDraining {
@@ -206,12 +235,14 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 
 // recordProgress records the rollout's progress, and completes or stalls it.
 func (b *reboot) recordProgress() {
-	r, left := b.r, 0
+	r := b.r
+	left := 0 // nodes that keep the rollout from completing
 	r.Started, r.Verified, r.Deferred = 0, 0, nil
 	for i := range r.Nodes {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
-			r.Started, r.Verified = r.Started+1, r.Verified+1
+			r.Started++
+			r.Verified++
 		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
@@ -226,15 +257,19 @@ func (b *reboot) recordProgress() {
 			}
 		}
 	}
-	// A rollback has already restored the boot images of the nodes that it cannot reach.
+	// Deferred nodes keep the rollout open only if it has reached no node at all. A rollback never waits
+	// for them, because it has already restored their boot images.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
+	// A node at one of these steps fails by its own deadline, so the rollout need not stall for it.
 	hasDeadline := b.count(func(s api.RebootStep) bool {
 		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
 	}) > 0
-	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
+	timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait()
+	switch {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
-	case left == 0 && r.State.Running() && b.stallReason(timeout) != "": // nobody would expect the turn when the node returns
+	case left == 0 && r.State.Running() && b.stallReason(timeout) != "":
+		// Give up, because nobody would expect a reboot when a node returns much later.
 		b.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+b.obstacle)
 	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
 		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
@@ -252,8 +287,8 @@ func (b *reboot) recordProgress() {
 	b.recordWindowWait()
 }
 
-// recordWindowWait gives a rollout a reason while it waits for a maintenance window. That may last for
-// days, during which it is listed as progressing.
+// recordWindowWait sets the rollout's Reason while it waits for a maintenance window, and clears it
+// afterwards. The wait may last for days, during which the rollout is listed as progressing.
 func (b *reboot) recordWindowWait() {
 	r, reason := b.r, ""
 	isBusy := func(s api.RebootStep) bool { return s == api.RebootPreparing || s.InFlight() }
@@ -266,17 +301,19 @@ func (b *reboot) recordWindowWait() {
 	}
 }
 
-// stallReason returns how long the rollout has been without progress, or "" if that is not yet too
-// long. Waiting for a maintenance window does not count, but letting a whole one pass does.
+// stallReason returns why the rollout counts as stalled, or "" if it has made progress within
+// timeout. Time spent waiting for a maintenance window does not count, but a whole window without
+// progress does.
 func (b *reboot) stallReason(timeout time.Duration) string {
 	since, window := b.r.ProgressAt, b.in.Window
 	if b.r.FollowsWindows() && b.count(api.RebootStep.InFlight) == 0 {
-		switch missed := since.Before(window.OpenedAt); {
-		case window.Closed && missed:
+		idleSinceOpening := since.Before(window.OpenedAt)
+		switch {
+		case window.Closed && idleSinceOpening:
 			return "no progress in the last maintenance window"
 		case window.Closed:
 			return ""
-		case missed:
+		case idleSinceOpening:
 			since = window.OpenedAt
 		}
 	}

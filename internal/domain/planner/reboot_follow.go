@@ -12,12 +12,14 @@ import (
 
 // This file follows a node's turn in a reboot rollout, from its drain until it is verified.
 
+// followNodes advances every unfinished node of the rollout, and cancels the drains that must not go on.
 func (b *reboot) followNodes() {
-	// A failure halts the rollout, so a running one has been resumed since.
-	retry := b.r.State.Running() && !b.r.Forced
+	// A failure halts a rollout that is not forced. If it is running and has a failed node, it was
+	// resumed since.
+	wasResumed := b.r.State.Running() && !b.r.Forced
 	for i := range b.r.Nodes {
 		entry := &b.r.Nodes[i]
-		if retry && entry.Step == api.RebootFailed {
+		if wasResumed && entry.Step == api.RebootFailed {
 			b.retry(entry, b.findNode(entry.ID))
 		}
 		if !entry.Step.Finished() {
@@ -30,14 +32,17 @@ func (b *reboot) followNodes() {
 	b.withdrawLateDrains()
 }
 
-// isOverdue reports whether a node has been at its step for longer than the deadline.
+// isOverdue reports whether a node has been at its step for longer than the rollout's deadline.
+// Resuming the rollout restarts that time.
 func (b *reboot) isOverdue(entry *api.RolloutNode) bool {
 	return b.hasMissed(entry.StepAt, b.r.Deadline()) && b.hasMissed(b.r.ResumedAt, b.r.Deadline())
 }
 
-// followNode moves a node whose turn has begun through its steps. n may be nil.
+// followNode moves a node of the rollout through the steps of its turn. n is nil if the node is no
+// longer in the database.
 func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
-	if n == nil || n.isGone() || n.in.Policy == api.PolicyGracefulRemove && !n.in.Boot.Delivered {
+	hasLeft := n == nil || n.isGone()
+	if hasLeft || n.in.Policy == api.PolicyGracefulRemove && !n.in.Boot.Delivered {
 		b.setStep(entry, api.RebootSkipped, "it is leaving the fleet")
 		return
 	}
@@ -47,7 +52,9 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
 			return
 		}
-		if entry.Step == api.RebootDraining { // its command is canceled, but it keeps its share of the budget until it returns
+		// The node has not come back from that restart yet. Its reboot command is canceled, but it must keep
+		// its share of the budget until it returns.
+		if entry.Step == api.RebootDraining {
 			b.setStep(entry, api.RebootRebooting, "")
 		}
 	}
@@ -77,11 +84,16 @@ func (b *reboot) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 	if b.endLostDrain(entry, n) {
 		return
 	}
-	stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.mayServe(boot) && booter.Seq < boot.RecordSeq })
+	// Even after the drain, the control plane withholds the command while a booter might not boot the
+	// node correctly.
+	isDrained := n.in.State == api.NodeQuiesced
+	stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool {
+		return booter.mayServe(boot) && booter.Seq < boot.RecordSeq
+	})
 	switch {
-	case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
+	case isDrained && stale >= 0:
 		b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
-	case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
+	case isDrained && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "":
 		b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
 	default:
 		b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
@@ -93,7 +105,7 @@ func (b *reboot) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 func (b *reboot) endLostDrain(entry *api.RolloutNode, n *node) bool {
 	hasCommand := n.in.Boot.Queued || b.commandOf(entry, n).ID != ""
 	switch {
-	case !hasCommand && b.isStored(entry.StepAt): // the command is queued with the plan that begins the turn
+	case !hasCommand && b.isStored(entry.StepAt): // the command is queued only when the step is stored
 		b.setStep(entry, api.RebootSkipped, "its drain was canceled")
 	case !n.isReachable():
 		b.deferNode(entry, api.DeferredDrainInterrupted)
@@ -101,7 +113,8 @@ func (b *reboot) endLostDrain(entry *api.RolloutNode, n *node) bool {
 	return entry.Step != api.RebootDraining
 }
 
-// wasRestartedInstead reports whether the reboot that a node is waiting for has lost its purpose.
+// wasRestartedInstead reports whether a node's plain reboot has become unnecessary, because the node
+// was restarted by other means after the rollout began and before it received its command.
 func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
 	received := boot.Delivered || boot.Completed > entry.Reboots
@@ -111,11 +124,13 @@ func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	return onlyReboots && waits && restarted
 }
 
-// hasReturned reports whether a node has connected from a new boot. Otherwise it waits, or fails the node.
+// hasReturned reports whether a rebooting node has connected from a new boot. If not, it reports the
+// wait, or fails the node once it is overdue.
 func (b *reboot) hasReturned(entry *api.RolloutNode, n *node) bool {
 	boot := &n.in.Boot
-	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
-	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
+	returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID
+	switch {
+	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node reaches this step before it gets the command
 		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s", b.r.Deadline(), entry.ID)
 	case !returned && b.isOverdue(entry):
 		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
@@ -140,8 +155,9 @@ func (b *reboot) checkImage(entry *api.RolloutNode, boot *Boot) {
 	}
 }
 
-// verifyNode finishes a node's turn once it has stayed healthy for the minimum time. The
-// placements that were paused have their own verification, but its other resources do not.
+// verifyNode finishes a node's turn once the node has stayed healthy for the minimum time, or fails
+// it. The placements that the drain stopped have their own verification. This one also covers the
+// node's other resources and services.
 func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	problem, unverified := n.rebootProblem(entry)
 	change := b.turnOf(entry).change
@@ -158,8 +174,13 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		problem += "; " + services.problem
 	}
 	problem = cmp.Or(problem, services.problem)
-	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
-		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
+
+	// Record the start or the end of a healthy period.
+	isHealthy, wasHealthy := problem == "", !entry.HealthyAt.IsZero()
+	if isHealthy != wasHealthy {
+		entry.HealthyAt = time.Time{}
+		b.rolloutsChanged = true
+		if isHealthy {
 			entry.HealthyAt, entry.LastStart = b.in.CreatedAt, services.lastStart
 		}
 		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
@@ -178,7 +199,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		b.wait(entry, "is waiting for %s to be verified", unverified.Name)
 	case !b.hasPassed(due):
 		b.wait(entry, "must stay healthy for %v after %s", due.Sub(entry.HealthyAt), change)
-	case b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
+	case b.in.Budget.MinHealthySeconds > 0 && n.probedAt(b.in.CreatedAt).Before(due):
 		b.requestProbe(n)
 		b.wait(entry, "has to confirm its health")
 	default:
@@ -186,8 +207,8 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// rebootProblem returns what is wrong with a node that was not wrong before its reboot.
-// If nothing is, it returns a placement that is not verified yet, or nil.
+// rebootProblem returns what is wrong with a node that was not wrong before its reboot, or "". If
+// nothing is wrong, it also returns one of the node's placements that is not verified yet, or nil.
 func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified *api.BlueprintPlacement) {
 	drained := n.in.Policy == api.PolicyQuiesce
 	switch {
@@ -197,8 +218,10 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 		return "it has not returned to service", nil
 	}
 	for at := range n.now.Placements {
-		switch pl := &n.now.Placements[at]; {
-		case !pl.Declared() && (!pl.IsSuspended() || drained || n.keepsStopped(pl)), slices.Contains(entry.AlreadyDown, pl.ID):
+		pl := &n.now.Placements[at]
+		shouldRestart := pl.IsSuspended() && !drained && !n.keepsStopped(pl)
+		switch {
+		case !pl.Declared() && !shouldRestart, slices.Contains(entry.AlreadyDown, pl.ID):
 		case !n.up[at]:
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):

@@ -11,15 +11,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file verifies a node's turn against the services that ran before it, and keeps a turn from stopping
-// what nobody has given up. Agents read their units for each probe.
+// This file compares a node's systemd services after its turn with those that ran before. It also
+// keeps a reboot from stopping a workload for good, unless a person has accepted that. Agents report
+// their services with each probe.
 
-// servicesGrace is how long after a node's return a service may be down, unless it is still starting.
-// Many fail a few times until the network and their peers are there.
+// servicesGrace is how long after a node's return a service may be down before the node fails. Many
+// services fail a few times until the network and their peers are up. A service that is still
+// starting gets until the rollout's deadline.
 const servicesGrace = time.Minute
 
-// maxDifference limits the names, which a node chooses, that a blueprint stores as its difference. Once a person
-// has accepted them, the rollout halts for the next ones.
+// maxDifference limits how many names api.RolloutNode.Difference stores, because the node chooses
+// them. If there are more, the rollout halts again for the next ones once a person has accepted
+// these.
 const maxDifference = 100
 
 func limitDifference(names []string) []string {
@@ -28,15 +31,17 @@ func limitDifference(names []string) []string {
 
 // Services is what a node's agent has reported on its units.
 type Services struct {
-	Reported  bool
-	Unchecked string   // as in api.Services
-	Losses    []string // see api.Services.Losses
+	Reported  bool     // the agent has reported its services
+	Unchecked string   // why it could not list them, or ""
+	Losses    []string // the workloads that a reboot would stop for good; see api.Services.Losses
 	// Before is the report from when the node's turn began, and Now the latest. Both are nil outside a turn.
 	Before, Now *api.Services
 }
 
-// lossBlocker returns why a turn that is otherwise ready must not begin, or "". A recurring patch then
-// skips the node, and any other rollout halts. That holds for a forced one too, because forcing names no workloads.
+// lossBlocker returns why a node's turn must not begin, if its reboot would stop workloads that
+// nothing starts again and that no person has given up. Otherwise it returns "". A recurring patch
+// then skips the node, and any other rollout halts. Even a forced rollout halts, because forcing it
+// does not name those workloads.
 func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
 	if !b.turnOf(entry).mayReboot || b.r.RollbackOf != "" {
 		return ""
@@ -52,7 +57,8 @@ func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
 		return reason
 	}
 	entry.Difference, b.rolloutsChanged = losses, true
-	b.transition(b.r, lifecycle.HaltRollout, "node "+entry.Title+" has not begun its turn: "+reason+b.acceptAdvice(entry))
+	b.transition(b.r, lifecycle.HaltRollout,
+		"node "+entry.Title+" has not begun its turn: "+reason+b.acceptAdvice(entry))
 	return reason
 }
 
@@ -64,11 +70,13 @@ func withoutGivenUp(names []string, entry *api.RolloutNode) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(entry.GivenUp, name) })
 }
 
+// acceptAdvice returns the end of a message, with the command that accepts entry.Difference.
 func (b *reboot) acceptAdvice(entry *api.RolloutNode) string {
 	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, b.r.ID, entry.DifferenceCode())
 }
 
-// reportLeftAlone tells the status of the nodes that a recurring patch has skipped to protect their workloads.
+// reportLeftAlone adds an item to the fleet status for each node that a recurring patch has skipped
+// to protect its workloads.
 func (p *plan) reportLeftAlone(r *api.Rollout) {
 	if !r.Recurring {
 		return
@@ -81,8 +89,8 @@ func (p *plan) reportLeftAlone(r *api.Rollout) {
 	}
 }
 
-// retry continues with a failed node whose rollout was resumed. If only its services differed, they are
-// checked again without another reboot.
+// retry gives a failed node another attempt, because its rollout was resumed. If only its services
+// differed, they are checked again without another reboot. n may be nil.
 func (b *reboot) retry(entry *api.RolloutNode, n *node) {
 	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.in.Boot.Running.Digest)
 	if len(entry.Difference) > 0 && hasItsImage {
@@ -94,24 +102,26 @@ func (b *reboot) retry(entry *api.RolloutNode, n *node) {
 
 // A serviceVerdict is the result of comparing a node's services with those from before its turn.
 type serviceVerdict struct {
-	problem string   // empty if they are as they were
-	units   []string // those that problem names
-	// settled is set if the units had their time to come up, and are not starting.
+	problem string   // empty if the services are as they were
+	units   []string // the services that problem names
+	// settled means that those services have had their time to come up, and none is still starting.
 	settled   bool
 	lastStart int64 // see api.RolloutNode.LastStart
-	restarted bool  // all of them run, but one has started again since the node became healthy
+	restarted bool  // all services run, but one has restarted since the node became healthy
 }
 
-// checkServices compares the services of a node that is being verified, and asks for a probe until they agree.
+// checkServices compares the services of a node that is being verified with those from before its
+// turn. While they differ, it requests a probe, which makes the agent report them again.
 func (b *reboot) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdict) {
 	s := n.in.Boot.Services
 	if s.Before == nil || s.Before.Unchecked != "" {
 		return v
 	}
 	if !n.isReachable() || n.in.Seen == nil {
-		return v // that is the node's problem
+		return v // rebootProblem reports this
 	}
-	switch readAt := b.in.CreatedAt.Add(-n.in.Seen.Age); {
+	readAt := n.probedAt(b.in.CreatedAt)
+	switch {
 	case s.Now.BootID != n.in.Boot.ID, entry.HealthyAt.IsZero() && readAt.Before(entry.StepAt):
 		v.problem = "it has not reported its services"
 	case s.Now.Unchecked != "":
@@ -126,12 +136,14 @@ func (b *reboot) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdic
 	return v
 }
 
-// compareServices returns how now differs from before, apart from what a turn may change.
+// compareServices returns how the services in now differ from those in before. It excuses services
+// that had already failed, that a person has given up, or that the turn was expected to stop.
 func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted bool) (v serviceVerdict) {
 	var problems []string
 	starting := false
 	add := func(name, problem string) {
-		v.units, problems = append(v.units, name), append(problems, name+" "+problem)
+		v.units = append(v.units, name)
+		problems = append(problems, name+" "+problem)
 	}
 	running := map[string]api.RunningService{}
 	for _, s := range now.Running {
@@ -139,20 +151,21 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 	}
 	excused := setOf(slices.Concat(before.Failed, entry.GivenUp))
 	var newest api.RunningService
-	for _, was := range before.Running {
-		is, runs := running[was.Name]
+	for _, old := range before.Running {
+		current, runs := running[old.Name]
 		switch {
-		case excused[was.Name]:
-		case was.Manual && rebooted: // lossBlocker has let the turn begin
-		case was.For != "" && !slices.Contains(now.Declared, was.For): // its placement has moved or stopped
-			excused[was.Name] = true
+		case excused[old.Name]:
+		case old.Manual && rebooted: // nothing starts it at boot, and lossBlocker has allowed that loss
+		case old.For != "" && !slices.Contains(now.Declared, old.For): // its placement has moved or stopped
+			excused[old.Name] = true
 		case runs:
-			if is.StartedAt > newest.StartedAt {
-				newest = is
+			if current.StartedAt > newest.StartedAt {
+				newest = current
 			}
-		case slices.Contains(now.Failed, was.Name), slices.Contains(now.Starting, was.Name): // reported below
-		case isInstalled(now, was.Name), was.Manual && !isInstalled(before, was.Name): // the latter is transient
-			add(was.Name, "is no longer running")
+		case slices.Contains(now.Failed, old.Name), slices.Contains(now.Starting, old.Name): // reported below
+		case isInstalled(now, old.Name), // an uninstalled service is excused
+			old.Manual && !isInstalled(before, old.Name): // a transient service never had a unit file
+			add(old.Name, "is no longer running")
 		}
 	}
 	for _, name := range now.Failed {
@@ -160,13 +173,14 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 			add(name, "has failed")
 		}
 	}
-	for _, name := range now.Starting { // a job of the boot can hang for minutes before it fails
+	for _, name := range now.Starting { // a service can hang for minutes at boot before it fails
 		if !excused[name] && !slices.Contains(before.Starting, name) {
 			add(name, "is still starting")
 			starting = true
 		}
 	}
-	v.settled, v.lastStart = len(v.units) > 0 && !starting, newest.StartedAt
+	v.settled = len(v.units) > 0 && !starting
+	v.lastStart = newest.StartedAt
 	if len(v.units) == 0 && !entry.HealthyAt.IsZero() && newest.StartedAt > entry.LastStart {
 		add(newest.Name, "has restarted")
 		v.restarted = true
@@ -184,8 +198,9 @@ func isInstalled(s *api.Services, name string) bool {
 	return slices.Contains(s.Installed, name) || isInstance && slices.Contains(s.Installed, template+"@.service")
 }
 
-// failForServices fails a node whose services have had their time, if nothing else is wrong with it. A person
-// can then accept the difference. It reports whether it did.
+// failForServices fails a node whose services still differ after they have had time to come up, if
+// nothing else is wrong with the node. A person can then accept the difference. It reports whether
+// it failed the node. change is turn.change.
 func (b *reboot) failForServices(entry *api.RolloutNode, n *node, v serviceVerdict, change string) bool {
 	if len(v.units) == 0 || !v.settled && !b.isOverdue(entry) {
 		return false
@@ -197,7 +212,7 @@ func (b *reboot) failForServices(entry *api.RolloutNode, n *node, v serviceVerdi
 	}
 	differing.Difference = limitDifference(v.units)
 	advice := b.acceptAdvice(&differing)
-	if b.r.Forced { // it does not halt
+	if b.r.Forced { // a forced rollout does not halt, so there is nothing to resume
 		advice = ""
 	}
 	b.fail(entry, "after %s, %s%s", change, v.problem, advice)
@@ -213,7 +228,8 @@ func (b *Boot) failsOnlyIn(services []string) bool {
 	return len(b.FailedResources) > 0 && !slices.ContainsFunc(b.FailedResources, isOther)
 }
 
-// verifiedReason returns the reason of a node whose turn is done, which says what was not checked.
+// verifiedReason returns the Reason for a node whose turn is done. It says if the node's services
+// could not be checked, and is otherwise "".
 func verifiedReason(n *node) string {
 	switch before := n.in.Boot.Services.Before; {
 	case before == nil:

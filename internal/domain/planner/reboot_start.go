@@ -14,49 +14,56 @@ import (
 // maxRebootProbes limits how many waiting nodes a rollout probes in one plan.
 const maxRebootProbes = 8
 
-// booterRecheck is how soon a rollout that waits for a booter is planned again. Booters
-// may report to another replica of the control plane.
+// booterRecheck is how soon a rollout that waits for a booter is planned again. The planner has to
+// poll, because a booter may report to another replica of the control plane.
 const booterRecheck = 5 * time.Second
 
 // startNodes begins the turn of each pending node that the canary and the budget allow.
 func (b *reboot) startNodes() {
 	r := b.r
 	preparing := b.prepareNodes()
-	passed := map[string]bool{} // each set of package sources has a canary of its own
+	// Nodes with the same package sources share a canary. canaryPassed is keyed by the sources.
+	canaryPassed := map[string]bool{}
 	for i := range r.Nodes {
 		if r.Nodes[i].Step == api.RebootDone {
-			passed[r.Nodes[i].Patch.Sources] = true
+			canaryPassed[r.Nodes[i].Patch.Sources] = true
 		}
 	}
-	busy, blocked := b.count(api.RebootStep.InFlight) > 0, false
-	for i := 0; r.State.Running() && i < len(r.Nodes); i++ {
+	anyInTurn := b.count(api.RebootStep.InFlight) > 0
+	reportedWait := false
+	for i := range r.Nodes {
+		if !r.State.Running() { // the previous node may have halted the rollout
+			break
+		}
 		entry := &r.Nodes[i]
 		if entry.Step != api.RebootPending {
 			continue
 		}
 		n := b.findNode(entry.ID)
 		if d := b.deferral(n); d != entry.Deferral {
-			entry.Deferral, entry.Reason, b.rolloutsChanged = d, d.Describe(), true
+			entry.Deferral, entry.Reason = d, d.Describe()
+			b.rolloutsChanged = true
 			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
 		switch boot := &n.in.Boot; {
 		case entry.Deferral != "", b.turnOf(entry).unprepared:
-		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
+		case preparing && len(canaryPassed) == 0:
+			// Let all downloads finish first, so that a fault on any node halts the rollout before it disrupts one.
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
-		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
+		case boot.OtherWork != "" && entry.Patch.Stage == "": // in a retry, that work is the node's own failed installation
 			b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, boot.OtherWork)
-		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
+		case alreadyRunsImage(entry, boot):
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
-		case busy && !r.Forced && !passed[entry.Patch.Sources]:
+		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
 		default:
 			if w := b.reserveNode(entry, n); w.reason == "" {
 				b.startNode(entry, n)
-				busy = true
-			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
+				anyInTurn = true
+			} else if !reportedWait && entry.Step == api.RebootPending { // report only the first of what may be many nodes
 				b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, w.reason)
 				b.report.Waits[len(b.report.Waits)-1].Rollout = w.rollout
-				blocked = true
+				reportedWait = true
 			}
 		}
 	}
@@ -82,20 +89,27 @@ func (b *reboot) deferral(n *node) api.Deferral {
 	return ""
 }
 
-// reserveNode takes the budget for the turn of a reachable node, or returns why not yet.
+// reserveNode takes the disruption budget for the turn of a reachable node. It returns what the turn
+// waits for, or zero if it can begin.
 func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) stopWait {
-	// Even a forced rollout waits for the booters: the node would not come back.
+	// Even a forced rollout waits for the booters, because the node would not come back without them. A
+	// node that has the image on its own disk does not need them.
 	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
-	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && (image.Digest == "" || image.Digest != n.in.Boot.OnDisk.Digest) {
+	hasLocalCopy := image.Digest != "" && image.Digest == n.in.Boot.OnDisk.Digest
+	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && !hasLocalCopy {
 		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
 		return stopWait{reason: reason}
 	}
 	n.forcedReboot = b.r.Forced
-	// Guests, and replicas that move off the node first, are checked when they move.
+	// Check the placements that may stop with the node. Guests, and replicas whose minimum forces them
+	// to move first, are checked when they move.
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 		k := b.moduleState(pl.Module)
-		m := k.desired
-		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && k.pace().Minimum == m.Place.Replicas)
+		if !pl.Declared() || k.desired == nil || pl.Guest != "" {
+			return false
+		}
+		mustMove := k.desired.Movable() && k.pace().Minimum == k.desired.Place.Replicas
+		return !mustMove
 	})
 	cause := forReboot
 	if entry.Repair || !b.r.FollowsWindows() {
@@ -105,25 +119,27 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 		if wait := b.aliveWait(n); wait != "" {
 			return wait
 		}
-		return b.lossBlocker(entry, n) // the answer came with its current services
+		return b.lossBlocker(entry, n) // the fresh probe has brought the node's current services
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, rollout: b.r.ID, ready: ready})
+	return b.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: b.r.ID, ready: ready})
 }
 
-// aliveWait returns "" if a node has just answered, and otherwise asks it to.
+// aliveWait returns "" if a node has just answered a probe, or the rollout is forced. Otherwise it
+// requests a probe, and returns the wait.
 func (b *reboot) aliveWait(n *node) string {
 	if b.r.Forced || n.isFresh() {
 		return ""
 	}
 	// A node that died a moment ago still counts as connected.
-	if b.probes++; b.probes <= maxRebootProbes {
+	b.probes++
+	if b.probes <= maxRebootProbes {
 		b.requestProbe(n)
 	}
 	return "waiting for its agent to confirm that it is alive"
 }
 
-// booterBlocker returns why a node might not get image from the network now, or "". Any
-// running booter of its networks may be the one that serves the node, so all of them need the image.
+// booterBlocker returns why a node might not be able to boot image from the network now, or "". Any
+// running booter of the node's networks may answer it, so all of them need the image.
 func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 	if boot.Unserved && boot.OnDisk.Digest == "" {
 		return "it has no enrolled boot record with an image; see muster status"
@@ -139,7 +155,8 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 		if booter.Offline {
 			return "booter " + booter.Name + " is offline; see muster boot booter ls, and repair or stop it"
 		}
-		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
+		reason = ""
+		if slices.Contains(booter.Staged, image.Digest) {
 			continue
 		}
 		if i := slices.IndexFunc(booter.Errors, func(e string) bool { return strings.Contains(e, image.Digest) }); i >= 0 {
@@ -150,23 +167,33 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 	return reason
 }
 
+// mayServe reports whether the booter is running, and may answer the node's network boot.
 func (b Booter) mayServe(boot *Boot) bool {
 	return b.Running && !api.IsElsewhere(b.Networks, boot.Networks...)
 }
 
+// startNode begins a node's turn with its drain. It records the node's state before the turn, for
+// the verification and for a rollback.
 func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	boot := &n.in.Boot
 	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.changesImage() {
-		entry.Image = boot.Assigned // assigned with "muster boot set"; it needs the same protection
+		// An operator has assigned another image with "muster boot set". Verify it and roll it back like an
+		// upgrade.
+		entry.Image = boot.Assigned
 	}
 	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
 		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
 	}
-	// A retry must not excuse what the failed attempt broke. A turn that was withdrawn may be days old, so it begins afresh.
+	// Record what was already broken. A retry after a failure keeps the first record, so that it does
+	// not excuse what the failed attempt broke. After a canceled drain, the record may be days old and
+	// is made again.
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
-		for at, pl := range n.now.Placements {
-			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.IsSuspended() || n.in.Policy != api.PolicyQuiesce) {
+		for at := range n.now.Placements {
+			pl := &n.now.Placements[at]
+			isDown := !pl.Gone() && !n.isServing(at) && pl.Unverified == nil
+			isStoppedForDrain := pl.IsSuspended() && n.in.Policy == api.PolicyQuiesce
+			if isDown && !isStoppedForDrain {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}

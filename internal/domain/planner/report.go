@@ -6,66 +6,80 @@ import (
 	"muster.internal/api"
 )
 
-// A subject holds what programs read in a report line: the objects that it is about, and its reason.
+// A subject is the machine-readable part of a report line: the objects that the line is about, and
+// its reason.
 type subject struct {
 	node, disk, module, placement, rollout string
 	reason                                 api.PlanReason
 }
 
-func (l subject) because(reason api.PlanReason) subject {
-	l.reason = reason
-	return l
+// because returns the subject with a reason, by which other code can recognize the line.
+func (s subject) because(reason api.PlanReason) subject {
+	s.reason = reason
+	return s
 }
 
-func (l subject) planLine(format string, args []any) api.PlanLine {
-	return api.PlanLine{Node: l.node, Disk: l.disk, Module: l.module, Placement: l.placement, Rollout: l.rollout,
-		Reason: l.reason, Text: fmt.Sprintf(format, args...)}
+func (s subject) planLine(format string, args []any) api.PlanLine {
+	return api.PlanLine{
+		Node:      s.node,
+		Disk:      s.disk,
+		Module:    s.module,
+		Placement: s.placement,
+		Rollout:   s.rollout,
+		Reason:    s.reason,
+		Text:      fmt.Sprintf(format, args...),
+	}
 }
 
-// reportDone reports a change. Write it in the present tense, because previews show it too.
-func (p *plan) reportDone(l subject, format string, args ...any) {
-	p.report.Done = append(p.report.Done, l.planLine(format, args))
+// reportDone reports a change. The text must be in the present tense, because previews show it too.
+func (p *plan) reportDone(about subject, format string, args ...any) {
+	p.report.Done = append(p.report.Done, about.planLine(format, args))
 }
 
-func (p *plan) reportWait(l subject, format string, args ...any) {
-	p.report.Waits = append(p.report.Waits, l.planLine(format, args))
+// reportWait reports a change that cannot happen yet, and continues by itself.
+func (p *plan) reportWait(about subject, format string, args ...any) {
+	p.report.Waits = append(p.report.Waits, about.planLine(format, args))
 }
 
 // reportNeed reports a wait that needs a person, which the fleet status lists as an item of the
 // given kind. command lacks the leading "muster". It is appended to the text after a colon, so
 // the text should end with what it is for, as in "...; to give up the data".
-func (p *plan) reportNeed(l subject, kind api.AttentionKind, command, format string, args ...any) {
-	p.report.Waits = append(p.report.Waits, l.needLine(kind, command, format, args))
+func (p *plan) reportNeed(about subject, kind api.AttentionKind, command, format string, args ...any) {
+	p.report.Waits = append(p.report.Waits, about.needLine(kind, command, format, args))
 }
 
-// reportAdvice is like reportNeed for a condition that holds up nothing.
-func (p *plan) reportAdvice(l subject, kind api.AttentionKind, command, format string, args ...any) {
-	p.report.Notes = append(p.report.Notes, l.needLine(kind, command, format, args))
+// reportAdvice is like reportNeed, but for a condition that blocks nothing. The line becomes a note.
+func (p *plan) reportAdvice(about subject, kind api.AttentionKind, command, format string, args ...any) {
+	p.report.Notes = append(p.report.Notes, about.needLine(kind, command, format, args))
 }
 
-func (l subject) needLine(kind api.AttentionKind, command, format string, args []any) api.PlanLine {
-	line := l.planLine(format, args)
-	line.Attention, line.Need, line.Command = kind, line.Text, "muster "+command
+func (s subject) needLine(kind api.AttentionKind, command, format string, args []any) api.PlanLine {
+	line := s.planLine(format, args)
+	line.Attention = kind
+	line.Need = line.Text
+	line.Command = "muster " + command
 	line.Text += ": " + line.Command
 	return line
 }
 
-func (p *plan) reportRefusal(l subject, format string, args ...any) {
-	p.report.Refused = append(p.report.Refused, l.planLine(format, args))
+// reportRefusal reports a change that cannot happen until an operator acts.
+func (p *plan) reportRefusal(about subject, format string, args ...any) {
+	p.report.Refused = append(p.report.Refused, about.planLine(format, args))
 }
 
 // refuseGuest reports a refusal that leaves g lost, or unable to move.
-func (p *plan) refuseGuest(g *api.Guest, l subject, format string, args ...any) {
-	line := l.planLine(format, args)
+func (p *plan) refuseGuest(g *api.Guest, about subject, format string, args ...any) {
+	line := about.planLine(format, args)
 	line.Guest = g.Name
 	p.report.Refused = append(p.report.Refused, line)
 }
 
-func (p *plan) reportNote(l subject, format string, args ...any) {
-	p.report.Notes = append(p.report.Notes, l.planLine(format, args))
+// reportNote reports something that is neither a change nor a wait.
+func (p *plan) reportNote(about subject, format string, args ...any) {
+	p.report.Notes = append(p.report.Notes, about.planLine(format, args))
 }
 
-// forecast sets what a preview says in place of the line that has just been added to lines.
+// forecast gives the last of lines an alternative text, which the impact preview shows in its place.
 func forecast(lines []api.PlanLine, format string, args ...any) {
 	lines[len(lines)-1].Forecast = fmt.Sprintf(format, args...)
 }

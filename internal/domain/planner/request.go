@@ -6,18 +6,23 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file carries out operators' requests to restart a placement and to stop a guest. They are recorded
-// by blueprint.RecordRequest. A request to move is one more departureReason.
+// This file carries out operators' requests to restart a placement and to stop a guest.
+// blueprint.RecordRequest records them in the blueprint. A request to move a replica is handled by
+// departureReason.
 
-// stoppedGuests holds the guests that operators have stopped, or have asked to stop.
+// stoppedGuests holds the guests that operators have stopped, or have asked to stop. A nil
+// *stoppedGuests has none.
 type stoppedGuests struct {
 	ids      map[string]bool
-	byModule map[string]int
+	byModule map[string]int // their number, by module name
 }
 
-// findStoppedGuests returns nil if b, which may be nil, has none.
+// findStoppedGuests returns the stopped guests of b, or nil if it has none. b may be nil.
 func findStoppedGuests(b *api.Blueprint) (s *stoppedGuests) {
-	for i := 0; b != nil && i < len(b.Guests); i++ {
+	if b == nil {
+		return nil
+	}
+	for i := range b.Guests {
 		if g := &b.Guests[i]; g.Stopped && !g.Retired && g.Lost == "" {
 			if s == nil {
 				s = &stoppedGuests{map[string]bool{}, map[string]int{}}
@@ -36,8 +41,9 @@ func (s *stoppedGuests) count(name string) int {
 	return s.byModule[name]
 }
 
-// minimumOf returns how many placements of m must stay available. The default counts only the guests
-// that should run, or one stopped guest would use up the budget of the others for good.
+// minimumOf returns how many placements of m must stay available. Unless m sets its minimum
+// explicitly, stopped guests are subtracted. Otherwise one stopped guest would use up the budget of
+// the others for good.
 func (s *stoppedGuests) minimumOf(m *module.Module) int {
 	if m.Place.Minimum != nil {
 		return m.Minimum()
@@ -50,7 +56,8 @@ func (n *node) keepsStopped(pl *api.BlueprintPlacement) bool {
 	return pl.IsSuspended() && n.stopped != nil && n.stopped.ids[pl.Guest]
 }
 
-// isStoppedForDrain reports whether a placement has run, and only a drain can have stopped it.
+// isStoppedForDrain reports whether a placement has run and is now suspended, for another reason
+// than an operator's stop of its guest. On a draining node, that reason is the drain.
 func (n *node) isStoppedForDrain(pl *api.BlueprintPlacement) bool {
 	return pl.IsSuspendedAfterStart() && !n.keepsStopped(pl)
 }
@@ -60,7 +67,7 @@ const stoppedByOperator = "an operator has stopped it"
 // requestObstacle returns why the declaration of a placement on node n cannot be changed on request, or "".
 func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 	switch {
-	case n.keepsPlacements() || n.fallback.modules[pl.Module]:
+	case n.mustKeepModule(pl.Module):
 		return "its node's declaration cannot be changed"
 	case n.isFrozen():
 		return "its node's registration is not approved"
@@ -68,9 +75,10 @@ func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 	return ""
 }
 
-// stopGuest stops the guest at owner, or reports what that waits for. A disconnected node is no obstacle:
-// it then does not boot the guest when it returns. Neither is a held one, or a stop that a restore has lost
-// could not be repeated before the guest boots.
+// stopGuest stops the guest whose placement is owner, or reports what the stop waits for. It does
+// not wait for a disconnected node, so that the node does not boot the guest when it returns. Nor
+// does it wait for a held node: if restoring the database has lost a stop, the operator must be able
+// to repeat it before the node is released and boots the guest.
 func (p *plan) stopGuest(owner site) {
 	n, pl := owner.n, owner.placement()
 	reason := n.requestObstacle(pl)
@@ -82,23 +90,24 @@ func (p *plan) stopGuest(owner site) {
 	}
 }
 
-// restartRequested restarts the placements for which an operator has asked that. It runs after the drains
-// and updates, which get the budget first. The restarts go in batches, like a rollout: a module without a
-// minimum would otherwise restart everywhere at once, and go on although it does not come back.
+// restartRequested restarts the placements that an operator has asked to restart. It runs after
+// drains and updates, which get the budget first. The restarts go in batches, like a rollout.
+// Otherwise a module without a minimum would restart everywhere at once, even if its placements do
+// not come back.
 func (p *plan) restartRequested() {
 	for _, k := range p.order {
 		if !k.hasRestarts || k.desired == nil {
 			continue
 		}
-		room := k.pace().Batch.Of(len(k.all))
+		slots := k.pace().Batch.Of(len(k.all))
 		for _, r := range k.all {
 			if p.isInRequestedRestart(r) {
-				room--
+				slots--
 			}
 		}
 		for _, r := range k.all {
 			if _, pl := p.at(r); pl.RestartRequested && !pl.HasEnded() {
-				p.restartOnRequest(r, &room)
+				p.restartOnRequest(r, &slots)
 			}
 		}
 	}
@@ -116,8 +125,9 @@ func (p *plan) isInRequestedRestart(r ref) bool {
 	return pl.RestartedIn == pl.Since && pl.Unverified != nil && pl.Unverified.Restarted
 }
 
-// restartOnRequest restarts one placement, or reports what that waits for. room is what is left of its module's batch.
-func (p *plan) restartOnRequest(r ref, room *int) {
+// restartOnRequest restarts placement r, or reports what the restart waits for. *slots is how many
+// more placements of its module may restart in this batch, and is decremented if r takes one.
+func (p *plan) restartOnRequest(r ref, slots *int) {
 	n, pl := p.at(r)
 	if pl.IsSuspended() {
 		n.editPlacement(r.at).RestartRequested = false
@@ -125,22 +135,22 @@ func (p *plan) restartOnRequest(r ref, room *int) {
 		return
 	}
 	reason := n.requestObstacle(pl)
-	needsRoom := n.needsBudget(r.at) && !p.isInRequestedRestart(r)
+	needsSlot := n.needsBudget(r.at) && !p.isInRequestedRestart(r)
 	switch {
 	case reason != "":
 	case n.in.Held:
 		reason = heldReason
-	case n.in.Disconnected: // the budget at the time of its return is unknown
+	case n.in.Disconnected: // it would restart when it returns, and the budget may not allow that then
 		reason = "its node is disconnected"
 	case pl.State == api.PlacementMoving || pl.InMigration():
 		reason = "it is moving"
 	case pl.Since == n.newGeneration: // the budget has already allowed a restart in this plan
-	case needsRoom && *room <= 0:
+	case needsSlot && *slots <= 0:
 		reason = "waiting for restarted placements to be verified"
 	default:
-		w := p.requestStop(stop{cause: forRequestedRestart, n: n, at: []int{r.at}})
-		if needsRoom && (w.reason == "" || w.withdrawing) {
-			*room--
+		w := p.requestStop(stop{cause: forRequestedRestart, n: n, indexes: []int{r.at}})
+		if needsSlot && (w.reason == "" || w.withdrawing) {
+			*slots--
 		}
 		reason = w.reason
 	}
@@ -153,7 +163,7 @@ func (p *plan) restartOnRequest(r ref, room *int) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted: an operator asked for it", pl.Name, n.title())
 }
 
-// assumeRequests records the requests of a preview in its input.
+// assumeRequests records the previewed request for each of its placements in c.after.
 func (c *change) assumeRequests() error {
 	for _, id := range c.Placements {
 		r, err := blueprint.RecordRequest(c.after.Parent, id, c.Request)

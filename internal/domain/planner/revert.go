@@ -8,8 +8,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// An agent reverts a failed change for one placement at a time, and keeps it out of later declarations
-// by itself. This file holds what the planner makes of that, and of rollbacks.
+// If a change cuts a node off from the control plane, its agent reverts the change, one placement at
+// a time. The agent then keeps that change out of later declarations by itself. This file has the
+// planner's response to such reverts, and to the rollback of a version.
 
 // revertAllowance is how long a node may take, besides its confirmation period, to apply a change
 // that disconnects it, to revert it and to reconnect.
@@ -18,22 +19,26 @@ const revertAllowance = 5 * time.Minute
 // revertOf returns the agent's revert of the latest change to a placement, or nil.
 func (n *node) revertOf(pl *api.BlueprintPlacement) *resource.Revert {
 	s := n.seen()
-	for i := 0; s != nil && i < len(s.Reverts); i++ {
-		if s.Reverts[i].Part == pl.ID && s.Reconciled >= max(pl.Since, pl.AsOf) {
+	if s == nil || s.Reconciled < max(pl.Since, pl.AsOf) {
+		return nil // any revert is about an earlier change
+	}
+	for i := range s.Reverts {
+		if s.Reverts[i].Part == pl.ID {
 			return &s.Reverts[i]
 		}
 	}
 	return nil
 }
 
-// wasReverted reports whether the agent has found a placement's latest change to be at fault.
+// wasReverted reports whether the agent has reverted a placement's latest change, and has found that
+// change to be at fault.
 func (n *node) wasReverted(pl *api.BlueprintPlacement) bool {
 	r := n.revertOf(pl)
 	return r != nil && !r.Retrying
 }
 
-// lacksStart reports whether the agent reverted the start or restart of a placement, so that what it
-// reports is about the form before.
+// lacksStart reports whether the agent has reverted the latest start or restart of a placement. The
+// agent's reports are then about the placement as it was before.
 func (n *node) lacksStart(pl *api.BlueprintPlacement) bool {
 	return pl.Unverified != nil && pl.Since > 0 && n.revertOf(pl) != nil
 }
@@ -45,8 +50,9 @@ func describeRevert(r *resource.Revert) string {
 	return "its node reverted the change: " + r.Reason
 }
 
-// revertTimeout returns how long after a change a node should have reported that it reverted it, or
-// zero if it reverts none. The longest period applies to all changes, whichever cut the node off.
+// revertTimeout returns how long after a change node n should have reverted it and reconnected, or
+// zero if the node reverts no changes. It uses the longest confirmation period on the node, because
+// any of its changes may be the one that cut it off.
 func (p *plan) revertTimeout(n *node) time.Duration {
 	var period time.Duration
 	for i := range n.now.Placements {
@@ -77,14 +83,17 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 	return p.hasNetwork(pl)
 }
 
-// restoreReverted makes the blueprint agree with the nodes that reverted a rollout which is now paused or halted.
-// It removes only a placement that has never worked.
+// restoreReverted updates the blueprint for the placements whose node has reverted the module's
+// rollout, once that rollout is paused or halted. Such a placement returns to the previous revision.
+// If there is none, it is removed, but only if it has never worked and is not a replica.
 func (p *plan) restoreReverted(k *moduleState) {
-	for i := 0; k.isRollingOut() && k.isOnHold() && i < len(k.all); i++ {
-		r := k.all[i]
+	if !k.isRollingOut() || !k.isOnHold() {
+		return
+	}
+	for _, r := range k.all {
 		n, pl := p.at(r)
 		switch from := k.rollout.From; {
-		case !pl.Declared() || pl.Unverified == nil || !k.isUpdated(pl) || !n.wasReverted(pl) || n.keepsPlacements():
+		case !k.isUpdateReverted(n, pl):
 		case from.Version != 0 && !from.Equal(k.target):
 			p.stopPlacement(forCatchUp, r, "")
 			pl = n.editPlacement(r.at)
@@ -100,14 +109,27 @@ func (p *plan) restoreReverted(k *moduleState) {
 	}
 }
 
-// retryReverted deals with the placements that got their revision after its rollout had completed, and
-// whose node reverted it. An unrelated outage can cause that, but only a person can tell.
+// isUpdateReverted reports whether pl was started with the desired revision, its node n has reverted
+// that, and this pass may change the node's placements.
+func (k *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
+	if pl.Unverified == nil || !pl.Declared() || !k.isUpdated(pl) {
+		return false
+	}
+	return n.wasReverted(pl) && !n.keepsPlacements()
+}
+
+// retryReverted handles the placements that got the desired revision after its rollout had
+// completed, and whose node reverted it. An unrelated outage can cause such a revert, but only a
+// person can tell. So it asks for a person, and tries again once the rollout is resumed.
 func (p *plan) retryReverted(k *moduleState) {
-	for i := 0; k.rollout != nil && k.rollout.State == api.RolloutCompleted && i < len(k.all); i++ {
-		switch n, pl := p.at(k.all[i]); {
-		case pl.Unverified == nil || !pl.Declared() || !k.isUpdated(pl) || !n.wasReverted(pl) || n.keepsPlacements() || !n.isReachable():
+	if k.rollout == nil || k.rollout.State != api.RolloutCompleted {
+		return
+	}
+	for _, r := range k.all {
+		switch n, pl := p.at(r); {
+		case !k.isUpdateReverted(n, pl) || !n.isReachable():
 		case pl.Unverified.StartedAt.Before(k.rollout.ResumedAt):
-			p.retryPlacement(k.rollout, k.all[i])
+			p.retryPlacement(k.rollout, r)
 		case !n.revertOf(pl).Requested:
 			p.reportNeed(n.subjectOf(pl).because(api.PlanChangeReverted), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID),
 				"%s on %s lacks version %d: %s; to try again", pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
@@ -116,7 +138,7 @@ func (p *plan) retryReverted(k *moduleState) {
 }
 
 // retryRequested restarts the placements whose agent asks to try a reverted change again. A node
-// gets one attempt at a time, so that it can tell which change cuts it off.
+// gets one attempt at a time, so that its agent can tell which change cuts it off.
 func (p *plan) retryRequested(k *moduleState) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
@@ -143,7 +165,9 @@ func (p *plan) retryRequested(k *moduleState) {
 	}
 }
 
-// undoneAfter returns api.Rollout.Undone for the rollout that follows a module's current one.
+// undoneAfter returns api.Rollout.Undone for the rollout that is about to follow the module's latest
+// one. If the new rollout goes back to an older version, the result records the SSH keys that must
+// stay revoked. It is nil if no version was ever undone.
 func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	last := k.rollout
 	if last == nil {
@@ -153,30 +177,33 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != k.target.Version {
 		earlier = earlier.Accepted() // an operator has chosen a version since
 	}
-	left := p.defs[key{k.name, last.To.Version}]
-	if left == nil || left.Version <= k.target.Version {
+	undone := p.defs[key{k.name, last.To.Version}]
+	if undone == nil || undone.Version <= k.target.Version {
 		return earlier
 	}
-	u := blueprint.Undo(earlier, left, blueprint.Keys(k.desired))
-	if u.Version == left.Version && last.State == api.RolloutRolledBack {
+	u := blueprint.Undo(earlier, undone, blueprint.Keys(k.desired))
+	if u.Version == undone.Version && last.State == api.RolloutRolledBack {
 		u.Unaccepted, u.Reason = true, last.Reason
 	}
 	return &u
 }
 
-// redeclareRevoked gives a new declaration to the nodes whose keys change because a module's undone
-// version changes from was to is. That restarts nothing, so it is not paced.
-func (p *plan) redeclareRevoked(k *moduleState, was, is *api.UndoneVersion) {
+// redeclareRevoked gives a new declaration to each node whose SSH keys change because the module's
+// undone version changes from before to after. That restarts nothing, so it needs no budget.
+func (p *plan) redeclareRevoked(k *moduleState, before, after *api.UndoneVersion) {
+	if before == after {
+		return
+	}
 	differs := map[int64]bool{} // by version
-	for i := 0; was != is && i < len(k.all); i++ {
-		n, pl := p.at(k.all[i])
+	for _, r := range k.all {
+		n, pl := p.at(r)
 		if _, known := differs[pl.Version]; !known {
-			differs[pl.Version] = blueprint.RevokesDifferently(was, is, p.versionOf(pl))
+			differs[pl.Version] = blueprint.RevokesDifferently(before, after, p.versionOf(pl))
 		}
 		if differs[pl.Version] && pl.InDeclaration() && !n.isGone() {
 			n.bumpGeneration()
 			p.reportDone(n.subjectOf(pl), "%s on %s is left without the SSH keys that version %d removed",
-				pl.Name, n.title(), is.Version)
+				pl.Name, n.title(), after.Version)
 		}
 	}
 }

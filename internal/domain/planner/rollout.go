@@ -49,7 +49,9 @@ func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
 	if next == r.State {
 		return
 	}
-	r.State, r.Reason, r.ProgressAt, p.rolloutsChanged = next, reason, p.in.CreatedAt, true
+	r.State, r.Reason = next, reason
+	r.ProgressAt = p.in.CreatedAt
+	p.rolloutsChanged = true
 	p.reportDone(subject{module: r.Module}, "%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
 }
 
@@ -61,7 +63,8 @@ func revisionOf(pl *api.BlueprintPlacement) api.Revision {
 
 // isUpdated reports whether a placement has its module's desired revision.
 func (k *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
-	return pl.Version == k.target.Version && (len(pl.Secrets)+len(k.target.Secrets) == 0 || revisionOf(pl).Equal(k.target))
+	hasSecrets := len(pl.Secrets)+len(k.target.Secrets) > 0
+	return pl.Version == k.target.Version && (!hasSecrets || revisionOf(pl).Equal(k.target))
 }
 
 // isStable reports whether a placement has the revision that its module's latest
@@ -73,16 +76,22 @@ func (k *moduleState) isStable(pl *api.BlueprintPlacement) bool {
 // isRollingOut reports whether the module has a rollout that has not ended.
 func (k *moduleState) isRollingOut() bool { return k.rollout != nil && !k.rollout.State.Ended() }
 
-// isCatchingUp reports whether the module's rollout completed without some placements,
-// which it counts when they follow.
+// isCatchingUp reports whether the module's rollout has completed without some placements, such as
+// those on disconnected nodes. Its counts are still updated as they follow.
 func (k *moduleState) isCatchingUp() bool {
 	r := k.rollout
-	return r != nil && r.State == api.RolloutCompleted && (len(r.Deferred) > 0 || r.Verified < r.Total)
+	if r == nil || r.State != api.RolloutCompleted {
+		return false
+	}
+	return len(r.Deferred) > 0 || r.Verified < r.Total
 }
 
+// isForced reports whether the module has an unfinished rollout that an operator has exempted from
+// the budget.
 func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
 
-// isOnHold reports whether the state of the module's rollout allows no change now.
+// isOnHold reports whether the module's rollout allows no change now, because it is paused, halted
+// or just rolled back.
 func (k *moduleState) isOnHold() bool {
 	r := k.rollout
 	return r != nil && !r.State.Running() && r.State != api.RolloutCompleted
@@ -115,7 +124,8 @@ func (p *plan) beginRollouts() {
 			p.startRollout(k)
 		}
 		k.progress = p.measureProgress(k)
-		if k.progress.mixed && !k.isOnHold() && !p.invalid.modules[k.name] && p.adoptVersion(k) {
+		mayAdopt := k.progress.mixed && !k.isOnHold() && !p.invalid.modules[k.name]
+		if mayAdopt && p.adoptVersion(k) {
 			k.progress = p.measureProgress(k)
 		}
 		if k.isRollingOut() {
@@ -144,6 +154,7 @@ func (p *plan) desiredRevision(m *module.Module) api.Revision {
 	return r
 }
 
+// needsRollout reports whether the module needs a new rollout to reach revision k.target.
 func (p *plan) needsRollout(k *moduleState) bool {
 	if last := k.rollout; last != nil {
 		if !last.To.Equal(k.target) {
@@ -152,38 +163,54 @@ func (p *plan) needsRollout(k *moduleState) bool {
 		if last.State != api.RolloutRolledBack {
 			return false
 		}
-		// Storing a rollback makes the earlier version the desired one. Until then the failed version
-		// only seems to be desired again.
+		// The control plane makes the earlier version the desired one when it stores a rollback. Until then,
+		// the failed version is still listed as desired, and must not be rolled out again.
 		return last.From.Version == last.To.Version || p.isStored(last.ProgressAt)
 	}
-	// A removed module that returns to its placements needs one only to update them.
-	live := false
+	// The module is new, or was removed and has returned to its old placements. In the second case it
+	// needs a rollout only if they have another version.
+	hasPlacements := false
 	for _, r := range k.all {
 		if _, pl := p.at(r); !pl.HasEnded() {
-			if live = true; pl.Version != k.target.Version {
+			hasPlacements = true
+			if pl.Version != k.target.Version {
 				return true
 			}
 		}
 	}
-	return !live
+	return !hasPlacements
 }
 
+// startRollout replaces the module's latest rollout with a new one, from its stable revision to
+// k.target.
 func (p *plan) startRollout(k *moduleState) {
 	now, last := p.in.CreatedAt, k.rollout
-	r := &api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+k.name), Kind: api.RolloutModule, State: api.RolloutProgressing, Module: k.name,
-		From: p.stableRevision(k), To: k.target, StartedAt: now, ProgressAt: now}
+	r := &api.Rollout{
+		ID:         deriveID(p.in.Seed, 0, p.in.ID+"/"+k.name),
+		Kind:       api.RolloutModule,
+		State:      api.RolloutProgressing,
+		Module:     k.name,
+		From:       p.stableRevision(k),
+		To:         k.target,
+		StartedAt:  now,
+		ProgressAt: now,
+	}
 	if last != nil && last.State == api.RolloutRolledBack && last.From.Version == r.To.Version {
-		if r.RollbackOf = last.ID; r.From.Version == 0 { // no placement has that version any more
+		r.RollbackOf = last.ID
+		if r.From.Version == 0 { // the parent blueprint no longer has the version to return to
 			r.From = r.To
 		}
 	}
 	if p.keepsHold(k) {
 		r.State, r.Reason = last.State, last.Reason
 	}
-	if r.Undone = p.undoneAfter(k); last != nil {
+	r.Undone = p.undoneAfter(k)
+	if last != nil {
 		p.redeclareRevoked(k, last.Undone, r.Undone)
 	}
-	k.rollout, p.moduleRollouts[k.name], p.rolloutsChanged = r, r, true
+	k.rollout = r
+	p.moduleRollouts[k.name] = r
+	p.rolloutsChanged = true
 	switch {
 	case r.RollbackOf != "":
 		p.reportDone(subject{module: k.name}, "%s is rolling back to version %d", k.name, r.To.Version)
@@ -196,35 +223,41 @@ func (p *plan) startRollout(k *moduleState) {
 	}
 }
 
-// keepsHold reports whether a module's next rollout stays paused or halted like its last
-// one. Scaling corrects nothing. A new secret may correct a failure, but does not
-// overrule an operator who paused a new version.
+// keepsHold reports whether a module's next rollout inherits the paused or halted state of its
+// latest one. It does if the new version differs only in its replicas or minimum, because scaling
+// corrects no failure. A new secret may correct a failure, and so ends the hold, unless an operator
+// has paused a new version.
 func (p *plan) keepsHold(k *moduleState) bool {
 	last := k.rollout
 	if !k.isRollingOut() || last.State.Running() || last.From.Version == 0 {
 		return false
 	}
-	held := p.defs[key{k.name, last.To.Version}]
-	if held == nil || last.From.Version == k.target.Version {
+	onHold := p.defs[key{k.name, last.To.Version}]
+	if onHold == nil || last.From.Version == k.target.Version {
 		return false
 	}
-	scaled := *held
-	scaled.Version, scaled.Place.Replicas, scaled.Place.Minimum = k.desired.Version, k.desired.Place.Replicas, k.desired.Place.Minimum
-	return scaled.Equal(k.desired) && p.changesWorkload(k) &&
-		(sameSecrets(last.To, k.target) || last.State == api.RolloutPaused && last.From.Version != last.To.Version)
+	scaled := *onHold
+	scaled.Version = k.desired.Version
+	scaled.Place.Replicas, scaled.Place.Minimum = k.desired.Place.Replicas, k.desired.Place.Minimum
+	if !scaled.Equal(k.desired) || !p.changesWorkload(k) {
+		return false
+	}
+	pausedNewVersion := last.State == api.RolloutPaused && last.From.Version != last.To.Version
+	return pausedNewVersion || sameSecrets(last.To, k.target)
 }
 
 // stableRevision returns the last revision of a module that is known to work, or the
 // zero revision if there is none.
 func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
 	switch last := k.rollout; {
-	case last == nil:
+	case last == nil: // take the oldest version that is running
 		for _, r := range k.all {
 			if _, pl := p.at(r); pl.Declared() && (stable.Version == 0 || pl.Version < stable.Version) {
 				stable = revisionOf(pl)
 			}
 		}
-	case last.State == api.RolloutCompleted, (last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(k, last.To):
+	case last.State == api.RolloutCompleted,
+		(last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(k, last.To):
 		stable = last.To
 	default:
 		stable = last.From
@@ -235,13 +268,15 @@ func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
 	return stable
 }
 
-// isMostlyVerified reports whether most placements of a module are verified with the
-// given revision. A few bad nodes can keep its rollout from ever completing.
+// isMostlyVerified reports whether more than half of a module's running placements are verified with
+// the given revision. The revision then counts as working, although a few bad nodes keep its rollout
+// from completing.
 func (p *plan) isMostlyVerified(k *moduleState, revision api.Revision) bool {
 	verified, total := 0, 0
 	for _, r := range k.all {
 		if n, pl := p.at(r); pl.Declared() {
-			if total++; n.isVerified(r.at) && revisionOf(pl).Equal(revision) {
+			total++
+			if n.isVerified(r.at) && revisionOf(pl).Equal(revision) {
 				verified++
 			}
 		}
@@ -249,14 +284,15 @@ func (p *plan) isMostlyVerified(k *moduleState, revision api.Revision) bool {
 	return 2*verified > total
 }
 
-// changesWorkload reports whether a rollout introduces something that has not run
-// before, and so can be the cause of a failure.
+// changesWorkload reports whether the module's rollout changes what its placements run, and so can
+// be the cause of a failure. A change of only the number of replicas, for example, does not.
 func (p *plan) changesWorkload(k *moduleState) bool {
 	from := k.rollout.From
 	old := p.defs[key{k.name, from.Version}]
 	return old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(from, k.target)
 }
 
+// sameSecrets reports whether two revisions have the same versions of their secrets.
 func sameSecrets(a, b api.Revision) bool {
 	a.Version = b.Version
 	return a.Equal(b)
@@ -265,31 +301,41 @@ func sameSecrets(a, b api.Revision) bool {
 // detectFailures halts or rolls back a rollout if a placement that it changed has
 // failed. After a resume, it first gives the failed placements another attempt.
 func (p *plan) detectFailures(k *moduleState) {
-	r, failure := k.rollout, ""
-	canSpread := r.State == api.RolloutProgressing || r.State == api.RolloutStalled && k.progress.outdated > 0
-	watchVerified := canSpread && !r.Forced && p.changesWorkload(k)
-	sound := k.progress.expected > 0 && (k.canaryPassed() || p.hasSoundNode(k))
-	for _, at := range k.all {
-		n, pl := p.at(at)
-		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() || n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
+	rollout := k.rollout
+	// While the revision can still reach more placements, a verified one that becomes unhealthy also
+	// fails it.
+	canSpread := rollout.State == api.RolloutProgressing || rollout.State == api.RolloutStalled && k.progress.outdated > 0
+	watchVerified := canSpread && !rollout.Forced && p.changesWorkload(k)
+	// A failure on a node that was already failing is excused only if another node can prove the revision.
+	excusesFailingNodes := k.progress.expected > 0 && (k.canaryPassed() || p.hasSoundNode(k))
+
+	failure := "" // the first failure that counts against the rollout
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() {
+			continue
+		}
+		if n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
 			continue
 		}
 		reason := ""
 		switch v := pl.Unverified; {
-		case v == nil && watchVerified && n.isUnhealthy(at.at) && !n.isLocked(at.at):
-			reason = "it became unhealthy" + reasonSuffix(n.currentState(at.at).Reason)
-			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
 		case v == nil:
-		case !v.StartedAt.IsZero() && v.StartedAt.Before(r.ResumedAt) && (!n.up[at.at] || v.Interruptions > 0):
-			if p.retryPlacement(r, at) {
-				r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
+			if watchVerified && n.isUnhealthy(r.at) && !n.isLocked(r.at) {
+				reason = "it became unhealthy" + reasonSuffix(n.currentState(r.at).Reason)
+				n.editPlacement(r.at).Unverified = p.newVerification(n, true)
+			}
+		case startedBeforeResume(v, rollout) && (!n.up[r.at] || v.Interruptions > 0):
+			if p.retryPlacement(rollout, r) {
+				rollout.ProgressAt = p.in.CreatedAt // the rollout must not stall before this attempt's deadline
+				p.rolloutsChanged = true
 			}
 		default:
-			reason = p.verificationFailure(k.desired, n, at.at)
+			reason = p.verificationFailure(k.desired, n, r.at)
 		}
 		switch {
 		case reason == "":
-		case sound && p.failedAsExpected(k, n, at.at):
+		case excusesFailingNodes && p.failedAsExpected(k, n, r.at):
 			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but its node was failing before: %s", pl.Name, n.title(), reason)
 		case k.wasNotWorking(n, pl) && k.canaryPassed() && !n.wasReverted(pl):
 			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
@@ -297,63 +343,80 @@ func (p *plan) detectFailures(k *moduleState) {
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
 		}
 	}
-	switch {
-	case failure == "" || r.Forced:
-	case r.State == api.RolloutProgressing && k.desired.RollsBack() && r.From.Version != 0 && r.From.Version != r.To.Version && p.changesWorkload(k):
-		p.transition(r, lifecycle.UndoRollout, failure)
-	default:
-		p.transition(r, lifecycle.HaltRollout, failure)
+	if failure == "" || rollout.Forced {
+		return
+	}
+
+	hasEarlierVersion := rollout.From.Version != 0 && rollout.From.Version != rollout.To.Version
+	canRollBack := hasEarlierVersion && k.desired.RollsBack() && p.changesWorkload(k)
+	if rollout.State == api.RolloutProgressing && canRollBack {
+		p.transition(rollout, lifecycle.UndoRollout, failure)
+	} else {
+		p.transition(rollout, lifecycle.HaltRollout, failure)
 	}
 }
 
-// retryPlacement gives an unverified placement another attempt, because its rollout r was resumed.
-// It reports false if that has to wait.
-func (p *plan) retryPlacement(r *api.Rollout, at ref) bool {
-	n, pl := p.at(at)
+// startedBeforeResume reports whether verification v began before an operator last resumed the rollout.
+func startedBeforeResume(v *api.Verification, rollout *api.Rollout) bool {
+	return !v.StartedAt.IsZero() && v.StartedAt.Before(rollout.ResumedAt)
+}
+
+// retryPlacement restarts the unverified placement r for another attempt, because its rollout was
+// resumed. It returns false if the restart has to wait.
+func (p *plan) retryPlacement(rollout *api.Rollout, r ref) bool {
+	n, pl := p.at(r)
 	restarted := pl.Unverified.Restarted
-	if reason := p.stopPlacement(forRetry, at, ""); reason != "" {
+	if reason := p.stopPlacement(forRetry, r, ""); reason != "" {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
 		return false
 	}
-	pl = n.editPlacement(at.at)
-	if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
-		pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: restarted}
+	pl = n.editPlacement(r.at)
+	// The resume may be dated by another musterd replica whose clock is ahead. The attempt must not seem
+	// to precede it, or it would be repeated.
+	if n.isReachable() && p.in.CreatedAt.Before(rollout.ResumedAt) {
+		pl.Unverified = &api.Verification{StartedAt: rollout.ResumedAt, Restarted: restarted}
 	}
 	n.noteFailingNode(pl)
 	p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
 	return true
 }
 
-// wasNotWorking reports whether an unverified placement was down or absent before it got
-// its revision, and has not been up since. Its node is then a likelier cause than a
-// revision that works elsewhere, so it does not slow or fail the rollout. It only keeps
-// the rollout from completing.
+// wasNotWorking reports whether an unverified placement was down or absent before it got its
+// revision, and has not been up since. Its node is then a likelier cause than a revision that works
+// elsewhere, so the placement neither slows nor fails the rollout. It only keeps the rollout from
+// completing. This does not apply to a module's first rollout, or to the replacement of a replica.
 func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
-	v, replaces := pl.Unverified, pl.Replaces != "" && pl.State == api.PlacementReserved
-	return k.rollout != nil && k.rollout.From.Version != 0 && v != nil && !v.Restarted && v.HealthyAt.IsZero() && !replaces && n.isReachable()
+	if k.rollout == nil || k.rollout.From.Version == 0 {
+		return false
+	}
+	v := pl.Unverified
+	hasNotBeenUp := v != nil && !v.Restarted && v.HealthyAt.IsZero()
+	isReplacement := pl.Replaces != "" && pl.State == api.PlacementReserved
+	return hasNotBeenUp && !isReplacement && n.isReachable()
 }
 
-// progress counts a module's placements by how far its desired revision has come.
+// progress counts a module's placements by how far the rollout of its desired revision has come. A
+// placement is updated if it has that revision, and outdated if it has another.
 type progress struct {
 	total    int      // placements that run or should run
-	serving  int      // of any revision, also the doubtful ones
-	outdated int      // have another revision, and can be reached
-	failed   int      // outdated, and not serving since their last change
-	updated  int      // have the desired revision, on a node that was reachable
-	verified int      // updated and verified
-	inFlight int      // updated and not verified
-	down     int      // in flight, and not working before either
-	expected int      // in flight, and failed on a node that was failing before
-	reverted int      // updated, but reverted by their node
-	lost     int      // in flight on a node that has disconnected since
+	serving  int      // placements of any revision that may have clients
+	outdated int      // placements that have yet to be updated or started, and whose node is not deferred
+	failed   int      // outdated placements that have not been serving since their last change
+	updated  int      // updated placements whose node was reachable to start them
+	verified int      // updated placements that are verified
+	inFlight int      // updated placements that are not verified yet
+	down     int      // placements in flight that take no slot in the batch, as they were not working before
+	expected int      // placements in flight that have failed on a node that was already failing
+	reverted int      // updated placements whose node has reverted the update
+	lost     int      // placements in flight whose node has disconnected since
 	stopped  int      // guests that an operator has stopped; a rollout does not wait for them
-	stopping int      // updated, and being stopped for a drain
-	deferred []string // nodes whose placements cannot be updated now
-	mixed    bool     // some placement has another revision, reachable or not
+	stopping int      // updated placements that are being stopped for a drain
+	deferred []string // IDs of the nodes whose placements cannot be updated now
+	mixed    bool     // some placement has another revision, even if its node is deferred
 }
 
+// measureProgress counts the module's placements by their progress toward revision k.target.
 func (p *plan) measureProgress(k *moduleState) (c progress) {
-	rollingOut := k.isRollingOut()
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if pl.HasEnded() {
@@ -363,7 +426,7 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			c.total++
 		}
 		if pl.IsIncoming() {
-			continue // its source stands for the guest
+			continue // the source of the migration is counted instead
 		}
 		if n.needsBudget(r.at) {
 			c.serving++
@@ -374,38 +437,55 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		case n.keepsStopped(pl):
 			c.stopped++
 		case updated && v == nil && !pl.IsSuspended():
-			c.updated, c.verified = c.updated+1, c.verified+1
-		case updated && !pl.IsSuspended() && !v.StartedAt.IsZero() && !n.isFrozen():
 			c.updated++
-			// After the rollout, only a placement that muster took down holds up the rest.
-			if rollingOut || v.Restarted && n.isReachable() {
-				if c.inFlight++; p.failedAsExpected(k, n, r.at) {
-					if c.expected++; n.wasReverted(pl) || !p.isRestarting(k, n, r.at) {
-						c.down++
-					}
-				} else if k.wasNotWorking(n, pl) {
-					c.down++
-				}
-			}
-			if n.lacksStart(pl) {
-				c.reverted++
-			}
-			if rollingOut && n.in.Disconnected {
-				c.lost++
-			}
-		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "":
+			c.verified++
+		case updated && !pl.IsSuspended() && hasBegunVerification(n, v):
+			p.countUnverified(&c, k, r)
+		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "": // it has yet to start
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			if c.deferred = append(c.deferred, n.now.ID); updated && pl.IsStopping() && n.isReachable() {
+			c.deferred = append(c.deferred, n.now.ID)
+			if updated && pl.IsStopping() && n.isReachable() {
 				c.stopping++
 			}
 		default:
-			if c.outdated++; v != nil && !n.isServing(r.at) {
+			c.outdated++
+			if v != nil && !n.isServing(r.at) {
 				c.failed++
 			}
 		}
 	}
 	return c
+}
+
+// hasBegunVerification reports whether the time of verification v is running for a placement on node
+// n. It is not if the node has been unreachable since the change, or is no longer approved.
+func hasBegunVerification(n *node, v *api.Verification) bool {
+	return !v.StartedAt.IsZero() && !n.isFrozen()
+}
+
+// countUnverified adds placement r to c. It has the desired revision, and is being verified.
+func (p *plan) countUnverified(c *progress, k *moduleState, r ref) {
+	n, pl := p.at(r)
+	c.updated++
+	// Once the rollout has ended, a placement holds up the others only if muster took it down.
+	if k.isRollingOut() || pl.Unverified.Restarted && n.isReachable() {
+		c.inFlight++
+		if p.failedAsExpected(k, n, r.at) {
+			c.expected++
+			if n.wasReverted(pl) || !p.isRestarting(k, n, r.at) {
+				c.down++
+			}
+		} else if k.wasNotWorking(n, pl) {
+			c.down++
+		}
+	}
+	if n.lacksStart(pl) {
+		c.reverted++
+	}
+	if k.isRollingOut() && n.in.Disconnected {
+		c.lost++
+	}
 }
 
 // deferReason returns why a placement is left out of rollouts for now, or "".
@@ -415,8 +495,10 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 		return "its node's declaration cannot be changed"
 	case n.isFrozen():
 		return "its node's registration is not approved"
+	// On a node that is being removed, a placement that must be evacuated is still updated, because the
+	// update may repair a stalled evacuation. A replica is replaced instead.
 	case n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl),
-		n.in.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl)): // the update may repair a stalled evacuation
+		n.in.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl)):
 		return "its node is " + describePolicy(n.in.Policy)
 	case n.in.Disconnected:
 		return "its node is disconnected"
@@ -426,9 +508,19 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 
 // canaryPassed reports whether the desired revision may go beyond the canary.
 func (k *moduleState) canaryPassed() bool {
-	c, size := &k.progress, k.desired.Rollout.CanarySize()
-	return !k.isRollingOut() || k.rollout.From.Equal(k.target) && k.rollout.RollbackOf != "" || k.rollout.Forced ||
-		c.verified >= size || c.verified > 0 && c.outdated+c.inFlight == 0 && k.rollout.From.Version != 0
+	if !k.isRollingOut() || k.rollout.Forced {
+		return true
+	}
+	if k.rollout.RollbackOf != "" && k.rollout.From.Equal(k.target) {
+		return true // a rollback to the stable revision needs no canary
+	}
+	c := &k.progress
+	if c.verified >= k.desired.Rollout.CanarySize() {
+		return true
+	}
+	// An update may have fewer placements to change than the canary's size. All of them are verified then.
+	isUpdate := k.rollout.From.Version != 0
+	return isUpdate && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
@@ -436,9 +528,12 @@ func (k *moduleState) canaryPassed() bool {
 // not spread through new nodes or replacements.
 func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
-	// A module without placements may have none because its stable revision does not fit.
-	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Started == 0
-	if k.rollout == nil || !k.isOnHold() && (k.canaryPassed() || neverRan) {
+	if k.rollout == nil {
+		return
+	}
+	// If the module has no placements, its stable revision may not fit any node, so use the desired one.
+	neverRan := k.progress.total == 0 && k.rollout.Started == 0
+	if !k.isOnHold() && (k.canaryPassed() || neverRan) {
 		return
 	}
 	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {
@@ -451,42 +546,58 @@ func (p *plan) chooseStartRevision(k *moduleState) {
 // finishRollouts records each rollout's progress, and completes or stalls it.
 func (p *plan) finishRollouts() {
 	for _, k := range p.order {
-		if k.desired == nil || !k.isRollingOut() && !k.isCatchingUp() {
-			continue
+		if k.desired != nil && (k.isRollingOut() || k.isCatchingUp()) {
+			p.finishRollout(k)
 		}
-		r, c := k.rollout, p.measureProgress(k)
-		missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
-		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
-		c.updated -= c.reverted
-		advanced := c.updated > r.Started || c.verified > r.Verified
-		// A rollout can be paused for days, in which a node may come and go any number of times.
-		deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
-		if total := c.total - c.stopped + missing; total != r.Total || c.updated != r.Started || c.verified != r.Verified || deferredChanged {
-			r.Total, r.Started, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
-			if len(p.report.Done) == 0 {
-				p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
-			}
+	}
+}
+
+// finishRollout stores the counts of the module's rollout, and completes, advances or stalls it.
+func (p *plan) finishRollout(k *moduleState) {
+	r, c := k.rollout, p.measureProgress(k)
+	missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
+	total := c.total - c.stopped + missing
+	started := c.updated - c.reverted
+	deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
+
+	advanced := started > r.Started || c.verified > r.Verified
+	countsChanged := total != r.Total || started != r.Started || c.verified != r.Verified
+	// A rollout can be paused or halted for days. Do not create a blueprint each time that a node comes
+	// or goes meanwhile.
+	deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
+	if countsChanged || deferredChanged {
+		r.Total, r.Started, r.Verified = total, started, c.verified
+		r.Deferred = deferred
+		p.rolloutsChanged = true
+		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
+			p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
 		}
-		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()
-		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused || r.State == api.RolloutHalted); {
-		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
-			p.transition(r, lifecycle.CompleteRollout, "")
-		case advanced && r.State.Running():
-			r.ProgressAt = p.in.CreatedAt
-			p.transition(r, lifecycle.AdvanceRollout, "")
-			p.retryAt(r.ProgressAt.Add(timeout))
-		case r.State == api.RolloutProgressing && p.hasMissed(r.ProgressAt, timeout):
-			p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
+	}
+
+	// A revision that no placement has verified must not become the stable one just because no node
+	// could take it.
+	wasPrevented := len(deferred) > 0 || k.refused || r.State == api.RolloutHalted
+	untested := c.verified == 0 && wasPrevented
+	remaining := c.outdated + c.inFlight + missing + k.unremoved
+	timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()
+	switch {
+	case remaining == 0 && !untested && !p.invalid.modules[k.name]:
+		p.transition(r, lifecycle.CompleteRollout, "")
+	case advanced && r.State.Running():
+		r.ProgressAt = p.in.CreatedAt
+		p.transition(r, lifecycle.AdvanceRollout, "")
+		p.retryAt(r.ProgressAt.Add(timeout))
+	case r.State == api.RolloutProgressing && p.hasMissed(r.ProgressAt, timeout):
+		p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
+	}
+	if r.State == api.RolloutHalted {
+		undo := "rollout undo"
+		if r.From.Version == 0 { // there is no version to return to
+			undo = "module rm"
 		}
-		if r.State == api.RolloutHalted {
-			undo := "rollout undo"
-			if r.From.Version == 0 { // there is no version to return to
-				undo = "module rm"
-			}
-			p.reportRefusal(subject{module: k.name, rollout: r.ID, reason: api.PlanRolloutHalted},
-				"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
-				describeRollout(r), r.Reason, k.name, undo)
-		}
+		p.reportRefusal(subject{module: k.name, rollout: r.ID, reason: api.PlanRolloutHalted},
+			"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
+			describeRollout(r), r.Reason, k.name, undo)
 	}
 }
 

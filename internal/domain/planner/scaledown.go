@@ -25,39 +25,46 @@ func (s *service) removeSurplus() {
 		if s.isArriving(r) {
 			cause = forDiscard
 		}
-		if reason := p.stopPlacement(cause, r, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica")); reason != "" {
+		why := "scaling down to " + api.Count(s.k.desired.Place.Replicas, "replica")
+		if reason := p.stopPlacement(cause, r, why); reason != "" {
 			s.k.unremoved++
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
 		if s.replacements[pl.Replaces] == r && s.dropReplacement(pl.Replaces) {
-			s.removeSurplus()
+			s.removeSurplus() // the replica that r was to replace stays after all, so count and rank again
 			return
 		}
 	}
 }
 
-// dropReplacement records that a replica lost its replacement. If it was departing only
-// for its old version, it counts as staying again and dropReplacement returns true.
+// dropReplacement records that the replica with the given ID has lost its replacement. If that
+// replica was departing only because of its old version, it counts as staying again, and
+// dropReplacement returns true.
 func (s *service) dropReplacement(id string) (stays bool) {
 	delete(s.replacements, id)
-	for i, l := range s.departing {
-		if _, pl := s.p.at(l.ref); pl.ID == id && l.reason == oldVersion {
-			s.cancelMove(l.ref)
-			s.staying, s.departing = append(s.staying, l.ref), slices.Delete(s.departing, i, i+1)
+	for i, d := range s.departing {
+		if _, pl := s.p.at(d.ref); pl.ID == id && d.reason == oldVersion {
+			s.cancelMove(d.ref)
+			s.staying = append(s.staying, d.ref)
+			s.departing = slices.Delete(s.departing, i, i+1)
 			return true
 		}
 	}
 	return false
 }
 
-// isArriving reports whether a replica is a replacement that is not up yet, and so
-// holds no data of its own.
+// isArriving reports whether a replica is a replacement that is not up yet, and so has no data of
+// its own. It is false if the replica may have data all the same, and only an evacuation or an
+// operator could allow its removal.
 func (s *service) isArriving(r ref) bool {
 	n, pl := s.p.at(r)
-	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl) &&
-		!((s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && s.p.mayHoldData(pl))
+	if pl.State != api.PlacementReserved || n.up[r.at] || !s.isActiveReplacement(pl) {
+		return false
+	}
+	guardsData := s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)
+	return !guardsData || !s.p.mayHoldData(pl)
 }
 
 // replacesUpdated reports whether pl replaces a replica that has the desired revision and
@@ -69,57 +76,88 @@ func (s *service) replacesUpdated(pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// removalOrder sorts the replicas that are not already departing, first to be removed
-// first: the least healthy, then those in the most crowded group of the spread label
-// (such as a rack), then those on the most crowded node.
+// The worth of a replica in a scale-down. Replicas of the lowest worth are removed first.
+const (
+	worthAbandoned     = iota // an operator has chosen it
+	worthEvacuating           // choosing another replica would move the data twice
+	worthWithdrawnDown        // an earlier plan chose it, and it is not serving
+	worthNeverUp
+	worthDown      // it has run, and may have data
+	worthWithdrawn // an earlier plan chose it, and it is serving
+	worthServing
+	worthVerified
+)
+
+// worthOf returns the worth of replica r.
+func (s *service) worthOf(r ref) int {
+	n, pl := s.p.at(r)
+	isServing, isWithdrawn := n.isServing(r.at), s.p.isWithdrawn(pl, api.WithdrawForRemoval)
+	switch {
+	case pl.Abandoned:
+		return worthAbandoned
+	case isEvacuating(pl):
+		return worthEvacuating
+	case isWithdrawn && !isServing:
+		return worthWithdrawnDown
+	case isWithdrawn:
+		return worthWithdrawn
+	case isServing && !s.k.isUpdated(pl) && s.replacesUpdated(pl):
+		return worthServing // it was created for an update that was undone, so it goes before the original
+	case n.isVerified(r.at):
+		return worthVerified
+	case isServing:
+		return worthServing
+	case pl.Since > 0 && !s.isArriving(r):
+		return worthDown
+	}
+	return worthNeverUp
+}
+
+// removalOrder returns the staying replicas in the order in which a scale-down removes them: first
+// those of the lowest worth, then those in the most crowded group of the spread label (such as a
+// rack), then those on the most crowded node.
 func (s *service) removalOrder() []ref {
-	p := s.p
 	type rank struct {
 		ref
-		worth, inNode, inGroup int
+		worth int
+		// The replica's position among those on its node and in its group. Position 1 is the one to keep
+		// longest.
+		inNode, inGroup int
 	}
 	all := make([]rank, len(s.staying))
 	for i, r := range s.staying {
-		n, pl := p.at(r)
-		switch {
-		case pl.Abandoned: // an operator has named it
-			all[i] = rank{ref: r, worth: -3}
-		case isEvacuating(pl): // choosing another would move the data twice
-			all[i] = rank{ref: r, worth: -2}
-		case p.isWithdrawn(pl, api.WithdrawForRemoval) && !n.isServing(r.at): // chosen by an earlier plan
-			all[i] = rank{ref: r, worth: -1}
-		case p.isWithdrawn(pl, api.WithdrawForRemoval):
-			all[i] = rank{ref: r, worth: 2}
-		case n.isServing(r.at) && !s.k.isUpdated(pl) && s.replacesUpdated(pl): // its update was undone
-			all[i] = rank{ref: r, worth: 3}
-		case n.isVerified(r.at):
-			all[i] = rank{ref: r, worth: 4}
-		case n.isServing(r.at):
-			all[i] = rank{ref: r, worth: 3}
-		case pl.Since > 0 && !s.isArriving(r): // the replica has run and may have data
-			all[i] = rank{ref: r, worth: 1}
-		default:
-			all[i] = rank{ref: r}
-		}
+		all[i] = rank{ref: r, worth: s.worthOf(r)}
 	}
+
+	// Number the replicas on each node, from the highest worth down.
 	byPlace := func(a, b rank) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
-	slices.SortFunc(all, func(a, b rank) int { return cmp.Or(-cmp.Compare(a.worth, b.worth), byPlace(a, b)) })
-	perNode, perGroup := map[int]int{}, map[string]int{}
+	slices.SortFunc(all, func(a, b rank) int { return cmp.Or(cmp.Compare(b.worth, a.worth), byPlace(a, b)) })
+	perNode := map[int]int{}
 	for i := range all {
 		perNode[all[i].node]++
 		all[i].inNode = perNode[all[i].node]
 	}
+
+	// Number the replicas in each group, beginning with the first replica of each node.
 	slices.SortStableFunc(all, func(a, b rank) int { return cmp.Compare(a.inNode, b.inNode) })
+	perGroup := map[string]int{}
 	for i := range all {
 		label := ""
-		if n := &p.nodes[all[i].node]; s.k.desired.Place.Spread != "" && n.in != nil {
+		if n := &s.p.nodes[all[i].node]; s.k.desired.Place.Spread != "" && n.in != nil {
 			label = n.in.Labels[s.k.desired.Place.Spread]
 		}
 		perGroup[label]++
 		all[i].inGroup = perGroup[label]
 	}
+
+	// Remove the lowest worth first, and within that the highest positions.
 	slices.SortFunc(all, func(a, b rank) int {
-		return cmp.Or(cmp.Compare(a.worth, b.worth), -cmp.Compare(a.inGroup, b.inGroup), -cmp.Compare(a.inNode, b.inNode), -byPlace(a, b))
+		return cmp.Or(
+			cmp.Compare(a.worth, b.worth),
+			cmp.Compare(b.inGroup, a.inGroup),
+			cmp.Compare(b.inNode, a.inNode),
+			byPlace(b, a),
+		)
 	})
 	out := make([]ref, len(all))
 	for i := range all {

@@ -7,8 +7,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file is the gate for starting an exclusive placement. Only createPlacement and startSuspended
-// declare a placement as running, and both ask startBlocker. No override applies to it.
+// This file decides whether an exclusive placement, which must not run twice, may start. Only
+// createPlacement and startSuspended declare a placement as running, and both ask startBlocker. No
+// override skips that check.
 
 // A startWait says why a placement may not start. It is zero if it may.
 type startWait struct {
@@ -25,7 +26,8 @@ func (w startWait) String() string {
 	return w.reason + ": muster " + w.command
 }
 
-// startBlocker returns why pl, a new or suspended placement of module k on node n, may not start.
+// startBlocker returns why pl, a new or suspended placement on node n, may not start because another
+// copy may be running. The result is zero if pl may start.
 func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
 	m := k.desired
 	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[k.name] {
@@ -42,10 +44,11 @@ func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement)
 	return startWait{}
 }
 
-// otherCopy returns a placement that may be running, if starting pl would then make one copy too
-// many. The two ends of a hand-over count as one, as long as the source can be told to stop.
+// otherCopy reports whether starting pl would exceed the number of copies that its module, or its
+// guest, may run. If so, it also returns the placement that best explains the wait.
 func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref, blocks bool) {
-	m, limit := k.desired, k.desired.Copies()
+	m := k.desired
+	limit := m.Copies()
 	if pl.Guest != "" {
 		limit = 1
 	}
@@ -53,15 +56,21 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 	if len(all) < limit && pl.Replaces == "" {
 		return worst, false
 	}
-	sources := map[string]bool{}
-	for i := 0; m.StartsFirst() && i < len(all); i++ {
-		n, other := p.at(all[i])
-		if other.ID == pl.Replaces && other.Declared() {
-			return all[i], !n.isReachable() && p.isExclusive(other)
+
+	// If the module starts a replacement before it stops the original, the two count as one copy. That
+	// is safe only while the original's node is reachable, and so can be told to stop it.
+	sources := map[string]bool{} // IDs of the placements that a running replacement may overlap with
+	if m.StartsFirst() {
+		for _, r := range all {
+			n, other := p.at(r)
+			if other.ID == pl.Replaces && other.Declared() {
+				return r, !n.isReachable() && p.isExclusive(other)
+			}
+			sources[other.ID] = other.Declared() || other.ID == pl.ID
 		}
-		sources[other.ID] = other.Declared() || other.ID == pl.ID
 	}
-	copies, worstDoubt := 0, noDoubt
+
+	copies, worstConcern := 0, noConcern
 	for _, r := range all {
 		n, other := p.at(r)
 		if other.ID == pl.ID || other.Declared() && sources[other.Replaces] {
@@ -71,19 +80,21 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 			continue
 		}
 		copies++
-		if d := p.doubtAbout(k, n, other, pl); d > worstDoubt {
-			worst, worstDoubt = r, d
+		if c := p.concernAbout(k, n, other, pl); c > worstConcern {
+			worst, worstConcern = r, c
 		}
 	}
-	return worst, copies >= limit && worstDoubt > noDoubt
+	return worst, copies >= limit && worstConcern > noConcern
 }
 
-// placementsOfGuest returns the placements of k that belong to a guest or, given "", to none.
+// placementsOfGuest returns the module's placements that belong to the guest with the given ID. If
+// that is "", it returns those without a guest.
 func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
 	if k.byGuest == nil {
 		k.byGuest = map[string][]ref{}
 	}
-	for ; k.indexedByGuest < len(k.all); k.indexedByGuest++ { // k.all only grows
+	// Placements are only ever appended, so index just those that are new since the last call.
+	for ; k.indexedByGuest < len(k.all); k.indexedByGuest++ {
 		r := k.all[k.indexedByGuest]
 		_, pl := p.at(r)
 		k.byGuest[pl.Guest] = append(k.byGuest[pl.Guest], r)
@@ -91,47 +102,54 @@ func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
 	return k.byGuest[guest]
 }
 
-// keepsPlace reports whether the stopped placement other, on node n, still counts against the
-// first start of pl.
+// keepsPlace reports whether other, a stopped placement on node n, still counts as a copy against
+// the first start of pl. It normally does, because it is going to run again.
 func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
 	case !other.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
 	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
-		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.
-		return !k.desired.StartsFirst() && (p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable())
+		// other is going to be removed. A module that stops first still waits for it in two cases: it must
+		// run again to be evacuated, or its agent can confirm its removal.
+		if k.desired.StartsFirst() {
+			return false
+		}
+		return p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable()
 	}
 	return true
 }
 
-// A doubt ranks the copies that a start waits for. The report names the one with the most.
-type doubt int
+// A concern ranks the other copies that a start may have to wait for. The report names the copy with
+// the highest.
+type concern int
 
 const (
-	noDoubt doubt = iota // it may run beside others
-	staying
-	unreachable
-	stopping
-	replaced // by the placement that waits
+	noConcern concern = iota // the copy may run beside others
+	copyStays
+	copyIsUnreachable
+	copyIsStopping
+	copyIsReplaced // the waiting placement replaces it
 )
 
-func (p *plan) doubtAbout(k *moduleState, n *node, other, pl *api.BlueprintPlacement) doubt {
+// concernAbout ranks other, a placement on node n, as a reason for pl not to start.
+func (p *plan) concernAbout(k *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
 	switch runs := blueprint.MayRun(other); {
 	case !p.isExclusive(other):
-		return noDoubt
+		return noConcern
 	case runs && other.ID == pl.Replaces:
-		return replaced
+		return copyIsReplaced
 	case runs && !other.Declared():
-		return stopping
+		return copyIsStopping
 	case runs && !n.isReachable():
-		return unreachable
+		return copyIsUnreachable
 	case k.desired.IsExclusive():
-		return staying
+		return copyStays
 	}
-	return noDoubt
+	return noConcern
 }
 
-// copyWait says what a start waits for while placement r counts as a copy.
+// copyWait describes the wait of a start that placement r blocks, and gives the command that ends
+// it, if there is one.
 func (p *plan) copyWait(r ref) startWait {
 	n, pl := p.at(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
@@ -156,18 +174,22 @@ func (p *plan) copyWait(r ref) startWait {
 	return w
 }
 
-// strayWait says what a start waits for while a node may run a copy that the database has lost.
+// strayWait describes the wait of a start while the given node may be running a copy that the
+// restored database does not know of.
 func (p *plan) strayWait(nodeID string) startWait {
 	n, title := p.findNode(nodeID), nodeID
 	if n != nil {
 		title = n.title()
 	}
-	w := startWait{node: nodeID, reason: "it must not run twice, and since the database was restored, " + title + " may be running it"}
+	w := startWait{node: nodeID}
+	w.reason = "it must not run twice, and since the database was restored, " + title + " may be running it"
 	switch lost := p.in.Lost[nodeID]; {
 	case n == nil || n.in == nil || n.isGone():
-		w.reason, w.command = w.reason+"; if you know that it is off", api.FenceCommand(nodeID)
+		w.reason += "; if you know that it is off"
+		w.command = api.FenceCommand(nodeID)
 	case n.in.Held && !lost.Accepted:
-		w.reason, w.command = w.reason+"; check muster admin recovery show, and then", "admin recovery accept "+nodeID
+		w.reason += "; check muster admin recovery show, and then"
+		w.command = "admin recovery accept " + nodeID
 		w.code = api.PlanAwaitsAcceptance
 	case lost.Accepted && !n.in.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
@@ -180,21 +202,29 @@ func (p *plan) strayWait(nodeID string) startWait {
 	return w
 }
 
-// reportStartWait reports w after the given beginning of a sentence.
+// reportStartWait reports w, after the text that format and args give. If w has a command, it asks
+// for a person, but only once for each module and awaited node.
 func (p *plan) reportStartWait(about subject, w startWait, format string, args ...any) {
-	text, need := fmt.Sprintf(format, args...), [2]string{about.module, w.node}
+	text := fmt.Sprintf(format, args...)
+	need := fenceWait{about.module, w.node}
 	if w.command == "" || p.awaitedNodes[need] {
 		p.reportWait(about, "%s: %s", text, w)
 		return
 	}
-	p.awaitedNodes[need], about.node = true, w.node
+	p.awaitedNodes[need] = true
+	about.node = w.node
 	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
 }
 
-// holdBackAccepted undeclares the exclusive placements that a held node would start as soon as it is
-// released, while another node may run them. They then pass the gate like any other start.
+// holdBackAccepted applies after the database was restored, to a held node that an admin has
+// accepted. That node would start its placements as soon as it gets its declaration. So
+// holdBackAccepted declares as stopped each exclusive placement that another node may be running. It
+// starts later, once startBlocker allows that.
 func (p *plan) holdBackAccepted() {
-	for i := 0; p.strays != nil && i < len(p.nodes); i++ {
+	if p.strays == nil {
+		return
+	}
+	for i := range p.nodes {
 		n := &p.nodes[i]
 		if lost := p.in.Lost[n.now.ID]; !lost.Accepted || lost.Released || n.keepsPlacements() {
 			continue
@@ -202,7 +232,10 @@ func (p *plan) holdBackAccepted() {
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			m := p.moduleState(pl.Module).desired
-			if pl.Declared() && !pl.InMigration() && m.IsExclusive() && p.strays.Blocker(&n.now, pl, m) != "" {
+			if !pl.Declared() || pl.InMigration() || !m.IsExclusive() {
+				continue
+			}
+			if p.strays.Blocker(&n.now, pl, m) != "" {
 				p.stopPlacement(forStray, ref{i, at}, "another node may be running it")
 			}
 		}

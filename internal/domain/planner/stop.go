@@ -8,96 +8,102 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file is the gate through which the planner stops, restarts or removes a placement by choice.
-// requestStop both runs the checks and makes the change, so a step cannot do one without the other.
-// Only a loss, which is no choice, takes another path: see markLost.
+// Every voluntary stop, restart or removal of a placement goes through requestStop. That function
+// both runs the checks and makes the change, so a step cannot do one without the other. Only the
+// loss of a node or disk, which is not a choice, takes another path: see markLost.
 
 // A stopEffect is what happens to placements once their stop is allowed.
 type stopEffect int
 
 const (
-	noEffect stopEffect = iota // they only leave DNS
+	noEffect stopEffect = iota // the placements only leave DNS
 	restart                    // they stop and start again on the same node
-	pause                      // they stop but stay declared; host configuration keeps running
-	halt                       // they stop but stay declared, on a node that stays in service
-	withhold                   // they do not run on their node, and are declared as stopped so that they do not start
+	pause                      // they stop for a drain but stay declared; host configuration keeps running
+	halt                       // they stop on an operator's request but stay declared, on a node that stays in service
+	withhold                   // they are not running yet, and are declared as stopped so that they do not start
 	remove                     // they end for good
-	reserve                    // their node takes its share of the budget, for a reboot
+	reserve                    // nothing stops yet, but their node takes its share of the budget for a reboot
 )
 
 // A stopCause is a reason to stop placements. Every check that fits its effect applies, unless
 // the cause opts out.
 type stopCause struct {
 	effect stopEffect
-	dns    api.WithdrawalCause // how the placements leave DNS first; empty if they get no clients
+	dns    api.WithdrawalCause // why the placements are first withdrawn from DNS; empty to skip the withdrawal
 	// wholeNode means that the node goes out of service, and so needs the fleet's budget.
 	wholeNode bool
 	// inRollout means that forcing the module's rollout overrides the budget, as forcing the node does.
 	inRollout bool
-	// batched means that fresh health is asked for once per batch of a rollout; see awaitsBatch.
+	// batched means that the stop waits for the rest of its batch, so that they share one round of
+	// probes; see awaitsBatch.
 	batched bool
 	// skipBudget is for stops that cannot lower a desired module's availability.
 	skipBudget bool
 	// skipWindow lets a node begin its turn outside the maintenance windows.
 	skipWindow bool
-	// skipData is for removals whose data was dealt with before.
+	// skipData is for removals that cannot lose data, because the data is retained or there is none.
 	skipData bool
 	// ifServing, if set, takes the place of this cause for a placement that may have clients.
 	ifServing *stopCause
 }
 
 var (
-	// A new version, secret or pinned variable.
+	// The placement gets a new version, secret or pinned variable.
 	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true}
-	// The same for a placement that is down, or whose node gets no declarations for now.
+	// Like forUpdate, for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true}
-	// Another attempt at an unverified placement. It may still serve, with the version that its node reverted to.
+	// An unverified placement gets another attempt. It may still be serving with the version that its
+	// node reverted to, and then needs the budget.
 	forRetry = stopCause{effect: restart, skipBudget: true, ifServing: &forUpdate}
-	// The blueprint follows what has happened: the placement lost its transient disk, or its node reverted it.
+	// The blueprint only records what has already happened: the placement lost its transient disk, or
+	// its node reverted a change.
 	forCatchUp = stopCause{effect: restart, skipBudget: true}
-	// Its transient disk is being removed.
+	// The placement's transient disk is being removed.
 	forDiskChange = stopCause{effect: restart, dns: api.WithdrawForRestart}
-	// An operator asked for it.
+	// An operator asked to restart the placement, or to stop its guest.
 	forRequestedRestart = stopCause{effect: restart, dns: api.WithdrawForRestart}
 	forRequestedStop    = stopCause{effect: halt, dns: api.WithdrawForRestart}
 
+	// The node is being drained.
 	forDrain = stopCause{effect: pause, dns: api.WithdrawForDrain, wholeNode: true}
-	// The turn of a node in a reboot rollout. Its drain follows.
+	// The node begins its turn in a reboot rollout. Its drain follows as a separate stop.
 	forReboot = stopCause{effect: reserve, wholeNode: true}
-	// The same in a rollback, on a node that has failed, or when an operator overrides the windows.
+	// Like forReboot, but outside the maintenance windows: in a rollback, on a node that has failed, or
+	// when an operator overrides the windows.
 	forUrgentReboot = stopCause{effect: reserve, wholeNode: true, skipWindow: true}
 
-	// A move, a scale-down, or the removal of its disk.
+	// The placement moves, its module is scaled down, or its disk is removed.
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
-	// A replica with the new version has replaced it.
+	// A replica with the new version has replaced the placement.
 	forSurge = stopCause{effect: remove, dns: api.WithdrawForRemoval, batched: true}
-	// Its module's labels or pins no longer select its node or disk.
+	// The module's labels or pins no longer select the placement's node or disk.
 	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true}
-	// The placements with an evacuate command go first when their node is removed, and then all the rest.
+	// The node is being removed. Its placements with an evacuate command go first, and then all the rest.
 	forHandOver    = stopCause{effect: remove, dns: api.WithdrawForRemoval, wholeNode: true}
 	forNodeRemoval = stopCause{effect: remove, dns: api.WithdrawForDrain, wholeNode: true}
-	// An operator removed its module. Its data is retained.
+	// An operator removed the module. The placement's data is retained.
 	forModuleRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipBudget: true, skipData: true}
-	// It neither serves nor has data of its own: it never came up, or its guest is elsewhere.
+	// The placement neither serves nor has data of its own: it never came up, or its guest is elsewhere.
 	forDiscard = stopCause{effect: remove, skipBudget: true, skipData: true}
-	// Its node is about to be released after a restore, and must not start it.
+	// The database was restored, and another node may be running the placement; see holdBackAccepted.
 	forStray = stopCause{effect: withhold, skipBudget: true}
 
-	// A live migration does not stop the guest, but its record has the node's address.
+	// A live migration does not stop the guest. But its DNS record has the address of the node that it
+	// leaves.
 	forMigration = stopCause{dns: api.WithdrawForRestart, skipBudget: true}
 	// All placements of a removed module leave DNS before the first one is removed.
 	forWithdrawal = stopCause{dns: api.WithdrawForRemoval, skipBudget: true}
 )
 
-// A stop is a request to stop placements of one node, all of them or none.
+// A stop is a request to stop some placements of one node. Either all of them stop, or none.
 type stop struct {
-	cause stopCause
-	n     *node
-	at    []int  // indexes of the placements
-	why   string // the reason that the report gives for a removal
+	cause   stopCause
+	n       *node
+	indexes []int  // of the placements, among those of n
+	why     string // the reason that the report gives for a removal
 	// rollout is the ID of the rollout in which a node asks for its turn.
 	rollout string
-	// ready, if set, returns what else the step waits for, or "". It is asked once the checks have
+	// ready, if set, returns what else the caller waits for, or "". It is called once the checks have
 	// passed, before anything leaves DNS.
 	ready func() string
 }
@@ -106,7 +112,7 @@ type stop struct {
 type stopWait struct {
 	reason    string
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
-	// withdrawing means that only DNS is left to wait for. The stop already uses the budget.
+	// withdrawing means that the stop only waits for its withdrawal from DNS, and already uses the budget.
 	withdrawing bool
 	// rollout is stop.rollout if the node's turn waits for a maintenance window.
 	rollout string
@@ -120,32 +126,35 @@ func (w stopWait) describe() string {
 	return w.reason
 }
 
-// stopPlacement is requestStop for one placement. It returns what the stop waits for, or "".
+// stopPlacement calls requestStop for the single placement r. It returns what the stop waits for, or
+// "" if it has happened. why is the reason that the report gives for a removal.
 func (p *plan) stopPlacement(cause stopCause, r ref, why string) string {
-	return p.requestStop(stop{cause: cause, n: &p.nodes[r.node], at: []int{r.at}, why: why}).reason
+	return p.requestStop(stop{cause: cause, n: &p.nodes[r.node], indexes: []int{r.at}, why: why}).reason
 }
 
-// requestStop carries out a stop if every check allows it. Otherwise it requests the evidence or
-// begins the withdrawal that is missing, and the step asks again in the next plan. An override skips
-// the budget, but never a hand-over or the protection of data.
+// requestStop carries out stop s if every check allows it, and then returns zero. Otherwise it
+// returns what the stop waits for, and the caller has to ask again in the next plan. The checks
+// themselves start what is missing: probes, commands, or the withdrawal from DNS. An operator's
+// override skips the budget, but never an evacuation or the protection of data.
 func (p *plan) requestStop(s stop) (w stopWait) {
-	if other := s.cause.ifServing; other != nil && slices.ContainsFunc(s.at, s.n.needsBudget) {
+	if other := s.cause.ifServing; other != nil && slices.ContainsFunc(s.indexes, s.n.needsBudget) {
 		s.cause = *other
 	}
-	c, n := s.cause, s.n
-	checksData := c.effect == remove && !c.skipData
-	checksBudget := !c.skipBudget && !n.isForced() &&
-		!(c.inRollout && p.moduleState(n.now.Placements[s.at[0]].Module).isForced())
+	cause, n := s.cause, s.n
+	checksData := cause.effect == remove && !cause.skipData
+	isRolloutForced := cause.inRollout && p.moduleState(n.now.Placements[s.indexes[0]].Module).isForced()
+	checksBudget := !cause.skipBudget && !n.isForced() && !isRolloutForced
 
+	// Evacuations come first, because they may take hours and need no budget.
 	if checksData {
 		w = p.checkModules(s, p.handOverBlocker)
 	}
-	if w.reason == "" && checksBudget && c.wholeNode {
+	if w.reason == "" && checksBudget && cause.wholeNode {
 		w = p.nodeBlocker(s)
 	}
 	if w.reason == "" && checksBudget {
-		w = p.checkModules(s, func(k *moduleState, n *node, at ...int) string {
-			return p.disruptionBlocker(k, n, c, at...)
+		w = p.checkModules(s, func(k *moduleState, n *node, indexes ...int) string {
+			return p.disruptionBlocker(k, n, cause, indexes...)
 		})
 	}
 	if w.reason == "" && checksData {
@@ -154,8 +163,8 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	if w.reason == "" && s.ready != nil {
 		w.reason = s.ready()
 	}
-	if w.reason == "" && c.dns != "" {
-		w.reason = p.dnsBlocker(n, c.dns, s.leavingDNS()...)
+	if w.reason == "" && cause.dns != "" {
+		w.reason = p.dnsBlocker(n, cause.dns, s.leavingDNS()...)
 		w.withdrawing = w.reason != ""
 	}
 	if w.reason == "" {
@@ -172,7 +181,7 @@ func (p *plan) nodeBlocker(s stop) stopWait {
 			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
 	}
 	reason := p.fleetBudgetBlocker(s.n)
-	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later
+	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its trust quorum in a later step
 		reason = p.quorumBlocker(s.n, nil)
 	}
 	if reason == "" && s.cause.effect == reserve {
@@ -181,17 +190,18 @@ func (p *plan) nodeBlocker(s stop) stopWait {
 	return stopWait{reason: reason}
 }
 
-// checkModules runs a check for each module among the placements of a stop, and returns the first
-// objection. It asks them all, so that all evidence is requested at once.
+// checkModules calls check once for each module among the placements of stop s, with the indexes of
+// that module's placements. It returns the first objection. It still asks the remaining modules, so
+// that all their probes and commands are requested at once.
 func (p *plan) checkModules(s stop, check func(*moduleState, *node, ...int) string) (first stopWait) {
 	placements := s.n.now.Placements
-	for i, at := range s.at {
+	for i, at := range s.indexes {
 		name := placements[at].Module
 		sameModule := func(other int) bool { return placements[other].Module == name }
-		if slices.ContainsFunc(s.at[:i], sameModule) {
+		if slices.ContainsFunc(s.indexes[:i], sameModule) { // already checked
 			continue
 		}
-		group := slices.DeleteFunc(slices.Clone(s.at[i:]), func(other int) bool { return !sameModule(other) })
+		group := slices.DeleteFunc(slices.Clone(s.indexes[i:]), func(other int) bool { return !sameModule(other) })
 		if reason := check(p.moduleState(name), s.n, group...); reason != "" {
 			first = cmp.Or(first, stopWait{reason: reason, placement: &placements[at]})
 		}
@@ -199,23 +209,24 @@ func (p *plan) checkModules(s stop, check func(*moduleState, *node, ...int) stri
 	return first
 }
 
-// leavingDNS returns the placements that a stop takes out of DNS. A drain also takes those that
-// keep running, because the node may be rebooted or switched off next.
+// leavingDNS returns the indexes of the placements that the stop takes out of DNS. A drain also
+// takes out the placements that keep running, because the node may be rebooted or switched off next.
 func (s stop) leavingDNS() []int {
 	if s.cause.effect != pause {
-		return s.at
+		return s.indexes
 	}
 	return s.n.selectPlacements(runsInPlace)
 }
 
+// carryOut makes the change of a stop that has passed its checks.
 func (p *plan) carryOut(s stop) {
 	if s.cause.effect == reserve {
 		p.takeNode(s.n.index)
 	}
-	if s.cause.effect == pause && len(s.at) > 0 {
+	if s.cause.effect == pause && len(s.indexes) > 0 {
 		p.markDrained(s.n)
 	}
-	for _, at := range s.at {
+	for _, at := range s.indexes {
 		switch s.cause.effect {
 		case restart:
 			p.restartPlacement(s.n, at)
@@ -225,8 +236,7 @@ func (p *plan) carryOut(s stop) {
 			pl := p.holdPlacement(s.n, at)
 			p.reportDone(s.n.subjectOf(pl), "%s on %s is stopped: an operator asked for it; its capacity stays reserved", pl.Name, s.n.title())
 		case withhold:
-			p.holdPlacement(s.n, at)
-			pl := &s.n.now.Placements[at]
+			pl := p.holdPlacement(s.n, at)
 			p.reportDone(s.n.subjectOf(pl), "%s on %s is held back: %s", pl.Name, s.n.title(), s.why)
 		case remove:
 			p.removePlacement(s.n, at, s.why)
@@ -234,8 +244,9 @@ func (p *plan) carryOut(s stop) {
 	}
 }
 
-// markDrained gives up a node for its drain. None of its placements counts toward a module's minimum
-// any longer, even one that keeps running or has yet to move, because the node may be switched off next.
+// markDrained records that the budget has allowed the drain of node n. None of its placements counts
+// toward a module's minimum any longer, even if it keeps running or has yet to move, because the
+// node may be switched off next.
 func (p *plan) markDrained(n *node) {
 	for at := range n.now.Placements {
 		if k := p.moduleState(n.now.Placements[at].Module); k.evidence != nil {
@@ -256,11 +267,14 @@ func (p *plan) pausePlacement(n *node, at int) {
 	p.markUnavailable(n)
 }
 
-// holdPlacement makes a declared placement one that keeps its capacity but does not run.
+// holdPlacement declares a running placement as stopped. It keeps its capacity. holdPlacement
+// returns the writable placement.
 func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	pl.State, pl.AsOf, pl.Unverified = api.PlacementReserved, n.bumpGeneration(), nil
+	pl.State = api.PlacementReserved
+	pl.AsOf = n.bumpGeneration()
+	pl.Unverified = nil
 	p.advanceRunState(n, pl, lifecycle.StopPlacement)
 	p.moduleState(pl.Module).markChanged(n.index)
 	return pl
@@ -270,7 +284,7 @@ func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 func (p *plan) removePlacement(n *node, at int, reason string) {
 	pl := &n.now.Placements[at]
 	k := p.moduleState(pl.Module)
-	counted := p.isWithdrawn(pl, api.WithdrawForRemoval)
+	counted := p.isWithdrawn(pl, api.WithdrawForRemoval) // its withdrawal has already counted the removal
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
 	if !counted && !n.now.Placements[at].Gone() {
@@ -278,7 +292,8 @@ func (p *plan) removePlacement(n *node, at int, reason string) {
 	}
 }
 
-// countRemoval gives a placement on node n that begins to leave its place in the batch of removals.
+// countRemoval counts a placement on node n that begins to leave toward the module's batch of
+// removals. It does nothing before countRemovals has run, which finds such placements by itself.
 func (k *moduleState) countRemoval(n *node) {
 	if k.removing >= 0 && n.isReachable() {
 		k.removing++

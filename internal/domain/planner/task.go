@@ -9,20 +9,21 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The planner asks applications through the commands of their modules: evacuate and cancel
-// (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go). The steps of a plan only note
-// what they need to know, and read the answers to the requests in the parent blueprint.
-// updateTasks then writes the requests, once it is known what this plan has stopped.
+// A task is one run of a module's command by an agent, through which the planner asks the
+// application: evacuate and cancel (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go).
+// The steps of a pass only record which tasks they need, and read the results of the tasks in the
+// parent blueprint. updateTasks then writes the new requests, once it is known what this pass has
+// stopped.
 
-// moduleTasks is what one plan has found out about a module's tasks.
+// moduleTasks is what one pass has found out about a module's tasks.
 type moduleTasks struct {
 	active     bool                  // a placement has a task, or needs one
-	leaving    map[ref]bool          // placements that a step wants to remove
+	leaving    map[ref]bool          // placements that a step wants to remove, and that must be evacuated
 	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the question to ask
-	stopGroups int                   // number of those groups that have not stalled
-	headStart  bool                  // the first group is asked alone for now; see stopCheckHeadStart
-	shrunk     bool                  // a placement has ended in this plan
-	disrupted  bool                  // one was stopped or restarted in this plan
+	stopGroups int                   // number of the groups in stopping that have not stalled
+	headStart  bool                  // only the first group is asked for now; see stopCheckHeadStart
+	shrunk     bool                  // a placement has ended in this pass
+	disrupted  bool                  // a placement was stopped or restarted in this pass
 }
 
 // versionOf returns the module version that a placement runs, or nil.
@@ -49,10 +50,10 @@ func (p *plan) modulesWithTasks() (all []*moduleState) {
 func (p *plan) updateTasks() {
 	for _, k := range p.modulesWithTasks() {
 		p.updateForgets(k)
-		unsettled := p.departureInProgress(k) != ""
+		otherDeparting := p.departureInProgress(k) != ""
 		for _, r := range k.all {
 			if n, pl := p.at(r); n.in != nil && !pl.HasEnded() {
-				p.updateEvacuation(k, r, unsettled)
+				p.updateEvacuation(k, r, otherDeparting)
 				p.updateStopCheck(k, r)
 			}
 		}
@@ -93,8 +94,8 @@ func (n *node) awaitsResult(pl *api.BlueprintPlacement, id resource.TaskID) bool
 	return n.taskObstacle(pl) == "" && n.findResult(pl.ID, id) == nil
 }
 
-// taskState returns a task's latest result. If there is none that counts, it returns a failure
-// that gives the reason.
+// taskState returns the latest result of a task of placement pl. If there is none, or the agent
+// cannot run the task, it returns a failure whose Output gives the reason.
 func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
 	if reason := n.taskObstacle(pl); reason != "" {
 		return api.TaskResult{Output: reason, Stalled: true}
@@ -105,14 +106,15 @@ func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.Tas
 	return api.TaskResult{Output: awaitingAgent}
 }
 
-// pollTask is like taskState, for a step that waits for the task.
+// pollTask is like taskState, for a step that waits for the task. It also wakes the agent if the
+// result is missing. In a preview, every requested task succeeds.
 func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
 	if id.Request != 0 && n.awaitsResult(pl, id) {
 		if p.in.assumeVerified {
 			return api.TaskResult{OK: true}
 		}
-		// An agent that has restarted runs no task until a poll has confirmed its declaration.
-		// A probe ends the poll.
+		// An agent that has restarted runs no task until its long poll returns and confirms its declaration.
+		// Requesting a probe makes the poll return.
 		if s := n.seen(); s != nil && s.Reconciled >= id.Request {
 			p.requestProbe(n)
 		}
@@ -120,7 +122,8 @@ func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID)
 	return n.taskState(pl, id)
 }
 
-// confirmAnswers returns "" if the node's agent has just confirmed its results, and otherwise asks it to.
+// confirmAnswers returns "" if the node's agent has just answered a probe, so that its task results
+// are current. Otherwise it requests a probe, and returns the wait.
 func (p *plan) confirmAnswers(n *node) string {
 	if n.isFresh() {
 		return ""

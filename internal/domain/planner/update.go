@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// spareProbes is how many more nodes than there is room for are asked to confirm that
-// they are alive, so that a few dead ones do not delay a rollout.
+// spareProbes is how many more nodes are probed than strictly needed, so that a few dead nodes do
+// not delay a rollout.
 const spareProbes = 8
 
 // sameWorkload reports whether switching between two versions restarts nothing.
@@ -30,14 +30,16 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if pl.Version == k.target.Version || !pl.InDeclaration() || n.keepsPlacements() || n.fallback.modules[k.name] {
+		if pl.Version == k.target.Version || !pl.InDeclaration() || n.mustKeepModule(k.name) {
 			continue
 		}
-		if old := p.versionOf(pl); old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
-			p.dropBlocker(pl, k.desired) != nil {
+		old := p.versionOf(pl)
+		isSame := old != nil && p.sameWorkload(old, k.desired) && sameSecrets(revisionOf(pl), k.target)
+		if !isSame || p.dropBlocker(pl, k.desired) != nil {
 			continue
 		}
-		// An unverified placement gets a new deadline, which may have to wait for the budget.
+		// An unverified placement that is down is restarted, so that it gets a new deadline. That may have
+		// to wait for the budget.
 		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
@@ -49,21 +51,23 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 	return adopted
 }
 
-// room returns how many more placements may get the desired revision now.
+// updateSlots returns how many more placements may get the desired revision now. The result may be
+// negative.
 func (k *moduleState) room() int {
 	c := &k.progress
 	switch {
 	case k.isForced():
-		return c.total + 1
+		return c.total + 1 // no limit
 	case k.isOnHold() || c.lost > 0:
 		return 0
 	case !k.canaryPassed():
+		// A canary that failed on an already failing node frees its slot. One that is being stopped keeps it.
 		return k.desired.Rollout.CanarySize() - (c.updated - c.expected) - c.stopping
 	}
 	return k.batchSize() - (c.inFlight - c.down)
 }
 
-// paceReason explains why a module has no room for another change.
+// paceReason explains why no further placement of the module may be changed now.
 func (k *moduleState) paceReason() string {
 	switch {
 	case k.isOnHold():
@@ -78,25 +82,29 @@ func (k *moduleState) paceReason() string {
 
 const waitingForBatch = "waiting for updated placements to be verified"
 
-// countChange records that one more placement has the desired revision.
+// countChange records that one more placement has the desired revision, and is not verified yet.
 func (k *moduleState) countChange() {
-	k.progress.updated, k.progress.inFlight = k.progress.updated+1, k.progress.inFlight+1
+	k.progress.updated++
+	k.progress.inFlight++
 }
 
-// confirmAlive reports whether a node has just answered, and asks it otherwise. A node
-// that has died unnoticed must not be blamed on the next change.
+// confirmAlive reports whether node n has just answered a probe. If not, it requests one, up to the
+// module's probeLimit. A node that has died unnoticed must not be changed, or its silence would be
+// blamed on that change.
 func (p *plan) confirmAlive(k *moduleState, n *node) bool {
 	if n.isFresh() {
 		return true
 	}
-	if k.probes++; k.probes <= k.probeLimit() {
+	k.probes++
+	if k.probes <= k.probeLimit() {
 		p.requestProbe(n)
 	}
 	return false
 }
 
-// probeLimit returns how many nodes may be asked whether they are alive. It does not shrink as
-// a plan uses up the room, or a batch that has left DNS would be asked in several rounds.
+// probeLimit returns how many nodes confirmAlive may probe for the module in this pass. The limit
+// does not shrink as the pass fills the batch. Otherwise a batch that has already left DNS would be
+// probed in several rounds.
 func (k *moduleState) probeLimit() int {
 	k.mostRoom = max(k.mostRoom, k.room())
 	return k.mostRoom + spareProbes
@@ -111,9 +119,11 @@ func (p *plan) updatePlacements() {
 		}
 		var old []ref
 		for _, r := range k.all {
-			if _, pl := p.at(r); !k.isUpdated(pl) && runsInPlace(pl) && !pl.InMigration() {
+			switch _, pl := p.at(r); {
+			case k.isUpdated(pl):
+			case runsInPlace(pl) && !pl.InMigration():
 				old = append(old, r)
-			} else if pl.DeclaredStopped() && !k.isUpdated(pl) {
+			case pl.DeclaredStopped():
 				p.updatePaused(k, r)
 			}
 		}
@@ -140,49 +150,57 @@ func (p *plan) updatePlacements() {
 	}
 }
 
-// updatePaused gives the desired revision to a placement that has stopped, once others have proven
-// it. Its files and accounts are in force, so they must not wait for the node to be resumed.
+// updatePaused gives the desired revision to a stopped placement, once other placements have proven
+// that revision. The placement's files and accounts stay in force while it is stopped, so their
+// update must not wait for the node to be resumed.
 func (p *plan) updatePaused(k *moduleState, r ref) {
 	n, pl := p.at(r)
-	if !pl.StopConfirmed() || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
+	if !pl.StopConfirmed() || !n.isReachable() || n.mustKeepModule(k.name) {
 		return
 	}
-	allStopped := k.progress.stopped == k.progress.total && !k.isOnHold() // no guest could prove it
-	if !k.isProvenFor(n) && !allStopped && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != nil {
+	// If an operator has stopped all the module's guests, none of them can prove the revision.
+	allStopped := k.progress.stopped == k.progress.total && !k.isOnHold()
+	mayUpdate := k.isProvenFor(n) || allStopped || p.revokesWithoutCanary(k, pl)
+	if !mayUpdate || p.updateBlocker(n, pl, k.desired) != nil {
 		return
 	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)
 	pl = n.editPlacement(r.at)
 	p.setRevision(n, pl, k.target)
-	if n.bumpGeneration(); p.runsWhileDrained(pl) {
+	n.bumpGeneration()
+	if p.runsWhileDrained(pl) { // the new version may no longer ask to be stopped on a drained node
 		p.startSuspended(k, r)
 	}
 }
 
-// revokesWithoutCanary reports whether the desired version takes an SSH key from the stopped placement
-// pl, and no running placement could prove it. The key would work for as long as the node is drained.
+// revokesWithoutCanary reports whether the desired version removes an SSH key from the stopped
+// placement pl, and the module has no running placement that could be its canary. The update must
+// not wait then, or the key would keep working for as long as the node is drained.
 func (p *plan) revokesWithoutCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
 	if c := &k.progress; k.isOnHold() || c.outdated+c.updated > 0 {
 		return false
 	}
 	kept := blueprint.Keys(k.desired)
-	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(key resource.Access) bool {
-		return !slices.Contains(kept, key)
+	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(access resource.Access) bool {
+		return !slices.Contains(kept, access)
 	})
 }
 
-// The order in which placements are updated.
+// The order in which placements are updated, lowest rank first.
 const (
-	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
-	rankWithdrawn        // it has left DNS for its restart, and so has its place in the batch
+	rankAbandoned = iota // it is unverified or a failed replacement, with a revision that is no longer wanted
+	rankWithdrawn        // it has left DNS for its restart, and so already has a slot in the batch
 	rankServing
-	rankDoubtful // may serve, but is not as declared, or its node is failing
-	rankDown     // down for another reason, and so a poor canary
+	rankDoubtful // it may be serving, but is not as declared, or its node is failing
+	rankDown     // it is down for another reason, and so would be a poor canary
 )
 
+// updateRank returns the rank of the outdated placement r in the order of updates.
 func (p *plan) updateRank(k *moduleState, r ref) int {
-	switch n, pl := p.at(r); {
-	case !k.isStable(pl) && (pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)):
+	n, pl := p.at(r)
+	isUnproven := pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)
+	switch {
+	case isUnproven && !k.isStable(pl):
 		return rankAbandoned
 	case p.isWithdrawn(pl, api.WithdrawForRestart):
 		return rankWithdrawn
@@ -194,12 +212,18 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 	return rankDown
 }
 
-// updatesBySurge reports whether an outdated placement is replaced rather than
-// restarted. A new secret needs a replacement only if the minimum allows no restart.
+// updatesBySurge reports whether an outdated placement is updated by starting a replacement first,
+// rather than by a restart. If only a secret has changed, it is replaced only if the module's
+// minimum allows no restart.
 func (p *plan) updatesBySurge(k *moduleState, pl *api.BlueprintPlacement) bool {
 	m := k.desired
-	return m.Surges() && !k.isForced() && !k.isUpdated(pl) && !p.lacksEvidence(k, pl) &&
-		(pl.Version != m.Version || k.pace().Minimum >= m.Place.Replicas)
+	if !m.Surges() || k.isForced() {
+		return false
+	}
+	if k.isUpdated(pl) || p.lacksEvidence(k, pl) {
+		return false
+	}
+	return pl.Version != m.Version || k.pace().Minimum >= m.Place.Replicas
 }
 
 // updateInPlace updates a placement to the desired revision on its current node.
@@ -211,7 +235,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	wait := func(reason string) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
 		if p.isWithdrawn(pl, api.WithdrawForRestart) {
-			k.countChange()
+			k.countChange() // it has left DNS, and keeps its slot in the batch while it waits
 		}
 	}
 	cause, reason := p.updateWait(k, n, r.at)
@@ -223,7 +247,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
 		return
 	}
-	s := stop{cause: cause, n: n, at: []int{r.at}}
+	s := stop{cause: cause, n: n, indexes: []int{r.at}}
 	if cause == forUpdate && !k.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
 		s.ready = func() string { // asked last, so that a blocked rollout probes nobody
 			if !p.confirmAlive(k, n) {
@@ -232,34 +256,42 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 			return ""
 		}
 	}
-	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
-	// The node's own labels or values are then the likelier cause of another revert or failed apply.
-	blamesNode := (n.wasReverted(pl) || n.isDoubtful(r.at)) &&
-		(k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing)
+
+	// Judge the placement's state before the restart overwrites it.
+	isStableButDown := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at)
+	hadFailed := isStableButDown && p.verificationFailure(k.desired, n, r.at) != ""
+	// If the node had trouble with a revision that is known to work, its own labels or values are the
+	// likelier cause of another revert or failed apply.
+	hadTrouble := n.wasReverted(pl) || n.isDoubtful(r.at)
+	revisionWasNotAtFault := k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing
+	blamesNode := hadTrouble && revisionWasNotAtFault
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
 	}
-	if pl = n.editPlacement(r.at); pl.Version == k.target.Version {
+	pl = n.editPlacement(r.at)
+	if pl.Version == k.target.Version {
 		p.reportDone(n.subjectOf(pl), "%s on %s is restarted with a new secret", pl.Name, n.title())
 	} else {
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, pl.Version)
 	}
-	if hadFailed {
+	if hadFailed { // it was not working before, so its start does not count as a restart
 		pl.Unverified = p.newVerification(n, false)
 	}
-	if n.noteFailingNode(pl); blamesNode {
+	n.noteFailingNode(pl)
+	if blamesNode {
 		markAlreadyFailing(pl)
 	}
-	if p.setRevision(n, pl, k.target); n.isReachable() {
-		if k.countChange(); k.wasNotWorking(n, pl) {
+	p.setRevision(n, pl, k.target)
+	if n.isReachable() {
+		k.countChange()
+		if k.wasNotWorking(n, pl) {
 			k.progress.down++
 		}
 	}
 }
 
-// setRevision gives a writable placement another revision, and accounts for the change
-// in its requests.
+// setRevision gives a writable placement another revision, and updates the free capacity of its node n.
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
 	if old := p.versionOf(pl); old != nil && p.capacityComputed {
 		n.free = n.free.Plus(old.Demand()).Minus(p.defs[key{pl.Module, to.Version}].Demand())
@@ -270,22 +302,31 @@ func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision)
 // mayNeedPeers reports whether the placements of m may need each other to become
 // healthy, as the members of a cluster do.
 func (p *plan) mayNeedPeers(m *module.Module) bool {
-	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.HoldsData() || p.inputsOf(m).usesPeers
+	hasStatefulReplicas := m.Place.Replicas > 0 && m.HoldsData()
+	return len(m.Place.Pinned) > 0 || hasStatefulReplicas || p.inputsOf(m).usesPeers
 }
 
-// updateWait returns why it is not the turn of a placement to be updated, or else the cause of its restart.
+// updateWait returns why the node's placement at the given index must wait for its update. If it
+// need not wait, the reason is "", and the result is the cause with which to request its restart.
 func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 	pl := &n.now.Placements[at]
-	// What an abandoned revision left broken is repaired without pacing once the canary has
-	// passed, or at once if no member is serving and a canary could not pass alone.
-	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at) && !k.isOnHold() &&
-		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
+	// A placement that an unwanted revision has left broken is repaired outside the batches and the
+	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
+	// up alone, so all members are repaired at once.
+	isBroken := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at)
+	repairs := false
+	if isBroken && !k.isOnHold() {
+		clusterIsDown := k.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(k.desired)
+		repairs = k.canaryPassed() || clusterIsDown
+	}
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
 		return forRepair, "" // so that the node does not return to a failed version
 	case reason != "":
 		return forUpdate, reason
-	case n.in.Held: // it answers no probe, and may need several changes to be released
+	case n.in.Held:
+		// A held node answers no probes and applies nothing. The blueprint may need several changes to match
+		// what the node runs, which releases it.
 		return forRepair, k.holdReason()
 	case repairs:
 		return forRepair, ""
@@ -308,21 +349,27 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 		return ""
 	case n.in.Held:
 		return k.holdReason()
-	case k.rollout.From.Version == 0:
+	case k.rollout.From.Version == 0: // the module's first rollout, which is paced below
 	case !n.isReachable() && p.changesWorkload(k): // the revision may have failed by the time the node returns
 		return "its node is disconnected"
 	default:
 		return ""
 	}
 	batched := m.Rollout.Batch != "" || m.IsConfirmed()
-	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m); {
-	case k.isOnHold() && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
+	// By default, the members of a cluster start together, because a canary could not come up alone.
+	hasCanary := m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m)
+	goesToAll := k.canaryPassed() && !batched
+	switch {
+	case k.isOnHold() && (k.rollout.State == api.RolloutPaused || !goesToAll):
 		return k.holdReason()
-	case !paced || k.canaryPassed() && !batched && n.isReachable():
+	case !batched && !hasCanary, goesToAll && n.isReachable():
 		return ""
 	case !n.isReachable():
 		return "its node is disconnected"
-	case k.room() <= 0, !k.canaryPassed() && k.progress.outdated > 0 && !k.mayLackSpare(): // a correction is tried where its predecessor ran
+	case k.room() <= 0:
+		return k.paceReason()
+	case !k.canaryPassed() && k.progress.outdated > 0 && !k.mayLackSpare():
+		// A corrected version is tried first on a node that has the failed version.
 		return k.paceReason()
 	case k.progress.failed > 0 && !k.canaryPassed():
 		return "the placement that failed before is the canary"
@@ -334,11 +381,13 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	return ""
 }
 
-// removeUnselected removes a placement that its module's rule no longer selects, or returns why
-// not yet. Such removals go one batch at a time.
+// removeUnselected removes placement r, which its module's labels or pins no longer select, or
+// returns what the removal waits for. Such removals go one batch at a time. why is the reason for
+// the report.
 func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
 	n, pl := p.at(r)
-	switch p.countRemovals(k); {
+	p.countRemovals(k)
+	switch {
 	case k.isForced():
 	case k.isOnHold() && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
 		return k.holdReason()
@@ -348,14 +397,19 @@ func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
 	return p.stopPlacement(forUnselect, r, why)
 }
 
-// countRemovals sets k.removing, unless it is known.
+// countRemovals counts the module's placements that are being removed into k.removing, unless it has
+// already done so in this pass. A removal on an unreachable node counts only if it may be what
+// disconnected the node.
 func (p *plan) countRemovals(k *moduleState) {
-	if k.removing < 0 {
-		k.removing = 0
-		for _, r := range k.all {
-			if other, pl := p.at(r); p.isRemovingNetwork(other, pl) || (pl.State == api.PlacementRemoved && !pl.Gone() || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
-				k.removing++
-			}
+	if k.removing >= 0 {
+		return
+	}
+	k.removing = 0
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		isLeaving := isBeingRemoved(pl) || p.isWithdrawn(pl, api.WithdrawForRemoval)
+		if p.isRemovingNetwork(n, pl) || isLeaving && n.isReachable() {
+			k.removing++
 		}
 	}
 }
@@ -376,7 +430,9 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
 		return diskRequestsChange
 	}
-	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" { // an undo returns to a version that was valid before
+	// validateModule refuses a new version that would lose a guest's disks, but does not check an older
+	// version to which a rollback returns.
+	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" {
 		return guestLosesData.with(m.GuestChange(old))
 	}
 	if reason := p.dropBlocker(pl, m); reason != nil {
@@ -389,8 +445,10 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if reason := n.shortage(old.Demand(), m.Demand()); reason != nil {
 		return reason
 	}
-	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }
-	if m.Place.Replicas > 0 && slices.ContainsFunc(n.now.Placements, sibling) && !m.AllowsTwoPerNode() {
+	isSibling := func(other *api.BlueprintPlacement) bool {
+		return other.Module == pl.Module && other.ID != pl.ID && !other.Gone()
+	}
+	if m.Place.Replicas > 0 && n.anyPlacement(isSibling) && !m.AllowsTwoPerNode() {
 		return hostsSibling
 	}
 	return p.conflictReason(n, m)

@@ -12,9 +12,9 @@ import (
 
 // moduleInputs describes what the templates of one module version depend on.
 type moduleInputs struct {
-	pinned         []string // keys of BlueprintPlacement.Inputs
+	pinned         []string // variables whose change restarts a placement, as keys of BlueprintPlacement.Inputs
 	secrets        []string // secrets whose change restarts a placement
-	nodeVariables  []string // labels and values
+	nodeVariables  []string // the node labels and values that the templates use
 	requiredLabels []string
 	usesPeers      bool
 	usesAdmitted   bool
@@ -24,40 +24,41 @@ type moduleInputs struct {
 
 // inputsOf returns the inputs of a module version, computing them on first use.
 func (p *plan) inputsOf(m *module.Module) *moduleInputs {
-	in := p.inputs[m]
-	if in != nil {
-		return in
+	inputs := p.inputs[m]
+	if inputs != nil {
+		return inputs
 	}
-	in = &moduleInputs{requiredLabels: m.RequiredLabels()}
+	inputs = &moduleInputs{requiredLabels: m.RequiredLabels()}
 	variables, secrets := m.RestartInputs()
 	for _, name := range variables {
-		in.pinned = append(in.pinned, blueprint.InputKey(name))
+		inputs.pinned = append(inputs.pinned, blueprint.InputKey(name))
 	}
-	in.pinned, in.secrets = slices.Compact(in.pinned), secrets
+	inputs.pinned, inputs.secrets = slices.Compact(inputs.pinned), secrets
 	for _, name := range m.Names() {
 		if module.IsNodeVariable(name) {
-			in.nodeVariables = append(in.nodeVariables, name)
+			inputs.nodeVariables = append(inputs.nodeVariables, name)
 		}
-		in.usesHostname = in.usesHostname || name == "node.hostname"
-		in.usesAddress = in.usesAddress || name == "node.address"
-		in.usesAdmitted = in.usesAdmitted || blueprint.InputKey(name) == module.Admitted
-		in.usesPeers = in.usesPeers || slices.Contains([]string{module.Peers, m.Name}, blueprint.InputKey(name))
+		inputs.usesHostname = inputs.usesHostname || name == "node.hostname"
+		inputs.usesAddress = inputs.usesAddress || name == "node.address"
+		group := blueprint.InputKey(name)
+		inputs.usesAdmitted = inputs.usesAdmitted || group == module.Admitted
+		inputs.usesPeers = inputs.usesPeers || group == module.Peers || group == m.Name
 	}
-	p.inputs[m] = in
-	return in
+	p.inputs[m] = inputs
+	return inputs
 }
 
 // missingVariable returns what the module's templates need and the node has no value for, or nil.
-func (in *moduleInputs) missingVariable(n *node) rejection {
-	for _, label := range in.requiredLabels {
+func (inputs *moduleInputs) missingVariable(n *node) rejection {
+	for _, label := range inputs.requiredLabels {
 		if n.in.Labels[label] == "" {
 			return labelMissing.with(label)
 		}
 	}
 	switch {
-	case in.usesHostname && n.now.Hostname == "":
+	case inputs.usesHostname && n.now.Hostname == "":
 		return valueMissing.with("node.hostname")
-	case in.usesAddress && n.now.Address == "" && n.in.Loopback == "": // simulated nodes never have one
+	case inputs.usesAddress && n.now.Address == "" && n.in.Loopback == "": // a simulated node has only a loopback address
 		return valueMissing.with("node.address")
 	}
 	return nil
@@ -72,7 +73,8 @@ func (p *plan) updateVariables() {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if !used && n.now.Variables == nil || n.keepsPlacements() || n.isGone() {
+		hasVariables := used || n.now.Variables != nil
+		if !hasVariables || n.keepsPlacements() || n.isGone() {
 			continue
 		}
 		variables, redeclare := p.nodeVariables(n)
@@ -82,50 +84,69 @@ func (p *plan) updateVariables() {
 		if !n.changed {
 			p.reportDone(subject{node: n.now.ID}, "node %s has new labels or values", n.title())
 		}
-		if n.now.Variables, n.changed = variables, true; redeclare {
+		n.now.Variables = variables
+		n.changed = true
+		if redeclare {
 			n.bumpGeneration()
 		}
 	}
 }
 
-// nodeVariables returns the labels and values that the node's placements use, and
-// whether that changes its declaration now. A placement that cannot do without a
-// deleted label, or that is being removed, keeps the last value.
+// nodeVariables returns the current values of the labels and values that the node's placements use.
+// redeclare reports whether the node needs a new declaration for them now; refreshInputs handles the
+// changes that restart a placement. If a label was deleted that a placement cannot do without, it
+// keeps its last value until that placement is gone.
 func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bool) {
-	kept := map[string]bool{}
-	for _, keep := range []bool{true, false} { // find the kept labels first
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
-			m := p.versionOf(pl)
-			if m == nil || pl.Gone() {
-				continue
+	required := map[string]bool{} // by variable name
+	for at := range n.now.Placements {
+		inputs := p.inputsInUse(&n.now.Placements[at])
+		if inputs == nil {
+			continue
+		}
+		for _, name := range inputs.nodeVariables {
+			if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel && slices.Contains(inputs.requiredLabels, label) {
+				required[name] = true
 			}
-			in := p.inputsOf(m)
-			for _, name := range in.nodeVariables {
-				label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
-				if keep {
-					kept[name] = kept[name] || isLabel && slices.Contains(in.requiredLabels, label)
-					continue
+		}
+	}
+	for at := range n.now.Placements {
+		pl := &n.now.Placements[at]
+		inputs := p.inputsInUse(pl)
+		if inputs == nil {
+			continue
+		}
+		for _, name := range inputs.nodeVariables {
+			value := n.in.Values[strings.TrimPrefix(name, module.ValuePrefix)]
+			label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
+			if isLabel {
+				value = n.in.Labels[label]
+			}
+			if value == "" && required[name] {
+				value = n.now.Variables[name]
+				p.reportNote(n.subjectOf(pl), "%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
+			}
+			if value != n.now.Variables[name] && pl.InDeclaration() && !slices.Contains(inputs.pinned, name) {
+				redeclare = true
+			}
+			if value != "" {
+				if variables == nil {
+					variables = map[string]string{}
 				}
-				value := n.in.Values[strings.TrimPrefix(name, module.ValuePrefix)]
-				if isLabel {
-					value = n.in.Labels[label]
-				}
-				if value == "" && kept[name] {
-					value = n.now.Variables[name]
-					p.reportNote(n.subjectOf(pl), "%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
-				}
-				redeclare = redeclare || value != n.now.Variables[name] && pl.InDeclaration() && !slices.Contains(in.pinned, name)
-				if value != "" {
-					if variables == nil {
-						variables = map[string]string{}
-					}
-					variables[name] = value
-				}
+				variables[name] = value
 			}
 		}
 	}
 	return variables, redeclare
+}
+
+// inputsInUse returns the inputs of the version that pl runs, or nil if pl is gone or that version
+// is unknown.
+func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
+	m := p.versionOf(pl)
+	if m == nil || pl.Gone() {
+		return nil
+	}
+	return p.inputsOf(m)
 }
 
 // refreshInputs brings the pinned template variables of each placement up to date.
@@ -133,8 +154,8 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 // It runs last, when the member lists are final.
 func (p *plan) refreshInputs() {
 	pinning := map[string]bool{}
-	for k, m := range p.defs {
-		pinning[k.name] = pinning[k.name] || len(p.inputsOf(m).pinned) > 0
+	for v, m := range p.defs {
+		pinning[v.name] = pinning[v.name] || len(p.inputsOf(m).pinned) > 0
 	}
 	for _, name := range sortedKeys(pinning) {
 		k := p.moduleStates[name]
@@ -144,9 +165,13 @@ func (p *plan) refreshInputs() {
 		restarting := 0
 		for _, r := range k.all {
 			n, pl := p.at(r)
-			// The restart may be what disconnected the node, as with a wrong gateway.
-			mayBeCause := k.desired != nil && k.desired.IsConfirmed() && !n.isFrozen() && n.in.Disconnected
-			if pl.Declared() && (pl.Unverified != nil && pl.Unverified.Restarted || p.isWithdrawn(pl, api.WithdrawForRestart)) && (n.isReachable() || mayBeCause) {
+			if !pl.Declared() || !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart) {
+				continue
+			}
+			// A restart on a disconnected node still counts if it may be the cause, as with a wrong gateway.
+			mayDisconnect := k.desired != nil && k.desired.IsConfirmed()
+			isDisconnected := !n.isFrozen() && n.in.Disconnected
+			if n.isReachable() || isDisconnected && mayDisconnect {
 				restarting++
 			}
 		}
@@ -156,6 +181,9 @@ func (p *plan) refreshInputs() {
 	}
 }
 
+// refreshPlacement brings the pinned variables of placement r up to date, or reports what its
+// restart waits for. *restarting counts the module's placements in the current batch, and is
+// incremented if r joins them.
 func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	n, pl := p.at(r)
 	m := p.versionOf(pl)
@@ -170,10 +198,11 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.keepsPlacements(): // nothing restarts, and a new version may pin other variables
+	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.keepsPlacements():
+		// Nothing restarts, and the placement may have just received a version that pins other variables.
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.DeclaredStopped() || n.keepsPlacements() || k.desired == nil || pl.InMigration():
+	case pl.DeclaredStopped(), n.keepsPlacements(), k.desired == nil, pl.InMigration():
 		return
 	}
 	changed := ""
@@ -183,20 +212,20 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		}
 	}
 	changed = strings.TrimPrefix(changed, ", ")
-	counts := n.needsBudget(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted) && !p.isWithdrawn(pl, api.WithdrawForRestart)
+	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	cause, w := forUpdate, stopWait{}
 	switch {
 	case n.in.Held:
 		cause = forRepair
 	case !n.isReachable():
 		w.reason = "its node is unreachable"
-	case !k.isForced() && counts && *restarting >= k.batchSize():
+	case !k.isForced() && needsSlot && *restarting >= k.batchSize():
 		w.reason = "waiting for restarted placements to be verified"
 	}
 	if w.reason == "" {
-		w = p.requestStop(stop{cause: cause, n: n, at: []int{r.at}})
+		w = p.requestStop(stop{cause: cause, n: n, indexes: []int{r.at}})
 	}
-	if counts && (w.reason == "" || w.withdrawing) {
+	if needsSlot && (w.reason == "" || w.withdrawing) {
 		*restarting++
 	}
 	if w.reason != "" {
@@ -207,7 +236,8 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)
 }
 
-// setInputs gives a writable placement new inputs, which uses up a decision about the path of its data.
+// setInputs gives a writable placement new inputs. That uses up an operator's permission to change
+// the path of its data, if there was one.
 func setInputs(pl *api.BlueprintPlacement, inputs map[string]string) {
 	pl.Inputs, pl.AbandonedPath = inputs, false
 }
@@ -240,18 +270,20 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	return inputs
 }
 
-// groupDigest returns the digest of the current members of a module or of the fleet.
+// groupDigest returns the digest of the current members of a group, which is a module or the fleet.
+// It also records the members under that digest for the new blueprint.
 func (p *plan) groupDigest(name string) string {
 	p.indexMembers()
 	digest, known := p.digests[name]
 	if !known {
 		digest = blueprint.GroupDigest(p.members[name])
-		p.digests[name], p.groups[digest] = digest, p.members[name]
+		p.digests[name] = digest
+		p.groups[digest] = p.members[name]
 	}
 	return digest
 }
 
-// admittedDigest is groupDigest for the placements that a module admits.
+// admittedDigest is like groupDigest, for the group module.Admitted of the named module.
 func (p *plan) admittedDigest(name string) string {
 	p.indexMembers()
 	group := module.Admitted + " " + name
@@ -261,13 +293,18 @@ func (p *plan) admittedDigest(name string) string {
 	return p.groupDigest(group)
 }
 
+// admitted returns the group module.Admitted of the named module among the given nodes.
 func (p *plan) admitted(name string, nodes []api.BlueprintNode) []api.GroupMember {
-	return blueprint.Admitted(name, nodes, func(name string, version int64) *module.Module { return p.defs[key{name, version}] })
+	find := func(name string, version int64) *module.Module { return p.defs[key{name, version}] }
+	return blueprint.Admitted(name, nodes, find)
 }
 
+// indexMembers lists the members of every group, on first use.
 func (p *plan) indexMembers() {
 	if p.members == nil {
-		p.members, p.digests, p.groups = blueprint.Members(p.blueprintNodes()), map[string]string{}, map[string][]api.GroupMember{}
+		p.members = blueprint.Members(p.blueprintNodes())
+		p.digests = map[string]string{}
+		p.groups = map[string][]api.GroupMember{}
 	}
 }
 

@@ -23,18 +23,31 @@ func (p *plan) minHealthy(m *module.Module) time.Duration {
 	return m.Rollout.MinHealthyTime(time.Duration(p.in.Budget.MinHealthySeconds) * time.Second)
 }
 
-// isVerified reports whether a placement is up and has stayed healthy for the minimum
-// time since it was last started.
+// isVerified reports whether the node's placement at the given index is up, and has stayed healthy
+// for the minimum time since it was last started.
 func (n *node) isVerified(at int) bool { return n.up[at] && n.now.Placements[at].Unverified == nil }
 
-// isReachable reports whether the node can receive a declaration now.
+// isUnverifiedRestart reports whether pl was restarted after it had been up, and is not verified yet.
+func isUnverifiedRestart(pl *api.BlueprintPlacement) bool {
+	return pl.Unverified != nil && pl.Unverified.Restarted
+}
+
+// isInFirstStart reports whether pl has been started for the first time, and has not come up yet.
+func isInFirstStart(pl *api.BlueprintPlacement) bool {
+	return pl.State == api.PlacementReserved && pl.Unverified != nil && !pl.Unverified.Restarted
+}
+
+// isReachable reports whether the node can receive a declaration now: it is approved, connected and
+// not held.
 func (n *node) isReachable() bool { return n.isAlive() && !n.in.Held }
 
-// isAlive reports whether the node is approved and its agent is connected.
+// isAlive reports whether the node's registration is approved and its agent is connected. The node
+// may still have died unnoticed; see isFresh.
 func (n *node) isAlive() bool { return !n.isFrozen() && !n.in.Disconnected }
 
-// newVerification returns the verification of a placement that starts now. Its clock
-// does not run until the node is reachable.
+// newVerification returns the verification of a placement that starts now. restarted means that the
+// placement was up before. If the node is unreachable, StartedAt stays zero, so that no deadline
+// runs yet.
 func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 	switch {
 	case !n.isReachable():
@@ -47,26 +60,33 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 	return p.firstStart
 }
 
-// restartPlacement returns a writable placement that the node's next declaration
-// starts or restarts.
+// restartPlacement makes the node's next declaration start or restart its placement at the given
+// index, which then has to be verified. It returns the writable placement.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
-	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || pl.Unverified != nil && pl.Unverified.Restarted
-	// While it is still withdrawn, or the budget would give it up a second time.
+	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || isUnverifiedRestart(pl)
+	// markDown must run before the withdrawal ends. Otherwise it would subtract the placement from the
+	// module's evidence a second time.
 	p.markDown(n, at)
-	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving
+	if p.isWithdrawn(pl, api.WithdrawForRestart) {
 		p.recordOf(pl).Withdrawal = nil
 	}
 	pl = n.editPlacement(at)
-	pl.Since, pl.Unverified, pl.Flaps = n.bumpGeneration(), p.newVerification(n, restarted), nil
+	pl.Since = n.bumpGeneration()
+	pl.Unverified = p.newVerification(n, restarted)
+	pl.Flaps = nil
 	return pl
 }
 
-// verifyPlacement advances the verification of a declared placement.
+// verifyPlacement advances the verification of the node's placement at the given index, which is
+// declared as running. The placement is verified once a probe shows that it has been healthy for the
+// minimum time without interruption.
 func (p *plan) verifyPlacement(n *node, at int) {
 	pl := &n.now.Placements[at]
 	m := p.versionOf(pl)
-	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() { // or its deadline would roll the other nodes back
+	// A held node cannot apply the change. Stop its deadline, which would otherwise fail the rollout and
+	// roll back the other nodes.
+	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() {
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
 		p.countFlap(n, at)
 		p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its node is held", pl.Name, n.title())
@@ -84,13 +104,19 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	}
 	p.clearAlreadyFailing(m, n, at)
 	pl = &n.now.Placements[at]
-	v, now, period := *pl.Unverified, p.in.CreatedAt, p.minHealthy(m)
-	recovers := v.StartedAt.IsZero() || n.up[at] && (v.HealthyAt.IsZero() || !v.HealthySince.Equal(n.in.Seen.findPlacement(pl.ID, at).Since))
-	if recovers && (!n.up[at] || period > 0) && p.isDamped(pl) {
+
+	// The verification resumes when the node has become reachable, or a new healthy period has begun.
+	// For a flapping placement, that is delayed. With no minimum time, one that is up is verified at
+	// once.
+	v := *pl.Unverified
+	now, period := p.in.CreatedAt, p.minHealthy(m)
+	needsTime := !n.up[at] || period > 0
+	resumes := v.StartedAt.IsZero() || n.up[at] && isNewHealthyPeriod(&v, n.in.Seen.findPlacement(pl.ID, at))
+	if resumes && needsTime && p.isDamped(pl) {
 		p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
 		return
 	}
-	if v.StartedAt.IsZero() && (!n.up[at] || period > 0) {
+	if v.StartedAt.IsZero() && needsTime {
 		v.StartedAt = now
 		n.editPlacement(at).Unverified = new(v)
 		p.reportDone(n.subjectOf(pl), "%s on %s is starting: its node is reachable again", pl.Name, n.title())
@@ -102,23 +128,26 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	due := v.HealthyAt.Add(period)
 	switch {
 	case period == 0 || p.in.assumeVerified:
-		if n.editPlacement(at).Unverified = nil; pl.State != api.PlacementReserved { // markPlaced reports the others
+		n.editPlacement(at).Unverified = nil
+		if pl.State != api.PlacementReserved { // markPlaced reports a reserved placement
 			p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
 		} else if n.keepsPlacements() {
 			p.reportDone(n.subjectOf(pl), "%s on %s is verified", pl.Name, n.title())
 		}
 		return
-	case v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since):
+	case isNewHealthyPeriod(&v, seen):
 		if !v.HealthyAt.IsZero() {
 			v.Interruptions++
-			if pl.Flaps == nil || !pl.Flaps.At.After(v.HealthyAt) { // or it was counted when it left DNS
+			// Do not count the flap again if the placement's removal from DNS has already counted it.
+			if pl.Flaps == nil || !pl.Flaps.At.After(v.HealthyAt) {
 				p.countFlap(n, at)
 			}
 		}
-		v.HealthyAt, v.HealthySince, due = now, seen.Since, now.Add(period)
+		v.HealthyAt, v.HealthySince = now, seen.Since
+		due = now.Add(period)
 		n.editPlacement(at).Unverified = new(v)
 		p.reportDone(n.subjectOf(pl), "%s on %s is healthy; verifying it for %v", pl.Name, n.title(), period)
-	case !seen.Failing && !now.Add(-n.in.Seen.Age).Before(due):
+	case !seen.Failing && !n.probedAt(now).Before(due):
 		n.editPlacement(at).Unverified = nil
 		p.reportDone(n.subjectOf(pl), "%s on %s is verified: it stayed healthy for %v", pl.Name, n.title(), period)
 		return
@@ -128,17 +157,26 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	} else {
 		p.requestProbe(n)
 	}
-	if n.stopped != nil && n.stopped.ids[pl.Guest] { // its stop does not wait for this
+	if n.stopped != nil && n.stopped.ids[pl.Guest] { // an operator is stopping the guest, which does not wait for this
 		return
 	}
 	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
 }
 
-// currentState returns what the agent reports about a placement's current revision, or
-// nil if that is unknown.
+// isNewHealthyPeriod reports whether seen, the report on a healthy placement, shows a healthy period
+// that its verification v has not recorded yet.
+func isNewHealthyPeriod(v *api.Verification, seen *SeenPlacement) bool {
+	return v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since)
+}
+
+// currentState returns the agent's report on the node's placement at the given index. It returns nil
+// if the node is unreachable, or has not reported on the placement's current revision.
 func (n *node) currentState(at int) *SeenPlacement {
 	pl, s := &n.now.Placements[at], n.seen()
-	if s == nil || !n.isReachable() || s.Reconciled < pl.Since || n.lacksStart(pl) {
+	if s == nil || !n.isReachable() {
+		return nil
+	}
+	if s.Reconciled < pl.Since || n.lacksStart(pl) {
 		return nil
 	}
 	if seen := s.findPlacement(pl.ID, at); seen != nil && !seen.Outdated {
@@ -147,21 +185,25 @@ func (n *node) currentState(at int) *SeenPlacement {
 	return nil
 }
 
-// isRestarting reports whether muster has restarted a placement, and it may yet return by its deadline.
+// isRestarting reports whether muster has restarted the node's placement at the given index, and the
+// placement is not back yet but still has time until its deadline.
 func (p *plan) isRestarting(k *moduleState, n *node, at int) bool {
-	v := n.now.Placements[at].Unverified
-	return v != nil && v.Restarted && !n.answers(at) && !p.hasMissed(v.StartedAt, k.desired.Rollout.DeadlineTime())
+	pl := &n.now.Placements[at]
+	if !isUnverifiedRestart(pl) || n.answers(at) {
+		return false
+	}
+	return !p.hasMissed(pl.Unverified.StartedAt, k.desired.Rollout.DeadlineTime())
 }
 
-// isUnhealthy reports whether a placement's current revision is known to be unhealthy. It may still
-// serve: see needsBudget.
+// isUnhealthy reports whether a placement's current revision is known to be unhealthy. The placement
+// may still be serving clients: see needsBudget.
 func (n *node) isUnhealthy(at int) bool {
 	seen := n.currentState(at)
 	return seen != nil && !seen.Healthy
 }
 
-// isLocked reports whether a placement waits for the key of its disk, which says nothing about
-// its revision.
+// isLocked reports whether a placement is waiting for the key of its encrypted disk. That is no
+// fault of its revision.
 func (n *node) isLocked(at int) bool {
 	seen := n.currentState(at)
 	return seen != nil && seen.Locked && !seen.Failed
@@ -171,26 +213,30 @@ func (n *node) isLocked(at int) bool {
 // may still succeed.
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	pl := &n.now.Placements[at]
-	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
-	revert := p.revertTimeout(n)
-	since := func(r resource.Revert) bool { return r.Generation >= pl.Since }
-	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, since) {
-		deadline += 2 * revert // the node was cut off once with all changes, and once with the faulty one
+	v, seen := pl.Unverified, n.currentState(at)
+	deadline, revertTimeout := m.Rollout.DeadlineTime(), p.revertTimeout(n)
+	isSinceStart := func(r resource.Revert) bool { return r.Generation >= pl.Since }
+	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, isSinceStart) {
+		// Allow for two outages: the node was cut off once with all its changes, and once more with the
+		// faulty one alone.
+		deadline += 2 * revertTimeout
 	}
-	if seen == nil { // the node's own report of a revert gives a better reason than a timeout
-		deadline = max(deadline, revert)
+	if seen == nil { // wait for the node to report a revert, which gives a better reason than a timeout
+		deadline = max(deadline, revertTimeout)
 	}
 	switch {
 	case n.wasReverted(pl):
 		return describeRevert(n.revertOf(pl))
 	case v.StartedAt.IsZero() || n.isFrozen():
 		return ""
-	case n.in.Disconnected && revert > 0:
-		if p.hasMissed(v.StartedAt, revert) && p.hasMissed(n.in.LastContact, revert) {
-			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its screen", revert)
+	case n.in.Disconnected && revertTimeout > 0:
+		if p.hasMissed(v.StartedAt, revertTimeout) && p.hasMissed(n.in.LastContact, revertTimeout) {
+			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; "+
+				"check its screen", revertTimeout)
 		}
 	case n.in.Disconnected:
-		if limit := min(deadline, reconnectTimeout); p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
+		limit := min(deadline, reconnectTimeout)
+		if p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && (seen.Failed || seen.Kept):
@@ -203,15 +249,20 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	case seen != nil && seen.Failing && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
 		return fmt.Sprintf("its health check was still failing at times after %v", deadline)
 	case seen != nil && v.Interruptions > 0 && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
-		return fmt.Sprintf("it restarted or failed its check %s, and was not verified within %v", api.Times(v.Interruptions), deadline)
-	case seen == nil && !p.hasPassed(p.in.Behind.QueueEnd()): // the node is connected, so its report may be waiting for a turn
-	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasMissed(v.StartedAt, deadline):
+		return fmt.Sprintf("it restarted or failed its check %s, and was not verified within %v",
+			api.Times(v.Interruptions), deadline)
+	case seen == nil && !p.hasPassed(p.in.Behind.QueueEnd()):
+	// The node is connected, and its report may still be queued at an overloaded control plane.
+	case seen == nil && !v.HealthyAt.IsZero():
+	// It has been healthy, and only lacks a current report.
+	case !n.up[at] && p.hasMissed(v.StartedAt, deadline):
 		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
 	}
 	return ""
 }
 
-// hasPassed reports whether t has passed. If not, it asks for another plan at t.
+// hasPassed reports whether t has passed. If not, it also asks for another plan at t, so that the
+// caller's wait ends on time.
 func (p *plan) hasPassed(t time.Time) bool {
 	if p.in.CreatedAt.Before(t) {
 		p.retryAt(t)
@@ -220,8 +271,9 @@ func (p *plan) hasPassed(t time.Time) bool {
 	return true
 }
 
-// hasMissed is hasPassed for the end of a time limit that a node must meet. Time in which the control plane
-// was behind does not count, because the node may have been waiting for it.
+// hasMissed reports whether a time limit that began at start has passed, and otherwise asks for
+// another plan when it does. It is for limits that a node must meet. Time in which the control plane
+// was overloaded does not count, because the node may have been waiting for it.
 func (p *plan) hasMissed(start time.Time, limit time.Duration) bool {
 	return p.hasPassed(p.in.Behind.Deadline(start, limit))
 }
@@ -233,9 +285,10 @@ func (p *plan) retryAt(t time.Time) {
 	}
 }
 
-// requestProbe asks the node's agent for fresh health.
+// requestProbe asks the control plane to have the node's agent probe its placements and report at once.
 func (p *plan) requestProbe(n *node) {
 	if !n.probed {
-		n.probed, p.report.Probes = true, append(p.report.Probes, n.now.ID)
+		n.probed = true
+		p.report.Probes = append(p.report.Probes, n.now.ID)
 	}
 }

@@ -11,11 +11,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A WhatIf is a change that a dry run has not made: an event or a label change on nodes or
-// disks, a new name or secret, or modules that are added and removed. The zero value assumes no change.
+// A WhatIf is a hypothetical change, for a dry run: an event or a label change on nodes or disks, a
+// new hostname or secret, a request for placements, or modules that are added and removed. The zero
+// value assumes no change.
 type WhatIf struct {
-	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
-	// delete or one of the WhatIf constants. For disks it is one of the first two.
+	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset, delete
+	// or one of the WhatIf constants. For disks it must be expunge or graceful_remove.
 	Event api.Event
 	// Nodes holds IDs, in the order of the requests. Machines names further nodes by their server UUIDs,
 	// which the control plane resolves before it asks the planner.
@@ -30,11 +31,11 @@ type WhatIf struct {
 	Image           string            // as in api.RebootRequest
 	Patch           *api.Patch        // set if the turns of WhatIfReboot install updates
 	Window          *api.WindowStatus // set if the change replaces the maintenance windows
-	Provider        string            // for WhatIfRevoke
-	MACs            []string          // for WhatIfUnserve
+	Provider        string            // for WhatIfRevoke: the provider, or "" for all
+	MACs            []string          // for WhatIfUnserve: the boot records
 	Secret          string            // the name of a secret that gets a new value
-	Release         string            // a placement whose data is given up
-	// Request is made for each of Placements. It takes the place of Event.
+	Release         string            // the ID of a placement whose data is given up
+	// Request is made for each placement whose ID is in Placements. It takes the place of Event.
 	Request    api.PlacementRequest
 	Placements []string
 	// AbandonData names the modules whose data on the nodes or disks is given up.
@@ -45,17 +46,18 @@ type WhatIf struct {
 const (
 	WhatIfReboot   api.Event = "reboot"
 	WhatIfCutPower api.Event = "cut_power"
-	WhatIfRevoke   api.Event = "revoke"  // the nodes' grants at a provider
+	WhatIfRevoke   api.Event = "revoke"  // the nodes' accounts at a provider are revoked
 	WhatIfUnserve  api.Event = "unserve" // boot records of the nodes are decommissioned
 )
 
 // IsZero reports whether w names nothing that it could change.
 func (w WhatIf) IsZero() bool {
 	targets := len(w.Nodes) + len(w.Machines) + len(w.Disks) + len(w.Placements) + len(w.AddModules) + len(w.RemoveModules)
-	return targets == 0 && w.Secret+w.Release == ""
+	return targets == 0 && w.Secret == "" && w.Release == ""
 }
 
-// Reboots reports whether the nodes of w take turns in which they reboot.
+// Reboots reports whether w is a reboot rollout in which the nodes do reboot, unlike in a patch
+// without a reboot.
 func (w WhatIf) Reboots() bool {
 	return w.Event == WhatIfReboot && (w.Patch == nil || !w.Patch.NoReboot)
 }
@@ -71,8 +73,8 @@ func (w WhatIf) NeedsPlanner() bool {
 	return len(w.AddModules)+len(w.RemoveModules)+len(w.Placements) > 0
 }
 
-// Merge returns the change that consists of all the given ones. It returns an *api.Problem if they do
-// different things to their targets, which one preview cannot show.
+// Merge combines several changes into one. It returns an *api.Problem if they do different things to
+// their targets, which one preview cannot show.
 func Merge(all []WhatIf) (w WhatIf, err error) {
 	type kind struct {
 		event                                      api.Event
@@ -81,24 +83,34 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 		hostname, image, provider, secret, release string
 	}
 	var common kind
-	for _, o := range all {
-		k := kind{o.Event, o.Request, o.Force, o.ConfirmOff, o.Hostname, o.Image, o.Provider, o.Secret, o.Release}
-		common = cmp.Or(common, k)
-		if k != (kind{}) && k != common {
+	for _, other := range all {
+		otherKind := kind{
+			other.Event, other.Request, other.Force, other.ConfirmOff,
+			other.Hostname, other.Image, other.Provider, other.Secret, other.Release,
+		}
+		common = cmp.Or(common, otherKind)
+		if otherKind != (kind{}) && otherKind != common { // a change of only labels or modules combines with any kind
 			return WhatIf{}, api.Invalid("requests", "do different things; make a dry run for each kind of change")
 		}
-		w.Nodes, w.Machines, w.Disks = append(w.Nodes, o.Nodes...), append(w.Machines, o.Machines...), append(w.Disks, o.Disks...)
-		w.AddModules, w.RemoveModules = append(w.AddModules, o.AddModules...), append(w.RemoveModules, o.RemoveModules...)
-		w.Placements, w.MACs = append(w.Placements, o.Placements...), append(w.MACs, o.MACs...)
-		w.AbandonData = append(w.AbandonData, o.AbandonData...)
-		w.Patch, w.Window = cmp.Or(w.Patch, o.Patch), cmp.Or(w.Window, o.Window)
-		if w.Labels == nil && o.Labels != nil {
+		w.Nodes = append(w.Nodes, other.Nodes...)
+		w.Machines = append(w.Machines, other.Machines...)
+		w.Disks = append(w.Disks, other.Disks...)
+		w.AddModules = append(w.AddModules, other.AddModules...)
+		w.RemoveModules = append(w.RemoveModules, other.RemoveModules...)
+		w.Placements = append(w.Placements, other.Placements...)
+		w.MACs = append(w.MACs, other.MACs...)
+		w.AbandonData = append(w.AbandonData, other.AbandonData...)
+		w.Patch, w.Window = cmp.Or(w.Patch, other.Patch), cmp.Or(w.Window, other.Window)
+		if w.Labels == nil && other.Labels != nil {
 			w.Labels = map[string]api.LabelChange{}
 		}
-		maps.Copy(w.Labels, o.Labels)
+		maps.Copy(w.Labels, other.Labels)
 	}
-	w.Event, w.Request, w.Force, w.ConfirmOff = common.event, common.request, common.force, common.confirmOff
-	w.Hostname, w.Image, w.Provider, w.Secret, w.Release = common.hostname, common.image, common.provider, common.secret, common.release
+	w.Event, w.Request = common.event, common.request
+	w.Force, w.ConfirmOff = common.force, common.confirmOff
+	w.Hostname, w.Image = common.hostname, common.image
+	w.Provider, w.Secret = common.provider, common.secret
+	w.Release = common.release
 	w.Nodes, w.RemoveModules = distinct(w.Nodes), distinct(w.RemoveModules)
 	return w, nil
 }
@@ -108,7 +120,8 @@ func distinct(all []string) (kept []string) {
 	seen := make(map[string]bool, len(all))
 	for _, s := range all {
 		if !seen[s] {
-			seen[s], kept = true, append(kept, s)
+			seen[s] = true
+			kept = append(kept, s)
 		}
 	}
 	return kept
@@ -123,11 +136,13 @@ func Assume(in *Input, w WhatIf) error {
 	if w.IsZero() {
 		return nil
 	}
+	// Assume that every agent answers the probes that the planner would ask for.
 	in.Nodes = slices.Clone(in.Nodes)
 	for i := range in.Nodes {
-		if s := in.Nodes[i].Seen; s != nil { // the planner would ask for fresh health
+		if s := in.Nodes[i].Seen; s != nil {
 			fresh := *s
-			fresh.Age, in.Nodes[i].Seen = 0, &fresh
+			fresh.Age = 0
+			in.Nodes[i].Seen = &fresh
 		}
 	}
 	for _, m := range w.AddModules {
@@ -142,7 +157,7 @@ func Assume(in *Input, w WhatIf) error {
 		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == name })
 	}
 	if w.Secret != "" {
-		in.Secrets = maps.Collect(maps.All(in.Secrets))
+		in.Secrets = maps.Collect(maps.All(in.Secrets)) // a copy that is never nil
 		in.Secrets[w.Secret]++
 	}
 	switch {
@@ -151,26 +166,33 @@ func Assume(in *Input, w WhatIf) error {
 	case w.Event != "" && w.Labels != nil:
 		return api.Invalid("labels", "cannot be combined with an event")
 	}
-	nodes, disks := setOf(w.Nodes), setOf(w.Disks)
-	requested := map[string]int64{} // later than any stored request
+	return in.assumeOnTargets(w)
+}
+
+// assumeOnTargets applies the event, labels or hostname of w to its nodes and disks. in.Nodes must
+// be writable.
+func (in *Input) assumeOnTargets(w WhatIf) error {
+	nodes, disks := setOf(w.Nodes), setOf(w.Disks) // the targets that have not been found yet
+	// Give the nodes a PolicySeq that follows every stored request, and keeps the order of w.Nodes.
+	requested := map[string]int64{}
 	for i, id := range w.Nodes {
 		requested[id] = math.MaxInt64 - int64(len(w.Nodes)-i)
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if nodes[n.ID] {
-			was := n.Policy
+			oldPolicy := n.Policy
 			if err := in.assumeNode(n, w); err != nil {
 				return err
 			}
-			if n.Policy != was {
+			if n.Policy != oldPolicy {
 				n.PolicySeq = requested[n.ID]
 			}
 			delete(nodes, n.ID)
 		}
-		for k := range n.Disks {
-			if id := n.Disks[k].ID; disks[id] {
-				if err := n.assumeDisk(k, w); err != nil {
+		for d := range n.Disks {
+			if id := n.Disks[d].ID; disks[id] {
+				if err := n.assumeDisk(d, w); err != nil {
 					return err
 				}
 				delete(disks, id)
@@ -194,66 +216,79 @@ func AssumeExpunged(in *Input, selects func(id string) bool) {
 		if selects(n.ID) {
 			n.Policy = api.PolicyExpunged
 		}
-		for k := range n.Disks {
-			if selects(n.Disks[k].ID) {
+		for d := range n.Disks {
+			if selects(n.Disks[d].ID) {
 				n.Disks = slices.Clone(n.Disks)
-				n.Disks[k].Policy = api.DiskPolicyExpunged
+				n.Disks[d].Policy = api.DiskPolicyExpunged
 			}
 		}
 	}
 }
 
+// setOf returns the strings as a set. It leaves out "", so that looking up the disk of a placement
+// that has none finds nothing.
 func setOf(all []string) map[string]bool {
 	set := make(map[string]bool, len(all))
 	for _, s := range all {
-		if s != "" { // what a placement without a disk has as its ID
+		if s != "" {
 			set[s] = true
 		}
 	}
 	return set
 }
 
-// assumeModule makes m the desired version. If m has no version, it takes the next one,
-// or the current one if the content is unchanged.
+// assumeModule makes m the desired version of its module. If m has no version number, it gets the
+// next one, or that of the desired version if their content is the same.
 func (in *Input) assumeModule(m module.Module) error {
 	newest := int64(0)
 	if in.Parent != nil {
-		for _, o := range in.Parent.Modules {
-			if o.Name == m.Name {
-				newest = max(newest, o.Version)
+		for _, other := range in.Parent.Modules {
+			if other.Name == m.Name {
+				newest = max(newest, other.Version)
 			}
 		}
 	}
-	was := module.Find(in.Modules, m.Name)
-	if was != nil {
-		newest = max(newest, was.Version)
+	desired := module.Find(in.Modules, m.Name)
+	if desired != nil {
+		newest = max(newest, desired.Version)
 	}
 	if m.Version == 0 {
 		m.Version = newest + 1
-		if was != nil {
+		if desired != nil {
 			same := m
-			same.Version = was.Version
-			if was.Equal(&same) {
-				m.Version = was.Version
+			same.Version = desired.Version
+			if desired.Equal(&same) {
+				m.Version = desired.Version
 			}
 		}
 	}
 	if errs := m.Validate(); len(errs) > 0 {
 		return api.Invalid("add_modules", "module %s: %v", m.Name, errs[0])
 	}
-	in.Modules = append(slices.DeleteFunc(slices.Clone(in.Modules), func(o module.Module) bool { return o.Name == m.Name }), m)
+	hasSameName := func(other module.Module) bool { return other.Name == m.Name }
+	in.Modules = append(slices.DeleteFunc(slices.Clone(in.Modules), hasSameName), m)
 	return nil
 }
 
-// assumedPolicies holds the policy that a node has after each event that can be previewed. It is
-// empty if the event leaves it unchanged. A deletion or factory reset ends placements as an expunge does.
+// assumedPolicies holds the policy that a node has after each event that can be previewed. The
+// policy is "" if the event leaves it unchanged. A deletion or factory reset ends placements as an
+// expunge does.
 var assumedPolicies = map[api.Event]api.NodePolicy{
-	lifecycle.Expunge: api.PolicyExpunged, lifecycle.Delete: api.PolicyExpunged, lifecycle.FactoryReset: api.PolicyExpunged,
-	lifecycle.GracefulRemove: api.PolicyGracefulRemove, lifecycle.Quiesce: api.PolicyQuiesce,
-	lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService,
-	lifecycle.Disable: "", WhatIfReboot: "", WhatIfCutPower: "", WhatIfRevoke: "", WhatIfUnserve: "",
+	lifecycle.Expunge:        api.PolicyExpunged,
+	lifecycle.Delete:         api.PolicyExpunged,
+	lifecycle.FactoryReset:   api.PolicyExpunged,
+	lifecycle.GracefulRemove: api.PolicyGracefulRemove,
+	lifecycle.Quiesce:        api.PolicyQuiesce,
+	lifecycle.NoProvision:    api.PolicyNoProvision,
+	lifecycle.Resume:         api.PolicyInService,
+	lifecycle.Disable:        "",
+	WhatIfReboot:             "",
+	WhatIfCutPower:           "",
+	WhatIfRevoke:             "",
+	WhatIfUnserve:            "",
 }
 
+// assumeNode applies w to n, one of its target nodes.
 func (in *Input) assumeNode(n *Node, w WhatIf) error {
 	if w.Event == "" {
 		n.Hostname = cmp.Or(w.Hostname, n.Hostname)
@@ -263,44 +298,56 @@ func (in *Input) assumeNode(n *Node, w WhatIf) error {
 		return nil
 	}
 	policy, known := assumedPolicies[w.Event]
-	if w.Event == WhatIfReboot && !w.Force && n.ID == w.Nodes[0] { // the others wait their turn
-		policy, in.assumeRebooting, in.assumePatching = api.PolicyQuiesce, n.ID, w.Patch != nil
+	if w.Event == WhatIfReboot && !w.Force && n.ID == w.Nodes[0] { // only the first node's turn is simulated
+		policy = api.PolicyQuiesce
+		in.assumeRebooting = n.ID
+		in.assumePatching = w.Patch != nil
 	}
 	switch {
 	case !known:
-		return api.Invalid("event", "cannot preview %.64q for a node; use one of %s", w.Event, api.JoinList(slices.Sorted(maps.Keys(assumedPolicies))))
+		events := slices.Sorted(maps.Keys(assumedPolicies))
+		return api.Invalid("event", "cannot preview %.64q for a node; use one of %s", w.Event, api.JoinList(events))
 	case policy == "":
 		return nil
 	case n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged:
 		return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(n.ID, n.Hostname, n.Serial), n.State, n.Policy)
 	}
 	n.Forced = w.Force || n.Forced && n.Policy == policy
-	if n.Policy = policy; policy == api.PolicyExpunged {
-		n.Unfenced, n.Disks = w.Event == lifecycle.Expunge && !w.ConfirmOff, slices.Clone(n.Disks)
-		for k := range n.Disks {
-			n.Disks[k].Policy = api.DiskPolicyExpunged
+	n.Policy = policy
+	if policy == api.PolicyExpunged {
+		n.Unfenced = w.Event == lifecycle.Expunge && !w.ConfirmOff
+		n.Disks = slices.Clone(n.Disks)
+		for d := range n.Disks {
+			n.Disks[d].Policy = api.DiskPolicyExpunged
 		}
 	}
 	return nil
 }
 
-func (n *Node) assumeDisk(k int, w WhatIf) error {
+// assumeDisk applies w to the node's disk at the given index, which is one of its targets.
+func (n *Node) assumeDisk(index int, w WhatIf) error {
 	n.Disks = slices.Clone(n.Disks)
-	d := &n.Disks[k]
+	d := &n.Disks[index]
 	if w.Labels != nil {
 		d.Labels = changedLabels(d.Labels, w.Labels[d.ID])
 		return nil
 	}
-	policies := map[api.Event]api.DiskPolicy{lifecycle.Expunge: api.DiskPolicyExpunged, lifecycle.GracefulRemove: api.DiskPolicyGracefulRemove}
-	policy, known := policies[w.Event]
-	if !known {
+	var policy api.DiskPolicy
+	switch w.Event {
+	case lifecycle.Expunge:
+		policy = api.DiskPolicyExpunged
+	case lifecycle.GracefulRemove:
+		policy = api.DiskPolicyGracefulRemove
+	default:
 		return api.Invalid("event", "cannot preview %.64q for a disk; use expunge or graceful_remove", w.Event)
 	}
 	if reason := n.poolNeeds(d); reason != "" {
 		return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
 	}
 	d.Policy = policy
-	if n.Seen != nil && n.ownDisk(d.ID) != nil && !n.Disconnected { // no blueprint shows that the agent unmounts it
+	// If the node's own declaration mounts the disk, assume that the agent unmounts it. simulateApply
+	// only follows the blueprint, which does not show that.
+	if n.Seen != nil && n.ownDisk(d.ID) != nil && !n.Disconnected {
 		seen := *n.Seen
 		seen.Disks = slices.Clone(seen.Disks)
 		if i := slices.Index(seen.Disks, SeenDisk{ID: d.ID, InUse: true}); i >= 0 {
@@ -330,9 +377,12 @@ func (n *Node) poolNeeds(d *Disk) string {
 	case n.Seen == nil || n.Seen.Profile.Pool == nil:
 		return "the agent has not reported the pool's status"
 	}
-	var leaving []string
+	var leaving []string // other members of the pool that are being removed without a replacement
 	for _, other := range n.Disks {
-		if other.Member && other.ID != d.ID && other.ReplacedBy == "" && other.Policy != api.DiskPolicyInService && other.State == api.DiskInService {
+		isOtherMember := other.Member && other.ID != d.ID
+		isLeaving := other.Policy != api.DiskPolicyInService && other.State == api.DiskInService
+		if isOtherMember && isLeaving && other.ReplacedBy == "" {
+			leaving = append(leaving, other.Identity)
 			leaving = append(leaving, other.Identity)
 		}
 	}
