@@ -223,8 +223,8 @@ func (p *plan) summarizeRejections(reason func(node int) rejection) string {
 type candidates []candidate
 
 func (h candidates) Len() int           { return len(h) }
-func (h candidates) Less(i, k int) bool { return h[i].compare(h[k]) < 0 }
-func (h candidates) Swap(i, k int)      { h[i], h[k] = h[k], h[i] }
+func (h candidates) Less(i, j int) bool { return h[i].compare(h[j]) < 0 }
+func (h candidates) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *candidates) Push(x any)        { *h = append(*h, x.(candidate)) }
 func (h *candidates) Pop() any {
 	x := (*h)[len(*h)-1]
@@ -236,15 +236,15 @@ func (h *candidates) Pop() any {
 type groups []*group
 
 func (h groups) Len() int { return len(h) }
-func (h groups) Less(i, k int) bool {
-	a, b := h[i], h[k]
+func (h groups) Less(i, j int) bool {
+	a, b := h[i], h[j]
 	return cmp.Or(
 		cmp.Compare(a.nodes[0].offline, b.nodes[0].offline),
 		cmp.Compare(a.staying, b.staying),
 		a.nodes[0].compare(b.nodes[0]),
 	) < 0
 }
-func (h groups) Swap(i, k int) { h[i], h[k] = h[k], h[i] }
+func (h groups) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *groups) Push(x any)   { *h = append(*h, x.(*group)) }
 func (h *groups) Pop() any {
 	x := (*h)[len(*h)-1]

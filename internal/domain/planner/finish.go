@@ -97,10 +97,10 @@ func (p *plan) bumpDependents() {
 		}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
-			v := key{pl.Module, pl.Version}
 			if !pl.InDeclaration() {
 				continue
 			}
+			v := key{pl.Module, pl.Version}
 			listChanged := usesChangedList[v] && !p.onlySelfChanged(i, pl)
 			if listChanged || usesOwnAddress[v] && p.addressChanged(n) {
 				n.bumpGeneration()

@@ -67,8 +67,8 @@ func keyOf[T resource.Ref | []byte](ref T) RefKey {
 }
 
 // UnmarshalText decodes a resource.Ref.
-func (k *RefKey) UnmarshalText(ref []byte) error {
-	*k = keyOf(ref)
+func (key *RefKey) UnmarshalText(ref []byte) error {
+	*key = keyOf(ref)
 	return nil
 }
 

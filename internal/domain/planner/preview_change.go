@@ -99,11 +99,11 @@ func (c *change) restartsReaders(m *module.Module) bool {
 		return false
 	}
 	variables, secrets := m.RestartInputs()
-	isList := func(name string) bool {
+	isMemberList := func(name string) bool {
 		_, _, isList := module.SplitListName(name)
 		return isList
 	}
-	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, isList)
+	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, isMemberList)
 }
 
 // unpacedReaders returns the modules that get the secret's new value on all nodes at once, without a

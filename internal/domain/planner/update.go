@@ -258,12 +258,13 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	}
 
 	// Judge the placement's state before the restart overwrites it.
-	isStableButDown := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at)
+	isStable := k.isStable(pl)
+	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
 	hadFailed := isStableButDown && p.verificationFailure(k.desired, n, r.at) != ""
 	// If the node had trouble with a revision that is known to work, its own labels or values are the
 	// likelier cause of another revert or failed apply.
 	hadTrouble := n.wasReverted(pl) || n.isDoubtful(r.at)
-	revisionWasNotAtFault := k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing
+	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
@@ -356,13 +357,16 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 		return ""
 	}
 	batched := m.Rollout.Batch != "" || m.IsConfirmed()
-	// By default, the members of a cluster start together, because a canary could not come up alone.
-	hasCanary := m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m)
+	hasCanary := batched || m.Rollout.Canary != nil
+	if !hasCanary {
+		// By default, the members of a cluster start together, because a canary could not come up alone.
+		hasCanary = p.minHealthy(m) > 0 && !p.mayNeedPeers(m)
+	}
 	goesToAll := k.canaryPassed() && !batched
 	switch {
 	case k.isOnHold() && (k.rollout.State == api.RolloutPaused || !goesToAll):
 		return k.holdReason()
-	case !batched && !hasCanary, goesToAll && n.isReachable():
+	case !hasCanary, goesToAll && n.isReachable():
 		return ""
 	case !n.isReachable():
 		return "its node is disconnected"

@@ -165,7 +165,8 @@ func (p *plan) refreshInputs() {
 		restarting := 0
 		for _, r := range k.all {
 			n, pl := p.at(r)
-			if !pl.Declared() || !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart) {
+			isRestarting := isUnverifiedRestart(pl) || p.isWithdrawn(pl, api.WithdrawForRestart)
+			if !pl.Declared() || !isRestarting {
 				continue
 			}
 			// A restart on a disconnected node still counts if it may be the cause, as with a wrong gateway.

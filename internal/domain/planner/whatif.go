@@ -362,8 +362,8 @@ func changedLabels(old map[string]string, c api.LabelChange) map[string]string {
 	labels := map[string]string{}
 	maps.Copy(labels, old)
 	maps.Copy(labels, c.Set)
-	for _, key := range c.Remove {
-		delete(labels, key)
+	for _, name := range c.Remove {
+		delete(labels, name)
 	}
 	return labels
 }
@@ -382,7 +382,6 @@ func (n *Node) poolNeeds(d *Disk) string {
 		isOtherMember := other.Member && other.ID != d.ID
 		isLeaving := other.Policy != api.DiskPolicyInService && other.State == api.DiskInService
 		if isOtherMember && isLeaving && other.ReplacedBy == "" {
-			leaving = append(leaving, other.Identity)
 			leaving = append(leaving, other.Identity)
 		}
 	}
