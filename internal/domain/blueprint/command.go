@@ -52,7 +52,9 @@ func ForgetTask(p *api.BlueprintPlacement) resource.TaskID {
 
 // appendCommands adds to d the commands that the agent runs for placement p of module m: its health
 // and warnings commands, and the tasks that the planner has requested.
-func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode, p *api.BlueprintPlacement, m *module.Module) (err error) {
+func (r *Renderer) appendCommands(
+	d *resource.Declaration, n *api.BlueprintNode, p *api.BlueprintPlacement, m *module.Module,
+) (err error) {
 	if !m.HasCommands() {
 		return nil
 	}

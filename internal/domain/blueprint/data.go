@@ -71,7 +71,9 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 	if b == nil {
 		return nil
 	}
-	i, found := slices.BinarySearchFunc(b.Nodes, id, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) })
+	i, found := slices.BinarySearchFunc(b.Nodes, id, func(n api.BlueprintNode, id string) int {
+		return strings.Compare(n.ID, id)
+	})
 	if !found {
 		return nil
 	}

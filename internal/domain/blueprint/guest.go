@@ -21,7 +21,8 @@ func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resour
 	}
 }
 
-// DescribeGuest returns the guest that placement p of b runs, without its addresses, or nil if there is none.
+// DescribeGuest returns the guest that placement p of b runs, without its addresses, or nil if there
+// is none.
 func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail {
 	g, m := b.Guest(p.Guest), VersionIn(b, p)
 	if g == nil || m.Guest() == nil {

@@ -196,7 +196,8 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	case p.Declared() && p.AsOf != 0:
 		add("%s and declared, but gone as of generation %d", p.State, p.AsOf)
 	case p.Declared() && p.Since < 1, p.Since > n.Generation, p.AsOf > n.Generation:
-		add("declared since generation %d and gone as of %d, but its node is at generation %d", p.Since, p.AsOf, n.Generation)
+		add("declared since generation %d and gone as of %d, but its node is at generation %d",
+			p.Since, p.AsOf, n.Generation)
 	case p.AsOf != 0 && p.AsOf < p.Since:
 		add("declared since generation %d and gone as of %d", p.Since, p.AsOf)
 	case ended && p.Since > 0 && p.AsOf == 0:
@@ -204,7 +205,8 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	case p.IsSuspended() && p.State != api.PlacementReserved:
 		add("%s but suspended", p.State)
 	case !fitsRunState(p):
-		add("%s, declared since generation %d and gone as of %d, but its run state is %q", p.State, p.Since, p.AsOf, p.RunState)
+		add("%s, declared since generation %d and gone as of %d, but its run state is %q",
+			p.State, p.Since, p.AsOf, p.RunState)
 	case n.State == api.NodeDecommissioned && !ended: // an ended placement may stay until the node is fenced
 		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && !m.Place.EachNode:

@@ -204,7 +204,8 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 			case module.SameResource(&d.Resources[k], &filled[i]):
 				shareWorkload(&d.Resources[k], &filled[i])
 			default:
-				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, declaredBy[k], p.Name, ref)
+				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s",
+					n.ID, declaredBy[k], p.Name, ref)
 			}
 		}
 	}
@@ -336,7 +337,8 @@ func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintP
 func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (current, anyPhase []resource.Ref, err error) {
 	m := r.modules[key{p.Module, p.Version}]
 	if m == nil {
-		return nil, nil, fmt.Errorf("node %s, placement %s: its module %s version %d is not in the blueprint", n.ID, p.Name, p.Module, p.Version)
+		return nil, nil, fmt.Errorf("node %s, placement %s: its module %s version %d is not in the blueprint",
+			n.ID, p.Name, p.Module, p.Version)
 	}
 	value := r.templateValues(n, p)
 	if current, err = fillRefs(currentResources(m, p), value); err != nil {

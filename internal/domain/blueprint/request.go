@@ -47,7 +47,8 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 		}
 		set(flag, false)
 		if !r.Changed {
-			return r, api.Problemf(api.CodeConflict, "cannot cancel the %s of %s: none is waiting; see muster module explain %[2]s", noun, p.Name)
+			return r, api.Problemf(api.CodeConflict,
+				"cannot cancel the %s of %s: none is waiting; see muster module explain %[2]s", noun, p.Name)
 		}
 	case api.RequestStop, api.RequestStart:
 		if g == nil {

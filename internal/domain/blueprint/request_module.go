@@ -6,7 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// A ModuleRestart is a blueprint that records the request to restart a module's placements, or its cancellation.
+// A ModuleRestart is a blueprint that records the request to restart a module's placements, or its
+// cancellation.
 type ModuleRestart struct {
 	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
 	Changed   []Request      // one for each placement whose request was recorded or canceled
@@ -45,12 +46,15 @@ func RecordModuleRestart(parent *api.Blueprint, name string, cancel bool) (Modul
 	case len(m.Result.Placements) > 0:
 		return m, nil
 	case cancel:
-		return m, api.Problemf(api.CodeConflict, "cannot cancel the restart of module %.64s: none is waiting; see muster module explain %.64s", name, name)
+		return m, api.Problemf(api.CodeConflict,
+			"cannot cancel the restart of module %.64s: none is waiting; see muster module explain %.64s", name, name)
 	case len(m.Result.Skipped) > 0:
 		first := m.Result.Skipped[0]
-		return m, api.Problemf(api.CodeConflict, "cannot restart any placement of module %s, such as %s: %s", name, first.Name, first.Reason)
+		return m, api.Problemf(api.CodeConflict,
+			"cannot restart any placement of module %s, such as %s: %s", name, first.Name, first.Reason)
 	}
-	return m, api.Problemf(api.CodeNotFound, "cannot restart module %.64s: it has no placement; see muster module explain %.64s", name, name)
+	return m, api.Problemf(api.CodeNotFound,
+		"cannot restart module %.64s: it has no placement; see muster module explain %.64s", name, name)
 }
 
 // writablePlacementsOf returns the active placements of the named module in b. It first copies the

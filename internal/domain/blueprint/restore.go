@@ -20,7 +20,9 @@ import (
 // no placement is assumed gone without confirmation. Restore neither removes a placement that needs
 // an evacuation, nor brings back a placement that was evacuated or forgotten. It does not move a
 // placement that must not run twice, because that takes a stop and a start in separate blueprints.
-func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
+func Restore(
+	old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64,
+) (api.Blueprint, api.PlanReport) {
 	b, report := restore(old, target, id, at, reason, floors, nil)
 
 	// Find the exclusive modules that would now run one copy too many, by the limits of either the
@@ -36,8 +38,9 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	for _, s := range slices.Concat(ExclusiveStarts(target, &b), findStarts(target, &b, restored)) {
 		if name := s.Placement.Module; s.Beside != "" && !slices.Contains(fixed, name) {
 			fixed = append(fixed, name)
-			notes = append(notes, api.PlanLine{Module: name,
-				Text: fmt.Sprintf("%s keeps its current nodes and version: it must not run twice, and %s may be running", name, s.Beside)})
+			text := fmt.Sprintf("%s keeps its current nodes and version: it must not run twice, and %s may be running",
+				name, s.Beside)
+			notes = append(notes, api.PlanLine{Module: name, Text: text})
 		}
 	}
 	if len(fixed) > 0 {
@@ -49,7 +52,9 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 
 // restore is like Restore, but does not check for exclusive placements. It leaves the placements of
 // the modules named in fixed as they are in target.
-func restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64, fixed []string) (api.Blueprint, api.PlanReport) {
+func restore(
+	old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64, fixed []string,
+) (api.Blueprint, api.PlanReport) {
 	r := &restorer{
 		fixed:  fixed,
 		floors: floors,
@@ -108,7 +113,8 @@ func (r *restorer) reportNote(n *api.BlueprintNode, format string, args ...any) 
 }
 
 func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, format string, args ...any) {
-	r.report.Done = append(r.report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID, Text: fmt.Sprintf(format, args...)})
+	line := api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID, Text: fmt.Sprintf(format, args...)}
+	r.report.Done = append(r.report.Done, line)
 }
 
 // intendedPlacements returns the placements that a node should have, whether they are
@@ -199,7 +205,8 @@ func (r *restorer) removeAddedLater(n *api.BlueprintNode, p *api.BlueprintPlacem
 	m := r.target.modules[key{p.Module, p.Version}]
 	hasStarted := p.Since > 0 && !p.HasEnded()
 	if hasStarted && m.Evacuates() {
-		r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can evacuate it", p.Name, title)
+		r.reportNote(n,
+			"%s on %s was added later, but stays: it holds data, and only the planner can evacuate it", p.Name, title)
 		return
 	}
 	if hasStarted && m.Commands().Forget != nil {

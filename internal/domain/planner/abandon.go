@@ -24,9 +24,9 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 		return nil
 	}
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
-	versions := versionsOf(b)
-	scaledDown := map[string][]site{} // the replicas of each module whose replica count is lowered
-	unselected := map[string]bool{}   // IDs of the placements that their module's labels or pins no longer select
+	versions := indexVersions(b)
+	scaledDown := map[string][]nodePlacement{} // the replicas of each module whose replica count is lowered
+	unselected := map[string]bool{}            // IDs of the placements that their module's labels or pins no longer select
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		for at := range n.Placements {
@@ -35,7 +35,7 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 			if next == nil || newRules.nodes[n.ID] == nil {
 				continue // a removed module retains its data, and a node that has left the fleet has none
 			}
-			running := versions[key{pl.Module, pl.Version}]
+			running := versions[versionKey{pl.Module, pl.Version}]
 			if !next.HoldsData() && !running.HoldsData() {
 				continue
 			}
@@ -57,14 +57,14 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 				if next.ChecksCopies() {
 					continue // the planner waits for evidence of a copy
 				}
-				place := placementSite{n.ID, pl.Disk}
+				place := placementLocation{n.ID, pl.Disk}
 				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.HasData(pl, running) {
 					all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)})
 					unselected[pl.ID] = true
 				}
 			}
 			if next.Place.Replicas < old.Place.Replicas {
-				replica := site{&node{in: newRules.nodes[n.ID], now: *n}, at}
+				replica := nodePlacement{&node{input: newRules.nodes[n.ID], planned: *n}, at}
 				scaledDown[pl.Module] = append(scaledDown[pl.Module], replica)
 			}
 		}
@@ -72,8 +72,8 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	for _, name := range sortedKeys(scaledDown) {
 		for _, s := range newRules.surplus(name, scaledDown[name]) {
 			pl := s.placement()
-			if !unselected[pl.ID] && blueprint.HasData(pl, versions[key{pl.Module, pl.Version}]) {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.now, pl)})
+			if !unselected[pl.ID] && blueprint.HasData(pl, versions[versionKey{pl.Module, pl.Version}]) {
+				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.planned, pl)})
 			}
 		}
 	}
@@ -105,24 +105,24 @@ func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *
 // surplus chooses the replicas, among all those of the named module, that a scale-down ends. It
 // first takes replicas that are abandoned or have never run, then those that must leave their node
 // anyway, and then those with the highest numbers. It chooses guests by their numbers alone.
-func (f fleetRules) surplus(name string, all []site) []site {
+func (f fleetRules) surplus(name string, all []nodePlacement) []nodePlacement {
 	m, live := f.modules[name], map[string]bool{}
 	for _, s := range all {
 		live[s.placement().ID] = true
 	}
 	// A replica and its replacement count as one.
-	all = slices.DeleteFunc(all, func(s site) bool { return live[s.placement().Replaces] })
-	rank := func(s site) int {
+	all = slices.DeleteFunc(all, func(s nodePlacement) bool { return live[s.placement().Replaces] })
+	rank := func(s nodePlacement) int {
 		switch pl := s.placement(); {
 		case pl.Guest != "":
 		case pl.Abandoned || pl.Since == 0:
 			return 0
-		case s.n.in.Policy == api.PolicyGracefulRemove || !f.matches(m, placementSite{s.n.now.ID, pl.Disk}):
+		case s.n.input.Policy == api.PolicyGracefulRemove || !f.matches(m, placementLocation{s.n.planned.ID, pl.Disk}):
 			return 1
 		}
 		return 2
 	}
-	slices.SortStableFunc(all, func(a, b site) int {
+	slices.SortStableFunc(all, func(a, b nodePlacement) int {
 		return cmp.Or(rank(a)-rank(b), b.placement().Number-a.placement().Number)
 	})
 	return all[:max(0, len(all)-m.Place.Replicas)]
@@ -134,31 +134,31 @@ func (f fleetRules) surplus(name string, all []site) []site {
 // only the data that was left behind.
 func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []blueprint.Abandonment) {
 	p := loadPlan(&in, newInvalidDeclarations())
-	k := p.moduleState(name)
-	surplus := p.countSurplus(k)
-	for _, r := range k.all {
+	mod := p.moduleState(name)
+	surplus := p.countSurplus(mod)
+	for _, r := range mod.placements {
 		// An abandoned replica already accounts for one of the surplus. An abandoned guest does not, because
 		// the planner chooses guests by their numbers.
-		if _, pl := p.at(r); pl.Abandoned && !pl.HasEnded() && pl.Guest == "" {
+		if _, pl := p.resolve(r); pl.Abandoned && !pl.HasEnded() && pl.Guest == "" {
 			surplus--
 		}
 	}
 	namesPlacement := request.Placement != ""
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		a := blueprint.Abandonment{PlacementData: blueprint.DataOf(&n.now, pl)}
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		a := blueprint.Abandonment{PlacementData: blueprint.DataOf(&n.planned, pl)}
 		switch {
 		case namesPlacement && request.Placement != pl.ID,
-			request.Node != "" && request.Node != n.now.ID,
+			request.Node != "" && request.Node != n.planned.ID,
 			request.Disk != "" && request.Disk != pl.Disk: // not selected
 		case pl.LeftData():
 			all = append(all, a)
-		case request == api.ReleaseDataRequest{}, k.desired == nil, n.in == nil, !p.isProtected(k, pl):
-		case !p.needsEvacuation(pl) && pl.Guest == "" && p.isUnwanted(n, pl, k.desired), // it must leave its node
+		case request == api.ReleaseDataRequest{}, mod.desired == nil, n.input == nil, !p.isProtected(mod, pl):
+		case !p.needsEvacuation(pl) && pl.Guest == "" && p.isUnwanted(n, pl, mod.desired), // it must leave its node
 			!p.needsEvacuation(pl) && namesPlacement && surplus > 0: // the operator chooses it for a scale-down
 			all = append(all, a)
-		case namesPlacement && droppedData(pl, p.versionOf(pl), k.desired) != "":
-			a.Version = k.desired.Version
+		case namesPlacement && droppedData(pl, p.versionOf(pl), mod.desired) != "":
+			a.Version = mod.desired.Version
 			all = append(all, a)
 		case namesPlacement && pl.InDeclaration():
 			m := p.versionOf(pl)
@@ -173,40 +173,42 @@ func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []bl
 
 // countSurplus returns how many more replicas a module has than it should. A replica and its
 // replacement count as one.
-func (p *plan) countSurplus(k *moduleState) (count int) {
-	if k.desired == nil || k.desired.Place.Replicas == 0 {
+func (p *plan) countSurplus(mod *moduleState) (count int) {
+	if mod.desired == nil || mod.desired.Place.Replicas == 0 {
 		return 0
 	}
-	s := &service{p: p, k: k}
-	for _, r := range k.all {
-		if _, pl := p.at(r); !pl.HasEnded() && !s.isActiveReplacement(pl) {
+	s := &replicaSet{p: p, mod: mod}
+	for _, r := range mod.placements {
+		if _, pl := p.resolve(r); !pl.HasEnded() && !s.isActiveReplacement(pl) {
 			count++
 		}
 	}
-	return count - k.desired.Place.Replicas
+	return count - mod.desired.Place.Replicas
 }
 
 // withdrawAbandonments protects abandoned data again once its placement no longer has to leave, or
 // the version that drops the data is no longer desired. Otherwise an operator's old decision could
 // permit a later, unrelated removal.
 func (p *plan) withdrawAbandonments() {
-	for _, k := range p.order {
-		if !k.hasAbandoned || k.desired == nil {
+	for _, mod := range p.order {
+		if !mod.hasAbandoned || mod.desired == nil {
 			continue
 		}
-		hasSurplus := p.countSurplus(k) > 0
-		for _, r := range k.all {
-			n, pl := p.at(r)
+		hasSurplus := p.countSurplus(mod) > 0
+		for _, r := range mod.placements {
+			n, pl := p.resolve(r)
 			isAbandoned := pl.Abandoned && !pl.HasEnded()
-			mayStay := isAbandoned && !hasSurplus && !n.keepsPlacements()
+			mayStay := isAbandoned && !hasSurplus && !n.mustKeepPlacements()
 			switch {
 			// A guest that must leave its node migrates with its disks, so only a scale-down needs the decision.
-			case mayStay && (pl.Guest != "" || !p.isUnwanted(n, pl, k.desired)):
+			case mayStay && (pl.Guest != "" || !p.isUnwanted(n, pl, mod.desired)):
 				n.editPlacement(r.at).Abandoned = false
-				p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: it no longer has to leave", pl.Name, n.title())
-			case pl.AbandonedFor != 0 && pl.AbandonedFor != k.desired.Version:
+				p.reportDone(n.subjectOf(pl),
+					"the data of %s on %s is protected again: it no longer has to leave", pl.Name, n.title())
+			case pl.AbandonedFor != 0 && pl.AbandonedFor != mod.desired.Version:
 				n.editPlacement(r.at).AbandonedFor = 0
-				p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: another version is desired", pl.Name, n.title())
+				p.reportDone(n.subjectOf(pl),
+					"the data of %s on %s is protected again: another version is desired", pl.Name, n.title())
 			}
 		}
 	}

@@ -12,13 +12,13 @@ const addressDamping = 4
 
 // dampingInterval returns the minimum time between two changes of a node's address or overlay key.
 func (p *plan) dampingInterval() time.Duration {
-	return addressDamping * time.Duration(p.in.Budget.MinHealthySeconds) * time.Second
+	return addressDamping * time.Duration(p.input.Budget.MinHealthySeconds) * time.Second
 }
 
 // isTooSoon reports whether less than dampingInterval has passed since the last change, and then
 // asks for another plan when it has. It ignores a last change that is dated in the future.
 func (p *plan) isTooSoon(lastChange time.Time) bool {
-	return !lastChange.After(p.in.CreatedAt) && !p.hasPassed(lastChange.Add(p.dampingInterval()))
+	return !lastChange.After(p.input.CreatedAt) && !p.hasPassed(lastChange.Add(p.dampingInterval()))
 }
 
 // updateAddresses gives each node its current address and hostname. A node has to wait if another
@@ -29,15 +29,16 @@ func (p *plan) updateAddresses() {
 	holders := map[string]*node{} // by address: the nodes that must keep an old address for now
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in != nil && n.in.Address == n.now.Address && n.in.Hostname == n.now.Hostname {
+		if n.input != nil && n.input.Address == n.planned.Address && n.input.Hostname == n.planned.Hostname {
 			continue
 		}
 		switch {
-		case n.keepsPlacements() && !n.added:
-			holders[n.now.Address] = n
-		case !n.isGone() && !n.now.AddressAt.IsZero() && p.isTooSoon(n.now.AddressAt):
-			holders[n.now.Address] = n
-			p.reportNote(subject{node: n.now.ID}, "node %s keeps address %s for now: it last changed less than %v ago", n.title(), cmp.Or(n.now.Address, "(none)"), interval)
+		case n.mustKeepPlacements() && !n.added:
+			holders[n.planned.Address] = n
+		case !n.hasLeftFleet() && !n.planned.AddressAt.IsZero() && p.isTooSoon(n.planned.AddressAt):
+			holders[n.planned.Address] = n
+			p.reportNote(subject{node: n.planned.ID}, "node %s keeps address %s for now: it last changed less than %v ago",
+				n.title(), cmp.Or(n.planned.Address, "(none)"), interval)
 		default:
 			changing = append(changing, n)
 		}
@@ -52,15 +53,17 @@ func (p *plan) updateAddresses() {
 			if n == nil {
 				continue
 			}
-			holder := holders[n.in.Address]
-			if holder == nil || holder.isGone() {
+			holder := holders[n.input.Address]
+			if holder == nil || holder.hasLeftFleet() {
 				continue
 			}
-			p.reportWait(subject{node: n.now.ID}, "node %s does not get address %s yet: %s still has it in the blueprint", n.title(), n.in.Address, holder.title())
+			p.reportWait(subject{node: n.planned.ID},
+				"node %s does not get address %s yet: %s still has it in the blueprint",
+				n.title(), n.input.Address, holder.title())
 			changing[i] = nil
 			blocked = true
-			if n.now.Address != "" {
-				holders[n.now.Address] = n
+			if n.planned.Address != "" {
+				holders[n.planned.Address] = n
 			}
 		}
 	}
@@ -74,12 +77,12 @@ func (p *plan) updateAddresses() {
 // setAddress copies the node's address and hostname from the input to the blueprint. If damp is
 // true, it records when an earlier address was replaced, so that the next change has to wait.
 func (p *plan) setAddress(n *node, damp bool) {
-	if damp && n.now.Address != "" {
-		n.now.AddressAt = p.in.CreatedAt
+	if damp && n.planned.Address != "" {
+		n.planned.AddressAt = p.input.CreatedAt
 	}
-	n.now.Hostname, n.now.Address = n.in.Hostname, n.in.Address
+	n.planned.Hostname, n.planned.Address = n.input.Hostname, n.input.Address
 	n.changed = true
 	if !n.added {
-		p.reportDone(subject{node: n.now.ID}, "node %s now has address %s", n.title(), cmp.Or(n.in.Address, "(none)"))
+		p.reportDone(subject{node: n.planned.ID}, "node %s now has address %s", n.title(), cmp.Or(n.input.Address, "(none)"))
 	}
 }

@@ -21,9 +21,9 @@ const MaxEvidenceAge = 5 * time.Second
 type evidence struct {
 	reliable  int // placements that are up, verified and not about to stop; see isReliable
 	confirmed int // reliable placements whose node has a fresh probe
-	// answering counts the doubtful or reverted placements that have just passed a probe. unprobed holds
-	// the nodes of those whose passed probe is too old, until countAnswering asks for a new one.
-	answering int
+	// passing counts the doubtful or reverted placements that have just passed a probe. unprobed holds
+	// the nodes of those whose passed probe is too old, until countPassing asks for a new one.
+	passing   int
 	unprobed  []*node
 	disrupted map[int]bool // indexes of the nodes on which muster has taken a placement down for now
 	// underWay means that too many restarts of the previous batch were unverified when the pass began.
@@ -39,72 +39,76 @@ type evidence struct {
 
 // pace returns the minimum and the batch size of the module's desired version. It caches them,
 // because computing them for each placement would be too slow.
-func (k *moduleState) pace() module.Pace {
-	if k.paceOf != k.desired {
-		k.paceOf, k.cachedPace = k.desired, k.desired.Pace()
-		k.cachedPace.Minimum = k.stopped.minimumOf(k.desired)
+func (mod *moduleState) pace() module.Pace {
+	if mod.paceOf != mod.desired {
+		mod.paceOf, mod.cachedPace = mod.desired, mod.desired.Pace()
+		mod.cachedPace.Minimum = mod.stoppedGuests.minimumOf(mod.desired)
 	}
-	return k.cachedPace
+	return mod.cachedPace
 }
 
 // batchSize returns how many placements may be changed and not yet verified.
-func (k *moduleState) batchSize() int { return k.pace().Batch.Of(k.progress.total) }
+func (mod *moduleState) batchSize() int { return mod.pace().Batch.Of(mod.progress.total) }
 
-// discount removes the node's placement at the given index from the counts in e, because that
+// excludeFromEvidence removes the node's placement at the given index from the counts in e, because that
 // placement is about to stop.
-func (p *plan) discount(e *evidence, k *moduleState, n *node, at int) {
-	if p.isReliable(k, n, at) {
+func (p *plan) excludeFromEvidence(e *evidence, mod *moduleState, n *node, at int) {
+	if p.isReliable(mod, n, at) {
 		e.reliable--
-		if n.isFresh() {
+		if n.hasFreshProbe() {
 			e.confirmed--
 		}
 	}
-	if p.keepsAnswering(n, at) && n.isFresh() {
-		e.answering--
+	if p.countsAsPassing(n, at) && n.hasFreshProbe() {
+		e.passing--
 	}
 }
 
-// isLeaving reports whether a placement must not count as available although it may still be
+// isLeavingService reports whether a placement must not count as available although it may still be
 // running: its node is rebooting or drained, or it is kept out of DNS.
-func (p *plan) isLeaving(n *node, at int) bool {
-	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.now.Placements[at])
+func (p *plan) isLeavingService(n *node, at int) bool {
+	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.planned.Placements[at])
 }
 
-// keepsAnswering reports whether a doubtful or reverted placement passes its probe and is not about
+// countsAsPassing reports whether a doubtful or reverted placement passes its probe and is not about
 // to stop.
-func (p *plan) keepsAnswering(n *node, at int) bool { return n.answers(at) && !p.isLeaving(n, at) }
+func (p *plan) countsAsPassing(n *node, at int) bool {
+	return n.isDoubtfulButPassing(at) && !p.isLeavingService(n, at)
+}
 
-// isFresh reports whether the agent has probed the node's placements within MaxEvidenceAge.
-func (n *node) isFresh() bool { return n.in.HasAnswered() }
+// hasFreshProbe reports whether the agent has probed the node's placements within MaxEvidenceAge.
+func (n *node) hasFreshProbe() bool { return n.input.HasAnswered() }
 
 // probedAt returns when the agent last probed the node's placements, given the current time. The
 // agent must have reported.
-func (n *node) probedAt(now time.Time) time.Time { return now.Add(-n.in.Seen.Age) }
+func (n *node) probedAt(now time.Time) time.Time { return now.Add(-n.input.Seen.Age) }
 
 // isReliable reports whether the node's placement at the given index can count toward the minimum of
 // its module, which must be desired. After an interruption that muster did not cause, such as a
 // power cut, the placement must stay healthy for the minimum time again, because a running process
 // may not be serving yet.
-func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
-	if !n.isVerified(at) || p.isLeaving(n, at) {
+func (p *plan) isReliable(mod *moduleState, n *node, at int) bool {
+	if !n.isVerified(at) || p.isLeavingService(n, at) {
 		return false
 	}
-	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
+	seen, period := n.input.Seen.findPlacement(n.planned.Placements[at].ID, at), p.minHealthy(mod.desired)
 	if seen.Failing {
 		return false
 	}
-	if seen.Since.IsZero() || seen.HealthyFor >= period || p.in.assumeVerified {
+	if seen.Since.IsZero() || seen.HealthyFor >= period || p.input.previewSkipsWaits {
 		return true
 	}
 	// HealthAt moves whenever the health of any placement on the node changes. Credit the time for which
 	// this placement was already healthy then, so that a flapping neighbor does not restart the wait.
-	alreadyHealthy := max(n.in.Seen.HealthClock.Sub(seen.Since), 0)
-	return p.hasPassed(n.in.Seen.HealthAt.Add(period - alreadyHealthy))
+	alreadyHealthy := max(n.input.Seen.HealthClock.Sub(seen.Since), 0)
+	return p.hasPassed(n.input.Seen.HealthAt.Add(period - alreadyHealthy))
 }
 
 // isServing reports whether the node's placement at the given index is available, or was healthy
 // before a change that its agent has not applied yet.
-func (n *node) isServing(at int) bool { return n.up[at] || n.mayServe(&n.now.Placements[at], at) }
+func (n *node) isServing(at int) bool {
+	return n.up[at] || n.wasLastSeenHealthy(&n.planned.Placements[at], at)
+}
 
 // needsBudget reports whether stopping the node's placement at the given index could interrupt its
 // clients. That includes a doubtful placement, which does not count as available but may still be
@@ -112,20 +116,20 @@ func (n *node) isServing(at int) bool { return n.up[at] || n.mayServe(&n.now.Pla
 func (n *node) needsBudget(at int) bool { return n.isServing(at) || n.isDoubtful(at) }
 
 // isForced reports whether an operator exempted the node from the budget.
-func (n *node) isForced() bool { return n.in != nil && n.in.Forced || n.forcedReboot }
+func (n *node) isForced() bool { return n.input != nil && n.input.Forced || n.forcedReboot }
 
 // evidenceOf returns the evidence about a module, collecting it on first use.
-func (p *plan) evidenceOf(k *moduleState) *evidence {
-	if k.evidence != nil {
-		return k.evidence
+func (p *plan) evidenceOf(mod *moduleState) *evidence {
+	if mod.evidence != nil {
+		return mod.evidence
 	}
 	e := &evidence{disrupted: map[int]bool{}}
 	returning := 0 // placements that are being restarted, and should be back soon
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		if p.keepsAnswering(n, r.at) {
-			if n.isFresh() {
-				e.answering++
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		if p.countsAsPassing(n, r.at) {
+			if n.hasFreshProbe() {
+				e.passing++
 			} else {
 				e.unprobed = append(e.unprobed, n)
 			}
@@ -133,47 +137,47 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		if n.isReachable() {
 			if p.isWithdrawn(pl, api.WithdrawForRestart) {
 				returning++
-			} else if pl.Declared() && k.isUpdated(pl) && p.isRestarting(k, n, r.at) {
+			} else if pl.Declared() && mod.isUpdated(pl) && p.isRestarting(mod, n, r.at) {
 				returning++
 			}
 		}
 		switch {
-		case p.isReliable(k, n, r.at):
+		case p.isReliable(mod, n, r.at):
 			e.reliable++
-			if n.isFresh() {
+			if n.hasFreshProbe() {
 				e.confirmed++
 			}
 		case n.rebooting && !pl.Gone():
 			e.disrupted[r.node] = true
-		case !n.isReachable() || k.desired.Place.Replicas > 0:
+		case !n.isReachable() || mod.desired.Place.Replicas > 0:
 			// An unreachable node is not muster's doing, and only the minimum limits stops of replicas.
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
-		case pl.IsSuspendedAfterStart() && (n.now.State != api.NodeQuiesced || !pl.StopConfirmed()),
-			pl.Declared() && p.isRestarting(k, n, r.at):
+		case pl.IsSuspendedAfterStart() && (n.planned.State != api.NodeQuiesced || !pl.StopConfirmed()),
+			pl.Declared() && p.isRestarting(mod, n, r.at):
 			e.disrupted[r.node] = true
 		}
 	}
-	nextBatch := min(e.reliable-k.pace().Minimum, k.batchSize()-returning)
+	nextBatch := min(e.reliable-mod.pace().Minimum, mod.batchSize()-returning)
 	e.underWay = isUnderWay(returning, nextBatch)
-	k.evidence = e
+	mod.evidence = e
 	return e
 }
 
 // markDown records that the node's placement at the given index stops being available in this pass,
 // and updates the counts of its module.
 func (p *plan) markDown(n *node, at int) {
-	k := p.moduleState(n.now.Placements[at].Module)
-	k.tasks.disrupted = k.tasks.disrupted || n.now.Placements[at].Declared()
+	mod := p.moduleState(n.planned.Placements[at].Module)
+	mod.tasks.disrupted = mod.tasks.disrupted || n.planned.Placements[at].Declared()
 	if p.indexed { // until then, the module's counts do not include the placement
 		if n.up[at] {
-			k.available--
+			mod.available--
 		}
-		if e := k.evidence; e != nil {
+		if e := mod.evidence; e != nil {
 			if n.needsBudget(at) {
 				e.disrupted[n.index] = true
 			}
-			p.discount(e, k, n, at)
+			p.excludeFromEvidence(e, mod, n, at)
 		}
 	}
 	n.up[at] = false
@@ -181,18 +185,18 @@ func (p *plan) markDown(n *node, at int) {
 
 // disruptionBlocker returns why the module's budget does not allow its placements at the given
 // indexes of node n to stop or restart now, or "" if it does.
-func (p *plan) disruptionBlocker(k *moduleState, n *node, cause stopCause, indexes ...int) string {
-	if k.desired == nil {
+func (p *plan) disruptionBlocker(mod *moduleState, n *node, cause stopCause, indexes ...int) string {
+	if mod.desired == nil {
 		return ""
 	}
-	reason, asked := p.stopCheckBlocker(k, n, indexes, cause.effect)
+	reason, asked := p.stopCheckBlocker(mod, n, indexes, cause.effect)
 	if reason != "" {
 		return reason
 	}
 	if slices.ContainsFunc(indexes, n.needsBudget) {
-		servesAsDeclared := func(at int) bool { return n.isServing(at) && !n.servesAsBefore(at) }
+		servesAsDeclared := func(at int) bool { return n.isServing(at) && !n.servesInRevertedForm(at) }
 		isRepair := !cause.wholeNode && !slices.ContainsFunc(indexes, servesAsDeclared)
-		if reason := p.availabilityBlocker(k, n, cause, indexes, isRepair); reason != "" {
+		if reason := p.availabilityBlocker(mod, n, cause, indexes, isRepair); reason != "" {
 			return reason
 		}
 	}
@@ -205,75 +209,75 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, cause stopCause, index
 // availabilityBlocker returns why too few placements of a module would remain available without
 // those at the given indexes of node n, or "". isRepair means that none of those placements works as
 // declared, and that the stop restarts or replaces them.
-func (p *plan) availabilityBlocker(k *moduleState, n *node, cause stopCause, indexes []int, isRepair bool) string {
-	if reason := p.agentRestartBlocker(k, n); reason != "" {
+func (p *plan) availabilityBlocker(mod *moduleState, n *node, cause stopCause, indexes []int, isRepair bool) string {
+	if reason := p.agentRestartBlocker(mod, n); reason != "" {
 		return reason
 	}
-	if minimum := k.pace().Minimum; minimum > 0 {
+	if minimum := mod.pace().Minimum; minimum > 0 {
 		need := minimum
 		if isRepair {
-			need -= p.countAnswering(k, n, indexes)
+			need -= p.countPassing(mod, n, indexes)
 		}
-		have, reason := p.countOthers(k, n, cause, indexes, need)
+		have, reason := p.countOthers(mod, n, cause, indexes, need)
 		if reason != "" {
 			return reason
 		}
 		if have < need {
-			return fmt.Sprintf("%s has %d available and needs at least %d", k.name, k.available, minimum)
+			return fmt.Sprintf("%s has %d available and needs at least %d", mod.name, mod.available, minimum)
 		}
 	}
-	if k.desired.Place.Minimum != nil || k.desired.Place.Replicas > 0 || p.in.Budget.MaxUnavailable == "" {
+	if mod.desired.Place.Minimum != nil || mod.desired.Place.Replicas > 0 || p.input.Budget.MaxUnavailable == "" {
 		return ""
 	}
 	// A module without replicas or a minimum is limited only in how many nodes muster disrupts at once.
 	// Placements that have failed by themselves do not count, so that one bad node blocks nothing.
-	limit := max(k.pace().Batch.Of(len(k.all)), p.maxUnavailable())
-	if e := p.evidenceOf(k); !e.disrupted[n.index] && len(e.disrupted) >= limit {
-		return fmt.Sprintf("%s is already restarting on %s", k.name, api.Count(len(e.disrupted), "node"))
+	limit := max(mod.pace().Batch.Of(len(mod.placements)), p.maxUnavailable())
+	if e := p.evidenceOf(mod); !e.disrupted[n.index] && len(e.disrupted) >= limit {
+		return fmt.Sprintf("%s is already restarting on %s", mod.name, api.Count(len(e.disrupted), "node"))
 	}
 	return ""
 }
 
-// countAnswering returns how many doubtful or reverted placements of a module have just passed a
+// countPassing returns how many doubtful or reverted placements of a module have just passed a
 // probe, besides those at the given indexes of node n. It also requests the probes that are missing.
 // Such placements count toward the minimum only while another of them is being repaired. Otherwise
 // no repair could begin once an apply has failed on several nodes.
-func (p *plan) countAnswering(k *moduleState, n *node, indexes []int) int {
-	e := p.evidenceOf(k)
+func (p *plan) countPassing(mod *moduleState, n *node, indexes []int) int {
+	e := p.evidenceOf(mod)
 	for _, other := range e.unprobed {
 		p.requestProbe(other)
 	}
 	e.unprobed = nil
 	others := *e
 	for _, at := range indexes {
-		p.discount(&others, k, n, at)
+		p.excludeFromEvidence(&others, mod, n, at)
 	}
-	return others.answering
+	return others.passing
 }
 
 // countOthers returns how many placements of a module are up, besides those at the given indexes of
 // node n. If at least need are up but the stop must still wait, it also returns the reason. The stop
 // waits until need placements are verified and have a fresh probe.
-func (p *plan) countOthers(k *moduleState, n *node, cause stopCause, indexes []int, need int) (up int, reason string) {
-	e := p.evidenceOf(k)
-	up, others := k.available, *e
+func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes []int, need int) (up int, reason string) {
+	e := p.evidenceOf(mod)
+	up, others := mod.available, *e
 	for _, at := range indexes {
 		if n.up[at] {
 			up--
 		}
-		p.discount(&others, k, n, at)
+		p.excludeFromEvidence(&others, mod, n, at)
 	}
 	switch {
 	case up < need:
 		return up, ""
 	case others.reliable < need:
-		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, others.reliable)
-	case p.awaitsBatch(k, n, cause, indexes[0]):
+		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", mod.name, need, others.reliable)
+	case p.awaitsBatch(mod, n, cause, indexes[0]):
 		return up, waitingForBatch
 	case others.confirmed >= need:
 		return up, ""
 	}
-	return up, p.awaitEvidence(k, n, indexes)
+	return up, p.awaitEvidence(mod, n, indexes)
 }
 
 // describeStale names up to three nodes that have no fresh probe. It leaves out n, unless n is the
@@ -295,8 +299,8 @@ func (e *evidence) describeStale(n *node) string {
 
 // selectPlacements returns the indexes of the node's placements that match.
 func (n *node) selectPlacements(match func(*api.BlueprintPlacement) bool) (all []int) {
-	for at := range n.now.Placements {
-		if match(&n.now.Placements[at]) {
+	for at := range n.planned.Placements {
+		if match(&n.planned.Placements[at]) {
 			all = append(all, at)
 		}
 	}
@@ -305,8 +309,8 @@ func (n *node) selectPlacements(match func(*api.BlueprintPlacement) bool) (all [
 
 // anyPlacement reports whether one of the node's placements matches.
 func (n *node) anyPlacement(match func(*api.BlueprintPlacement) bool) bool {
-	for at := range n.now.Placements {
-		if match(&n.now.Placements[at]) {
+	for at := range n.planned.Placements {
+		if match(&n.planned.Placements[at]) {
 			return true
 		}
 	}
@@ -314,9 +318,9 @@ func (n *node) anyPlacement(match func(*api.BlueprintPlacement) bool) bool {
 }
 
 // anyPlacement reports whether one of the placements that refs locate matches.
-func (p *plan) anyPlacement(refs []ref, match func(*api.BlueprintPlacement) bool) bool {
+func (p *plan) anyPlacement(refs []placementRef, match func(*api.BlueprintPlacement) bool) bool {
 	for _, r := range refs {
-		if _, pl := p.at(r); match(pl) {
+		if _, pl := p.resolve(r); match(pl) {
 			return true
 		}
 	}
@@ -331,22 +335,22 @@ func isNotGone(pl *api.BlueprintPlacement) bool { return !pl.Gone() }
 func (p *plan) countUnavailable() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in == nil || n.isGone() || n.now.State == api.NodeDecommissioned {
+		if n.input == nil || n.hasLeftFleet() || n.planned.State == api.NodeDecommissioned {
 			continue
 		}
 		p.fleetSize++
 		unavailable := n.rebooting
-		switch n.in.Policy {
+		switch n.input.Policy {
 		case api.PolicyQuiesce:
-			unavailable = unavailable || n.now.State == api.NodeQuiesced || n.anyPlacement(n.isStoppedForDrain)
+			unavailable = unavailable || n.planned.State == api.NodeQuiesced || n.anyPlacement(n.isStoppedForDrain)
 		case api.PolicyGracefulRemove:
 			// An empty node may have to wait for its trust quorum, which in turn waits for the removal of other
 			// nodes. It must not use the budget that those removals need.
-			onlyAwaitsQuorum := n.in.QuorumWait != "" && !n.anyPlacement(isNotGone)
-			isDrained := n.now.State == api.NodeQuiesced && !onlyAwaitsQuorum
+			onlyAwaitsQuorum := n.input.QuorumWait != "" && !n.anyPlacement(isNotGone)
+			isDrained := n.planned.State == api.NodeQuiesced && !onlyAwaitsQuorum
 			unavailable = isDrained || n.isReachable() && p.isBeingEmptied(n)
 		}
-		if unavailable || !n.in.Disconnected && p.isDrainingDNS(n) {
+		if unavailable || !n.input.Disconnected && p.isDrainingDNS(n) {
 			p.markUnavailable(n)
 		}
 	}
@@ -356,8 +360,8 @@ func (p *plan) countUnavailable() {
 // ended, and the agent is still removing at least one that is not a replica, and so has no
 // replacement.
 func (p *plan) isBeingEmptied(n *node) (emptying bool) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if !pl.HasEnded() {
 			return false
 		}
@@ -374,13 +378,13 @@ func (p *plan) markUnavailable(n *node) {
 	}
 }
 
-func (p *plan) maxUnavailable() int { return p.in.Budget.MaxUnavailable.Of(p.fleetSize) }
+func (p *plan) maxUnavailable() int { return p.input.Budget.MaxUnavailable.Of(p.fleetSize) }
 
 // fleetBudgetBlocker returns why the fleet's budget does not allow node n to become
 // unavailable now, or "".
 func (p *plan) fleetBudgetBlocker(n *node) string {
-	budget := p.in.Budget
-	if n.unavailable || n.in.Disconnected || len(p.unavailable) == 0 {
+	budget := p.input.Budget
+	if n.unavailable || n.input.Disconnected || len(p.unavailable) == 0 {
 		return ""
 	}
 	if limit := p.maxUnavailable(); budget.MaxUnavailable != "" && len(p.unavailable) >= limit {
@@ -388,32 +392,34 @@ func (p *plan) fleetBudgetBlocker(n *node) string {
 		if len(p.unavailable) > 1 {
 			others = fmt.Sprintf(" and %d more", len(p.unavailable)-1)
 		}
-		return fmt.Sprintf("the disruption budget allows %s, and is in use by %s%s", api.Count(limit, "unavailable node"), p.unavailable[0].title(), others)
+		return fmt.Sprintf("the disruption budget allows %s, and is in use by %s%s",
+			api.Count(limit, "unavailable node"), p.unavailable[0].title(), others)
 	}
 	if budget.Domain == "" {
 		return ""
 	}
-	domain := n.in.Labels[budget.Domain]
+	domain := n.input.Labels[budget.Domain]
 	for _, other := range p.unavailable {
 		// A node without the label could be anywhere, so it counts as a failure domain of its own.
-		if domain == "" || domain != other.in.Labels[budget.Domain] {
-			return fmt.Sprintf("the disruption budget allows one %s at a time, and %s is unavailable in another", budget.Domain, other.title())
+		if domain == "" || domain != other.input.Labels[budget.Domain] {
+			return fmt.Sprintf("the disruption budget allows one %s at a time, and %s is unavailable in another",
+				budget.Domain, other.title())
 		}
 	}
 	return ""
 }
 
-// takeNode reserves the budget for rebooting node i. Its placements no longer count
+// reserveForReboot reserves the budget for rebooting node i. Its placements no longer count
 // toward their modules' minimums.
-func (p *plan) takeNode(i int) {
+func (p *plan) reserveForReboot(i int) {
 	n := &p.nodes[i]
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		k := p.moduleState(pl.Module)
-		k.tasks.disrupted = k.tasks.disrupted || pl.Declared()
-		if k.evidence != nil && !pl.Gone() {
-			k.evidence.disrupted[i] = true
-			p.discount(k.evidence, k, n, at)
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		mod := p.moduleState(pl.Module)
+		mod.tasks.disrupted = mod.tasks.disrupted || pl.Declared()
+		if mod.evidence != nil && !pl.Gone() {
+			mod.evidence.disrupted[i] = true
+			p.excludeFromEvidence(mod.evidence, mod, n, at)
 		}
 	}
 	n.rebooting = true
@@ -422,12 +428,13 @@ func (p *plan) takeNode(i int) {
 
 // noteBelowMinimum reports each module that has been up and is now below its minimum.
 func (p *plan) noteBelowMinimum() {
-	for _, k := range p.order {
-		if k.desired == nil || k.available >= k.pace().Minimum {
+	for _, mod := range p.order {
+		if mod.desired == nil || mod.available >= mod.pace().Minimum {
 			continue
 		}
-		if p.anyPlacement(k.all, func(pl *api.BlueprintPlacement) bool { return pl.State == api.PlacementPlaced }) {
-			p.reportNote(subject{module: k.name}, "%s is below its minimum: %d available, %d required", k.name, k.available, k.pace().Minimum)
+		if p.anyPlacement(mod.placements, func(pl *api.BlueprintPlacement) bool { return pl.State == api.PlacementPlaced }) {
+			p.reportNote(subject{module: mod.name},
+				"%s is below its minimum: %d available, %d required", mod.name, mod.available, mod.pace().Minimum)
 		}
 	}
 }

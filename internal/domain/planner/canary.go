@@ -57,17 +57,17 @@ func (n *node) noteFailingNode(pl *api.BlueprintPlacement) {
 // of the placement counts against its rollout. If the placement has itself failed, before or after
 // its start, it must be up first.
 func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	v := *pl.Unverified
-	if !v.AlreadyFailing || n.currentState(at) == nil || n.isFailing(m.Name) {
+	if !v.AlreadyFailing || n.currentReport(at) == nil || n.isFailing(m.Name) {
 		return
 	}
 	if !n.up[at] && (v.Restarted || p.verificationFailure(m, n, at) != "") {
 		return
 	}
 	// isFailing ignores a failed placement once it is restarted, so also wait for the others to be up.
-	for i := range n.now.Placements {
-		if other := &n.now.Placements[i]; other.Module != m.Name && other.Declared() && !n.isAvailable(other, i) {
+	for i := range n.planned.Placements {
+		if other := &n.planned.Placements[i]; other.Module != m.Name && other.Declared() && !n.isAvailable(other, i) {
 			return
 		}
 	}
@@ -78,26 +78,26 @@ func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 
 // failedAsExpected reports whether the node's placement at the given index has failed verification,
 // on a node that was already failing when the placement started.
-func (p *plan) failedAsExpected(k *moduleState, n *node, at int) bool {
-	v := n.now.Placements[at].Unverified
+func (p *plan) failedAsExpected(mod *moduleState, n *node, at int) bool {
+	v := n.planned.Placements[at].Unverified
 	if v == nil || !v.AlreadyFailing {
 		return false
 	}
-	return n.isReachable() && p.verificationFailure(k.desired, n, at) != ""
+	return n.isReachable() && p.verificationFailure(mod.desired, n, at) != ""
 }
 
-// hasSoundNode reports whether a module's desired revision can be tried on a reachable node that is
+// hasWorkingNode reports whether a module's desired revision can be tried on a reachable node that is
 // not failing.
-func (p *plan) hasSoundNode(k *moduleState) bool {
+func (p *plan) hasWorkingNode(mod *moduleState) bool {
 	for i := range p.nodes {
-		n, m := &p.nodes[i], k.desired
-		if !n.isReachable() || n.isFailing(k.name) {
+		n, m := &p.nodes[i], mod.desired
+		if !n.isReachable() || n.isFailing(mod.name) {
 			continue
 		}
-		at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.Module == k.name && pl.Declared()
+		at := slices.IndexFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool {
+			return pl.Module == mod.name && pl.Declared()
 		})
-		if at >= 0 && !n.isDoubtful(at) && !p.failedAsExpected(k, n, at) {
+		if at >= 0 && !n.isDoubtful(at) && !p.failedAsExpected(mod, n, at) {
 			return true
 		}
 		runsEverywhere := m.Place.EachNode || m.Place.EachDisk
@@ -111,22 +111,22 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 // mayLackSpare reports whether a module's outdated placements are all serving, and its minimum or
 // its ok_to_stop command may forbid restarting any of them until it has more placements. A new
 // placement must then be the canary.
-func (k *moduleState) mayLackSpare() bool {
-	if k.progress.serving < k.progress.outdated {
+func (mod *moduleState) mayLackSpare() bool {
+	if mod.progress.serving < mod.progress.outdated {
 		return false
 	}
-	minimum := k.pace().Minimum
-	isAtMinimum := minimum > 0 && k.available <= minimum
-	return isAtMinimum || k.desired.Commands().OKToStop != nil
+	minimum := mod.pace().Minimum
+	isAtMinimum := minimum > 0 && mod.available <= minimum
+	return isAtMinimum || mod.desired.Commands().OKToStop != nil
 }
 
-// awaitsSoundCanary reports whether a failing node must not become the canary now. That is so while
+// awaitsWorkingCanary reports whether a failing node must not become the canary now. That is so while
 // a working node could still become the canary and only waits for a probe, and once a canary has
 // already failed on a failing node.
-func (k *moduleState) awaitsSoundCanary() bool {
-	if k.canaryPassed() {
+func (mod *moduleState) awaitsWorkingCanary() bool {
+	if mod.canaryPassed() {
 		return false
 	}
-	awaitsProbes := k.probes > 0 || k.evidence != nil && k.evidence.waiting > 0
-	return awaitsProbes || k.progress.expected > 0
+	awaitsProbes := mod.probes > 0 || mod.evidence != nil && mod.evidence.waiting > 0
+	return awaitsProbes || mod.progress.expectedFailures > 0
 }

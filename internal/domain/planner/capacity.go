@@ -23,17 +23,17 @@ func (p *plan) computeCapacity() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if s := n.seen(); s != nil {
-			n.free = s.Capacity.Minus(n.in.Reservoir).Minus(n.in.Own.Demand())
+			n.free = s.Capacity.Minus(n.input.Reservoir).Minus(n.input.Own.Demand())
 		}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			if pl.Gone() {
 				continue
 			}
 			if last == nil || last.Name != pl.Module || last.Version != pl.Version {
 				last = p.versionOf(pl)
 			}
-			n.total++
+			n.placementCount++
 			if last != nil {
 				n.free = n.free.Minus(last.Demand())
 			}
@@ -51,19 +51,19 @@ func (n *node) ineligibleReason(m *module.Module) rejection {
 // unmanagedReason returns why the node can take no placement of any module, or nil.
 func (n *node) unmanagedReason() rejection {
 	switch {
-	case n.in == nil:
+	case n.input == nil:
 		return notInDatabase
-	case n.isGone() || n.now.State == api.NodeDecommissioned:
+	case n.hasLeftFleet() || n.planned.State == api.NodeDecommissioned:
 		return leftFleet
-	case n.isFrozen():
-		return notApproved.with(cmp.Or(n.in.Registration, "no registration"))
-	case n.in.Illumos:
+	case n.isUnapproved():
+		return notApproved.with(cmp.Or(n.input.Registration, "no registration"))
+	case n.input.Illumos:
 		return runsSmartOS
-	case n.in.FirstBootWait != "":
+	case n.input.FirstBootWait != "":
 		return awaitsFirstBoot
-	case n.in.InitrdOnlyImage != "":
-		return runsInitrdOnly.with(n.in.InitrdOnlyImage)
-	case n.keepsPlacements():
+	case n.input.InitrdOnlyImage != "":
+		return runsInitrdOnly.with(n.input.InitrdOnlyImage)
+	case n.mustKeepPlacements():
 		return declarationBlocked
 	}
 	return nil
@@ -83,27 +83,27 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	configuresHost := m.RunsWhileDrained()
 	var accepts, drained bool
 	avoided := n.avoided
-	switch n.in.Policy {
+	switch n.input.Policy {
 	case api.PolicyInService:
 		accepts = true
 	case api.PolicyNoProvision:
 		accepts = isEarly || configuresHost
 		deferred = true
 		// avoidFaulty does not mark cordoned nodes, so check for a critical condition here.
-		avoided = !isEarly && !n.in.FaultySince.IsZero()
+		avoided = !isEarly && !n.input.FaultySince.IsZero()
 	case api.PolicyQuiesce:
-		drained = n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced && !n.rebooting
+		drained = n.input.State == api.NodeQuiesced && n.planned.State == api.NodeQuiesced && !n.rebooting
 		accepts = drained && configuresHost
 		deferred = true
 	}
-	ready := drained || n.in.State == api.NodeInService
-	readyEarly := isEarly && n.in.State == api.NodeInitializing
+	ready := drained || n.input.State == api.NodeInService
+	readyEarly := isEarly && n.input.State == api.NodeInitializing
 	switch {
 	case !accepts:
-		return closedByPolicy.with(describePolicy(n.in.Policy)), deferred && n.in.Seen != nil
+		return closedByPolicy.with(describePolicy(n.input.Policy)), deferred && n.input.Seen != nil
 	case !ready && !readyEarly:
-		return notInService.with(n.in.State.Describe()), false
-	case n.in.Seen == nil:
+		return notInService.with(n.input.State.Describe()), false
+	case n.input.Seen == nil:
 		return inventoryMissing, false
 	case avoided && kind != api.PlacementBase: // even a faulty node needs its base modules
 		return criticalCondition, true
@@ -115,8 +115,9 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 // address was rejected.
 func (p *plan) noteDisputed() {
 	for i := range p.nodes {
-		if n := &p.nodes[i]; n.in != nil && n.in.Disputed != "" && !n.isGone() {
-			p.reportNote(subject{node: n.now.ID}, "node %s uses address %s: %s", n.title(), cmp.Or(n.in.Address, "(unknown)"), n.in.Disputed)
+		if n := &p.nodes[i]; n.input != nil && n.input.Disputed != "" && !n.hasLeftFleet() {
+			p.reportNote(subject{node: n.planned.ID},
+				"node %s uses address %s: %s", n.title(), cmp.Or(n.input.Address, "(unknown)"), n.input.Disputed)
 		}
 	}
 }
@@ -124,24 +125,24 @@ func (p *plan) noteDisputed() {
 // unmetRequirement returns the first of module m's requirements that the node does not
 // meet, or nil.
 func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
-	if !module.Selects(m.Place.Where, n.in.Labels) {
+	if !module.Selects(m.Place.Where, n.input.Labels) {
 		return labelsMissing
 	}
-	if m.Place.ControlPlane && !n.in.KeyHolder {
+	if m.Place.ControlPlane && !n.input.KeyHolder {
 		return masterKeyDenied
 	}
 	if n.fallback.modules[m.Name] {
 		return rendersInvalid
 	}
 	if len(m.Needs) > 0 {
-		if what := m.Needs.FirstUnmet(profileLookup(&n.in.Seen.Profile)); what != "" {
+		if what := m.Needs.FirstUnmet(profileLookup(&n.input.Seen.Profile)); what != "" {
 			return needUnmet.with(what)
 		}
 	}
 	if reason := n.overlayRequirement(m); reason != nil {
 		return reason
 	}
-	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
+	if m.Place.Spread != "" && n.input.Labels[m.Place.Spread] == "" {
 		return labelMissing.with(m.Place.Spread)
 	}
 	if reason := p.inputsOf(m).missingVariable(n); reason != nil {
@@ -211,8 +212,8 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude string) string {
 	use := p.diskUse(m, role)
 	best, fewest := "", 0
-	for i := range n.in.Disks {
-		d := &n.in.Disks[i]
+	for i := range n.input.Disks {
+		d := &n.input.Disks[i]
 		if d.ID == exclude || !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
 			continue
 		}
@@ -233,8 +234,8 @@ func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude
 // declaration.
 func (n *node) freePort(r *module.PortRange) int {
 	taken := map[int]bool{}
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !pl.Gone() {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; !pl.Gone() {
 			taken[pl.Port] = true
 		}
 	}
@@ -250,8 +251,8 @@ func (n *node) freePort(r *module.PortRange) int {
 // that use the disk.
 func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	free = d.SizeMiB
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if pl.Gone() || !isOnDisk(pl, d.ID) {
 			continue
 		}
@@ -271,23 +272,23 @@ func isOnDisk(pl *api.BlueprintPlacement, id string) bool { return pl.Disk == id
 // conflictReason returns what on node n uses a resource or port that m needs, or nil.
 func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	if conflicts := p.conflictsOf(m); len(conflicts) > 0 {
-		for at := range n.now.Placements {
-			if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
+		for at := range n.planned.Placements {
+			if pl := &n.planned.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
 				return moduleConflict.with(pl.Module, conflicts[pl.Module])
 			}
 		}
 	}
-	if len(n.in.Own) == 0 {
+	if len(n.input.Own) == 0 {
 		return nil
 	}
-	if ref, port := n.in.Own.PortConflict(m, 0); ref != "" {
+	if ref, port := n.input.Own.PortConflict(m, 0); ref != "" {
 		return ownPortConflict.with(port, ref)
 	}
 	// Every variable becomes "?", so a name that depends on the placement matches nothing here.
 	// findInvalid checks such names once the declaration is rendered.
 	for _, list := range m.ResourceLists() {
 		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true }) // validated by Parse
-		if c := blueprint.FindConflict(n.in.Own, m.Name, filled); c != nil {
+		if c := blueprint.FindConflict(n.input.Own, m.Name, filled); c != nil {
 			return ownResourceConflict.with(c.Own)
 		}
 	}
@@ -303,11 +304,11 @@ func (p *plan) conflictsOf(m *module.Module) map[string]string {
 	p.conflicts = map[string]map[string]string{}
 	type holder struct{ module, want string }
 	holders := map[string][]holder{} // by the name of what they occupy
-	keys := slices.SortedFunc(maps.Keys(p.defs), func(a, b key) int {
+	keys := slices.SortedFunc(maps.Keys(p.versions), func(a, b versionKey) int {
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
 	})
 	for _, v := range keys {
-		for _, use := range p.defs[v].Occupies() {
+		for _, use := range p.versions[v].Occupies() {
 			for _, other := range holders[use.Name] {
 				canShare := use.Want != "" && use.Want == other.want // both want it in the same state
 				if other.module != v.name && !canShare {
@@ -328,29 +329,29 @@ func (p *plan) addConflict(a, b, what string) {
 	p.conflicts[a][b] = cmp.Or(p.conflicts[a][b], what)
 }
 
-// createPlacement adds a new placement of version m, which is k.desired or k.starts, to node i. The
-// caller presets fields such as Disk, Guest and Replaces in pl. The placement is declared as
-// running, unless pl is preset as suspended or startBlocker objects.
-func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.BlueprintPlacement) *api.BlueprintPlacement {
+// createPlacement adds a new placement of version m, which is mod.desired or mod.startVersion, to
+// node i. The caller presets fields such as Disk, Guest and Replaces in pl. The placement is
+// declared as running, unless pl is preset as suspended or startBlocker objects.
+func (p *plan) createPlacement(i int, mod *moduleState, m *module.Module, pl api.BlueprintPlacement) *api.BlueprintPlacement {
 	n := &p.nodes[i]
-	pl.ID = n.nextID(p.in.Seed, k.name)
-	pl.Module, pl.Version = k.name, m.Version
+	pl.ID = n.nextID(p.input.Seed, mod.name)
+	pl.Module, pl.Version = mod.name, m.Version
 	pl.Kind, pl.State = blueprint.KindOf(m), api.PlacementReserved
-	pl.Secrets = k.startRevision.Secrets
-	if m == k.desired {
-		pl.Secrets = k.target.Secrets
+	pl.Secrets = mod.startRevision.Secrets
+	if m == mod.desired {
+		pl.Secrets = mod.target.Secrets
 	}
 	isReplica := m.Place.Replicas > 0
 	switch {
 	case isReplica && pl.Guest != "": // it has the name and number of its guest
 	case isReplica:
-		pl.Number = k.nextNumber(p)
-		pl.First = !p.anyPlacement(k.all, func(other *api.BlueprintPlacement) bool { return !other.HasEnded() })
-		pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
+		pl.Number = mod.nextNumber(p)
+		pl.First = !p.anyPlacement(mod.placements, func(other *api.BlueprintPlacement) bool { return !other.HasEnded() })
+		pl.Name = fmt.Sprintf("%s-%d", mod.name, pl.Number)
 	case m.Place.EachDisk && pl.Disk != "":
-		pl.Name = k.name + "-" + shortID(pl.Disk)
+		pl.Name = mod.name + "-" + shortID(pl.Disk)
 	default:
-		pl.Name = k.name + "-" + shortID(n.now.ID)
+		pl.Name = mod.name + "-" + shortID(n.planned.ID)
 	}
 
 	// Allocate its disks and its port.
@@ -366,43 +367,43 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 
 	n.changed = true
-	mayStart := !pl.IsSuspended() && p.startBlocker(k, n, &pl).reason == ""
+	mayStart := !pl.IsSuspended() && p.startBlocker(mod, n, &pl).reason == ""
 	pl.RunState = api.RunUnstarted
 	if mayStart {
 		p.advanceRunState(n, &pl, lifecycle.StartPlacement)
 		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
 		n.noteFailingNode(&pl)
-		k.markChanged(i)
+		mod.markChanged(i)
 	}
 
 	// Add it to the node, whose list may still be shared with the parent blueprint.
-	at := len(n.now.Placements)
+	at := len(n.planned.Placements)
 	if !n.copied {
-		n.now.Placements = append(make([]api.BlueprintPlacement, 0, at+1), n.now.Placements...)
+		n.planned.Placements = append(make([]api.BlueprintPlacement, 0, at+1), n.planned.Placements...)
 		n.copied = true
 	}
-	n.now.Placements = append(n.now.Placements, pl)
+	n.planned.Placements = append(n.planned.Placements, pl)
 	n.up = append(n.up, false)
-	k.all = append(k.all, ref{i, at})
+	mod.placements = append(mod.placements, placementRef{i, at})
 	n.free = n.free.Minus(m.Demand())
-	n.total++
-	return &n.now.Placements[at]
+	n.placementCount++
+	return &n.planned.Placements[at]
 }
 
 // nextNumber allocates the lowest unused replica number.
-func (k *moduleState) nextNumber(p *plan) int {
-	if k.numbers == nil {
-		k.numbers, k.lowest = make(map[int]bool, k.desired.Place.Replicas), 1
-		for _, r := range k.all {
-			_, pl := p.at(r)
-			k.numbers[pl.Number] = true
+func (mod *moduleState) nextNumber(p *plan) int {
+	if mod.numbers == nil {
+		mod.numbers, mod.lowest = make(map[int]bool, mod.desired.Place.Replicas), 1
+		for _, r := range mod.placements {
+			_, pl := p.resolve(r)
+			mod.numbers[pl.Number] = true
 		}
 	}
-	for k.numbers[k.lowest] {
-		k.lowest++
+	for mod.numbers[mod.lowest] {
+		mod.lowest++
 	}
-	k.numbers[k.lowest] = true
-	return k.lowest
+	mod.numbers[mod.lowest] = true
+	return mod.lowest
 }
 
 // shortID returns the last 12 characters of an ID, which differ even between IDs

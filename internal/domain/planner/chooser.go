@@ -18,7 +18,7 @@ import (
 // replicas costs little more than placing one.
 type chooser struct {
 	p               *plan
-	k               *moduleState
+	mod             *moduleState
 	m               *module.Module // the version to place
 	connectedOnly   bool
 	reject          func(*node) rejection // a further check, which replaces the one for stale data; may be nil
@@ -61,15 +61,17 @@ func (c candidate) compare(o candidate) int {
 
 // newChooser returns a chooser for replicas of version m. staying lists the module's replicas that
 // keep their nodes. See chooser for connectedOnly and reject.
-func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) rejection) *chooser {
+func (p *plan) newChooser(
+	mod *moduleState, m *module.Module, staying []placementRef, connectedOnly bool, reject func(*node) rejection,
+) *chooser {
 	p.computeCapacity()
 	c := &chooser{
 		p:               p,
-		k:               k,
+		mod:             mod,
 		m:               m,
 		connectedOnly:   connectedOnly,
 		reject:          reject,
-		allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode(),
+		allowColocation: m.AllowsTwoPerNode() && mod.desired.AllowsTwoPerNode(),
 		byLabel:         map[string]*group{},
 	}
 	stayingOnNode := make([]int, len(p.nodes))
@@ -83,14 +85,14 @@ func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, conne
 		if c.rejectReason(n, count[i]) != nil {
 			continue
 		}
-		entry := candidate{node: i, staying: stayingOnNode[i], count: count[i], total: n.total}
-		if n.in.Disconnected {
+		entry := candidate{node: i, staying: stayingOnNode[i], count: count[i], total: n.placementCount}
+		if n.input.Disconnected {
 			entry.offline = 1
 		}
-		if !n.in.FaultySince.IsZero() {
+		if !n.input.FaultySince.IsZero() {
 			entry.faulty = 1
 		}
-		if !k.canaryPassed() && n.isFailing(k.name) {
+		if !mod.canaryPassed() && n.isFailing(mod.name) {
 			entry.failing = 1
 		}
 		g := c.groupOf(n)
@@ -110,8 +112,8 @@ func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, conne
 // yet confirmed gone.
 func (c *chooser) replicaCounts() []int {
 	count := make([]int, len(c.p.nodes))
-	for _, r := range c.k.all {
-		if _, pl := c.p.at(r); !pl.Gone() {
+	for _, r := range c.mod.placements {
+		if _, pl := c.p.resolve(r); !pl.Gone() {
 			count[r.node]++
 		}
 	}
@@ -121,8 +123,8 @@ func (c *chooser) replicaCounts() []int {
 // groupOf returns the group for the node's value of the spread label, creating it if needed.
 func (c *chooser) groupOf(n *node) *group {
 	label := ""
-	if s := c.k.desired.Place.Spread; s != "" && n.in != nil {
-		label = n.in.Labels[s]
+	if s := c.mod.desired.Place.Spread; s != "" && n.input != nil {
+		label = n.input.Labels[s]
 	}
 	g := c.byLabel[label]
 	if g == nil {
@@ -138,7 +140,7 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 	if reason := n.ineligibleReason(c.m); reason != nil {
 		return reason
 	}
-	if c.connectedOnly && n.in.Disconnected {
+	if c.connectedOnly && n.input.Disconnected {
 		return nodeDisconnected
 	}
 	if reason := c.p.unmetRequirement(n, c.m); reason != nil {
@@ -149,7 +151,7 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 		if reason := c.reject(n); reason != nil {
 			return reason
 		}
-	} else if reason := n.staleDataReason(c.k.name); reason != nil {
+	} else if reason := n.staleDataReason(c.mod.name); reason != nil {
 		return reason
 	}
 	if count > 0 && !c.allowColocation {

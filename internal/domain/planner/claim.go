@@ -25,28 +25,28 @@ type GuestClaim struct {
 func GuestClaims(in Input) (all []GuestClaim) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	for _, g := range p.guests {
-		if n, doubt := p.claimant(p.moduleState(g.Module), g); n != nil {
-			all = append(all, GuestClaim{n.now.ID, g.Name, doubt})
+		if n, doubt := p.findClaimant(p.moduleState(g.Module), g); n != nil {
+			all = append(all, GuestClaim{n.planned.ID, g.Name, doubt})
 		}
 	}
 	return all
 }
 
-// claimant returns the held node that reports having guest g and could host it. It returns nil if
+// findClaimant returns the held node that reports having guest g and could host it. It returns nil if
 // there is no such node or more than one, or if the guest is still declared as running elsewhere and
 // nothing shows that it has left. doubt is why the claim cannot be decided yet, or "".
-func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
-	if p.strays == nil || k.desired.Guest() == nil || g.Retired {
+func (p *plan) findClaimant(mod *moduleState, g *api.Guest) (n *node, doubt string) {
+	if p.strays == nil || mod.desired.Guest() == nil || g.Retired {
 		return nil, ""
 	}
 	owner := p.ownerOf(g)
-	vm := blueprint.GuestRef(k.desired, g.Number)
+	vm := blueprint.GuestRef(mod.desired, g.Number)
 	for _, id := range p.strays.Having(vm) {
 		other := p.findNode(id)
 		if other == nil || other == owner.n {
 			continue
 		}
-		if !p.in.Lost[id].Has(vm) || !p.couldHost(other, k.desired) {
+		if !p.input.Lost[id].Has(vm) || !p.couldHost(other, mod.desired) {
 			continue
 		}
 		if n != nil {
@@ -59,20 +59,20 @@ func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
 	}
 
 	// Check each placement of the guest that the blueprint believes may be running.
-	for _, r := range k.all {
-		other, pl := p.at(r)
+	for _, r := range mod.placements {
+		other, pl := p.resolve(r)
 		if pl.Guest != g.ID || !blueprint.MayRun(pl) {
 			continue
 		}
-		lost, hasLostState := p.in.Lost[other.now.ID]
+		lost, hasLostState := p.input.Lost[other.planned.ID]
 		reportedAbsent := hasLostState && !slices.Contains(lost.Workloads, vm)
 		mayHaveStartedSince := lost.Released && pl.Declared()
 		switch {
 		case lost.Unknown:
-			doubt = p.strayWait(other.now.ID).String()
-		case pl.InMigration() && (site{other, r.at}).guestState() == resource.GuestStopped:
+			doubt = p.strayWait(other.planned.ID).String()
+		case pl.InMigration() && (nodePlacement{other, r.at}).guestState() == resource.GuestStopped:
 		// This end of a migration does not run the guest.
-		case reportedAbsent && !mayHaveStartedSince && !other.keepsPlacements():
+		case reportedAbsent && !mayHaveStartedSince && !other.mustKeepPlacements():
 		// The guest has left this node, as the claim implies.
 		case pl.Declared():
 			return nil, "" // the guest runs where the blueprint has it
@@ -86,7 +86,7 @@ func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
 // couldHost reports whether node n meets the requirements of m, and has a disk for its guest if it
 // needs one.
 func (p *plan) couldHost(n *node, m *module.Module) bool {
-	if n.isFrozen() || n.isGone() || n.seen() == nil {
+	if n.isUnapproved() || n.hasLeftFleet() || n.seen() == nil {
 		return false
 	}
 	if n.mustKeepModule(m.Name) {
@@ -101,22 +101,22 @@ func (p *plan) couldHost(n *node, m *module.Module) bool {
 
 // acceptClaim gives guest g to the node that claims it, if an admin is accepting that node now. It
 // reports whether it did.
-func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
-	n, doubt := p.claimant(k, g)
-	if n == nil || doubt != "" || !slices.Contains(p.in.Accepting, n.now.ID) {
+func (p *plan) acceptClaim(mod *moduleState, g *api.Guest) bool {
+	n, doubt := p.findClaimant(mod, g)
+	if n == nil || doubt != "" || !slices.Contains(p.input.Accepting, n.planned.ID) {
 		return false
 	}
 	if g.IsMigrating() {
-		p.newAttempt(g).abandon("it has moved to " + n.title())
+		p.newAttempt(g).cancelAfterRestore("it has moved to " + n.title())
 	}
-	owner, m := p.ownerOf(g), k.starts
+	owner, m := p.ownerOf(g), mod.startVersion
 	if !owner.hasEnded() {
 		m = p.versionOf(owner.placement())
 		p.stopPlacement(forDiscard, owner.ref(), "it has moved to "+n.title())
 	}
-	for _, r := range k.all {
-		// claimant has checked that none of the guest's old placements is running.
-		if other, pl := p.at(r); pl.Guest == g.ID {
+	for _, r := range mod.placements {
+		// findClaimant has checked that none of the guest's old placements is running.
+		if other, pl := p.resolve(r); pl.Guest == g.ID {
 			pl = other.editPlacement(r.at)
 			pl.Retained = false
 			p.advanceRunState(other, pl, lifecycle.WriteOffPlacement)
@@ -125,7 +125,7 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 	g.Lost, g.Booted = "", true
 	// The guest is already running there. Declare it as running, so that a later stop waits for the
 	// agent's confirmation.
-	s := p.assignGuest(k, g, n.index, m, false)
+	s := p.assignGuest(mod, g, n.index, m, false)
 	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
 	return true
 }

@@ -17,18 +17,18 @@ import (
 func (p *plan) confirmProgress(n *node) {
 	p.dropCleaned(n)
 	p.dropLeftData(n)
-	n.up = make([]bool, len(n.now.Placements))
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	n.up = make([]bool, len(n.planned.Placements))
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		n.up[at] = n.isAvailable(pl, at)
-		if pl.Unverified != nil && pl.Declared() && !n.isGone() {
+		if pl.Unverified != nil && pl.Declared() && !n.hasLeftFleet() {
 			p.verifyPlacement(n, at)
 		}
 		if n.up[at] && pl.State != api.PlacementReserved {
 			continue
 		}
 		switch {
-		case n.isGone(): // handled by handleExpunged
+		case n.hasLeftFleet(): // handled by handleExpunged
 		case pl.Declared() && pl.InMigration(): // handled by followMigration
 		case pl.Declared() && n.up[at]:
 			p.markPlaced(n, at)
@@ -52,33 +52,33 @@ func IsFinished(pl *api.BlueprintPlacement) bool {
 
 // isCleaned reports whether nothing remains to be done for an ended placement.
 func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
-	return IsFinished(pl) && p.in.Cleaned[pl.ID]
+	return IsFinished(pl) && p.input.Cleaned[pl.ID]
 }
 
 // dropCleaned drops the node's placements that are gone and cleaned up from the blueprint.
 func (p *plan) dropCleaned(n *node) {
 	isCleaned := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) }
-	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, isCleaned) {
+	if len(p.input.Cleaned) == 0 || !slices.ContainsFunc(n.planned.Placements, isCleaned) {
 		return
 	}
 	var kept []api.BlueprintPlacement
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !isCleaned(*pl) {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; !isCleaned(*pl) {
 			kept = append(kept, *pl)
 		} else {
 			p.reportDone(n.subjectOf(pl), "%s on %s is cleaned up and dropped from the blueprint", pl.Name, n.title())
 		}
 	}
-	n.now.Placements = kept
+	n.planned.Placements = kept
 	n.copied, n.changed = true, true
 }
 
 // markPlaced marks a reserved placement as placed, because it has come up. The destination of a live
 // move also needs a new declaration then, and so waits if its node's declaration cannot change.
 func (p *plan) markPlaced(n *node, at int) {
-	m := p.versionOf(&n.now.Placements[at])
-	endsLiveMove := m.HasMoveResources() && n.now.Placements[at].Replaces != ""
-	if endsLiveMove && n.keepsPlacements() {
+	m := p.versionOf(&n.planned.Placements[at])
+	endsLiveMove := m.HasMoveResources() && n.planned.Placements[at].Replaces != ""
+	if endsLiveMove && n.mustKeepPlacements() {
 		return
 	}
 	pl := n.editPlacement(at)
@@ -91,7 +91,7 @@ func (p *plan) markPlaced(n *node, at int) {
 
 // confirmGone completes a placement's stop or removal once the agent confirms it.
 func (p *plan) confirmGone(n *node, at int) {
-	pl, s := &n.now.Placements[at], n.seen()
+	pl, s := &n.planned.Placements[at], n.seen()
 	pending, done := "is still being removed from", "is gone from"
 	if pl.DeclaredStopped() {
 		pending, done = "is still being stopped on", "has stopped on"
@@ -101,7 +101,7 @@ func (p *plan) confirmGone(n *node, at int) {
 		return
 	}
 	// A node that has reverted the removal of its network needs that network to finish leaving the fleet.
-	if n.in.Policy == api.PolicyGracefulRemove && p.abandonNetworkRemoval(n, at) {
+	if n.input.Policy == api.PolicyGracefulRemove && p.giveUpNetworkRemoval(n, at) {
 		return
 	}
 	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // an agent reverts removals, but never stops
@@ -110,7 +110,7 @@ func (p *plan) confirmGone(n *node, at int) {
 		if r.Retrying {
 			p.reportWait(about, "%s", text)
 		} else {
-			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.now.ID), "%s; to try again", text)
+			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID), "%s; to try again", text)
 		}
 		return
 	}
@@ -118,12 +118,14 @@ func (p *plan) confirmGone(n *node, at int) {
 	// workloads something else on the node has taken over: no replacement will start, so they cannot run
 	// twice.
 	if leftover := s.findPlacement(pl.ID, at); leftover != nil && (!leftover.Shared || p.moduleState(pl.Module).desired != nil) {
-		text := fmt.Sprintf("%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(leftover.Reason))
+		text := fmt.Sprintf("%s %s %s: the agent still reports it%s",
+			pl.Name, pending, n.title(), reasonSuffix(leftover.Reason))
 		if leftover.CanGiveUp == "" {
 			p.reportWait(n.subjectOf(pl), "%s", text)
 		} else {
-			command := resource.GiveUpCommand(n.now.ID, leftover.CanGiveUp)
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command, "%s; if that cannot be repaired, give it up", text)
+			command := resource.GiveUpCommand(n.planned.ID, leftover.CanGiveUp)
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command,
+				"%s; if that cannot be repaired, give it up", text)
 		}
 		return
 	}
@@ -135,15 +137,15 @@ func (p *plan) confirmGone(n *node, at int) {
 // handleExpunged ends all placements on an expunged or decommissioned node, and those
 // on an expunged disk.
 func (p *plan) handleExpunged(n *node) {
-	if n.isGone() {
+	if n.hasLeftFleet() {
 		p.expungeNode(n)
 		return
 	}
-	if n.keepsPlacements() {
+	if n.mustKeepPlacements() {
 		return
 	}
-	for i := range n.in.Disks {
-		if d := &n.in.Disks[i]; d.Policy == api.DiskPolicyExpunged {
+	for i := range n.input.Disks {
+		if d := &n.input.Disks[i]; d.Policy == api.DiskPolicyExpunged {
 			p.expungeDisk(n, d)
 		}
 	}
@@ -152,9 +154,9 @@ func (p *plan) handleExpunged(n *node) {
 // expungeNode ends the placements of a node that has left the fleet, and decommissions the node and
 // its departing disks in the blueprint.
 func (p *plan) expungeNode(n *node) {
-	wasRemoved := n.in.Policy == api.PolicyGracefulRemove // the agent has already removed everything
-	for at := range n.now.Placements {
-		switch pl := &n.now.Placements[at]; {
+	wasRemoved := n.input.Policy == api.PolicyGracefulRemove // the agent has already removed everything
+	for at := range n.planned.Placements {
+		switch pl := &n.planned.Placements[at]; {
 		case pl.Gone():
 			continue
 		case pl.HasEnded():
@@ -166,18 +168,19 @@ func (p *plan) expungeNode(n *node) {
 		}
 		p.releaseIfFenced(n, at)
 	}
-	for i := range n.now.Disks {
-		if !n.now.Disks[i].Ready {
+	for i := range n.planned.Disks {
+		if !n.planned.Disks[i].Ready {
 			n.editDisk(i).Ready = true
 		}
 	}
-	if n.now.State != api.NodeDecommissioned {
-		n.now.State, n.changed = api.NodeDecommissioned, true
+	if n.planned.State != api.NodeDecommissioned {
+		n.planned.State, n.changed = api.NodeDecommissioned, true
 		reason := "expunged"
-		if n.in.Policy != api.PolicyExpunged {
+		if n.input.Policy != api.PolicyExpunged {
 			reason = "removed"
 		}
-		p.reportDone(subject{node: n.now.ID}, "node %s is %s and decommissioned: it gets no more declarations", n.title(), reason)
+		p.reportDone(subject{node: n.planned.ID},
+			"node %s is %s and decommissioned: it gets no more declarations", n.title(), reason)
 	}
 }
 
@@ -198,7 +201,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	pl.State, pl.Unverified = state, nil
 	pl.AbandonedFor, pl.AbandonedPath = 0, false
 	// Abandoned data stays listed only if it remains on a node of the fleet.
-	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.isGone()
+	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.hasLeftFleet()
 	switch {
 	case wasDeclared:
 		pl.AsOf = n.bumpGeneration()
@@ -207,7 +210,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 		pl.AsOf = n.bumpGeneration()
 	}
 	event := lifecycle.RemovePlacement
-	if pl.RunState == api.RunPaused && (n.isGone() || !n.isReachable()) {
+	if pl.RunState == api.RunPaused && (n.hasLeftFleet() || !n.isReachable()) {
 		// The placement is known to be stopped, so do not wait for a node that cannot confirm its removal.
 		event = lifecycle.DiscardPlacement
 	}
@@ -218,8 +221,8 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 // expungeDisk marks the placements on a disk as lost. A placement that used it only as
 // its transient disk restarts with another disk of the same node, if one has space.
 func (p *plan) expungeDisk(n *node, d *Disk) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if pl.HasEnded() {
 			continue
 		}
@@ -247,7 +250,7 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 // switchTransient restarts a placement with another transient disk, or returns what the restart
 // waits for. reason is the explanation for the report.
 func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) stopWait {
-	if !n.now.Placements[at].IsSuspended() {
+	if !n.planned.Placements[at].IsSuspended() {
 		if w := p.requestStop(stop{cause: cause, n: n, indexes: []int{at}}); w.reason != "" {
 			return w
 		}

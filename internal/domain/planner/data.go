@@ -15,24 +15,24 @@ import (
 
 // dataBlocker returns why removing a module's placements at the given indexes of node n could give
 // up data that has no copy, or "". No override skips this check.
-func (p *plan) dataBlocker(k *moduleState, n *node, indexes ...int) string {
-	if reason := p.handOverBlocker(k, n, indexes...); reason != "" {
+func (p *plan) dataBlocker(mod *moduleState, n *node, indexes ...int) string {
+	if reason := p.handOverBlocker(mod, n, indexes...); reason != "" {
 		return reason
 	}
 	isEvacuated := false
 	for _, at := range indexes {
-		switch pl := &n.now.Placements[at]; {
+		switch pl := &n.planned.Placements[at]; {
 		case p.needsEvacuation(pl): // its evacuate command has succeeded, which is the evidence of a copy
 			isEvacuated = true
-		case !p.isProtected(k, pl):
-		case k.desired == nil:
+		case !p.isProtected(mod, pl):
+		case mod.desired == nil:
 			return "its module is being removed"
 		case pl.Guest != "":
-			return p.needRelease(n, pl, "its guest has local disks")
-		case p.lacksEvidence(k, pl):
-			return p.needRelease(n, pl, noEvidence)
+			return p.reportReleaseNeeded(n, pl, "its guest has local disks")
+		case p.lacksEvidence(mod, pl):
+			return p.reportReleaseNeeded(n, pl, noEvidence)
 		default:
-			if reason := p.copyBlocker(k, n, pl, indexes); reason != "" {
+			if reason := p.copyBlocker(mod, n, pl, indexes); reason != "" {
 				return reason
 			}
 		}
@@ -46,53 +46,53 @@ func (p *plan) dataBlocker(k *moduleState, n *node, indexes ...int) string {
 const noEvidence = "it holds data, and its module has no caught_up check or evacuate command to show that there is a copy"
 
 // isProtected reports whether pl has data that no operator has given up.
-func (p *plan) isProtected(k *moduleState, pl *api.BlueprintPlacement) bool {
+func (p *plan) isProtected(mod *moduleState, pl *api.BlueprintPlacement) bool {
 	if !blueprint.HasData(pl, p.versionOf(pl)) {
 		return false
 	}
 	// An operator who has accepted a desired version that keeps no data has given up all of it.
-	m := k.desired
+	m := mod.desired
 	return m == nil || m.HoldsData() || pl.AbandonedFor != m.Version
 }
 
 // lacksEvidence reports whether pl has protected data, and its module has neither an evacuate
 // command nor a caught_up check to show that another placement has a copy. A replacement would start
 // empty. The module must be desired.
-func (p *plan) lacksEvidence(k *moduleState, pl *api.BlueprintPlacement) bool {
-	return p.isProtected(k, pl) && !p.needsEvacuation(pl) && !k.desired.ChecksCatchUp()
+func (p *plan) lacksEvidence(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	return p.isProtected(mod, pl) && !p.needsEvacuation(pl) && !mod.desired.ChecksCatchUp()
 }
 
 // copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a
 // copy of the data of pl. Otherwise it returns what the removal of pl waits for. leaving holds the
 // indexes of the placements on node n that would be removed together; they do not count as copies.
-func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
-	if isPinnedTo(k.desired, n) {
-		return p.needRelease(n, pl, "it holds data and is pinned to this node; pin "+k.name+" elsewhere")
+func (p *plan) copyBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
+	if isPinnedTo(mod.desired, n) {
+		return p.reportReleaseNeeded(n, pl, "it holds data and is pinned to this node; pin "+mod.name+" elsewhere")
 	}
-	hasCheckedCopy := func(r ref) bool {
-		otherNode, other := p.at(r)
+	hasCheckedCopy := func(r placementRef) bool {
+		otherNode, other := p.resolve(r)
 		if otherNode == n && slices.Contains(leaving, r.at) {
 			return false
 		}
-		return p.isReliable(k, otherNode, r.at) && p.versionOf(other).ChecksCatchUp()
+		return p.isReliable(mod, otherNode, r.at) && p.versionOf(other).ChecksCatchUp()
 	}
-	othersUp, reason := p.countOthers(k, n, forDeparture, leaving, 1)
+	othersUp, reason := p.countOthers(mod, n, forDeparture, leaving, 1)
 	switch {
-	case othersUp > 0 && reason == "" && !slices.ContainsFunc(k.all, hasCheckedCopy):
+	case othersUp > 0 && reason == "" && !slices.ContainsFunc(mod.placements, hasCheckedCopy):
 		return "it holds data and no other placement has a version with the caught_up check yet"
 	case othersUp > 0:
 		return reason
-	case k.desired.Place.Replicas == 0:
-		return p.needRelease(n, pl, "it holds data and no other placement is up")
-	case k.desired.StartsFirst():
+	case mod.desired.Place.Replicas == 0:
+		return p.reportReleaseNeeded(n, pl, "it holds data and no other placement is up")
+	case mod.desired.StartsFirst():
 		return "it holds data and no other replica is up"
 	}
-	return p.needRelease(n, pl, "it holds data and no other replica is up; set the module's moves to surge")
+	return p.reportReleaseNeeded(n, pl, "it holds data and no other replica is up; set the module's moves to surge")
 }
 
-// needRelease reports that pl waits for an operator to give up its data, unless this pass has
+// reportReleaseNeeded reports that pl waits for an operator to give up its data, unless this pass has
 // already reported that. It returns reason, for the caller to pass on.
-func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) string {
+func (p *plan) reportReleaseNeeded(n *node, pl *api.BlueprintPlacement, reason string) string {
 	if p.unreleased == nil {
 		p.unreleased = map[string]bool{}
 	}
@@ -146,8 +146,8 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 // keepDataPath resets the variables in inputs whose new values would make placement r look for its
 // data in another place, unless an operator has accepted that. It also withdraws such an acceptance
 // once the path no longer changes.
-func (p *plan) keepDataPath(r ref, inputs map[string]string) {
-	n, pl := p.at(r)
+func (p *plan) keepDataPath(r placementRef, inputs map[string]string) {
+	n, pl := p.resolve(r)
 	variables, data := movedData(pl, p.versionOf(pl), inputs)
 	switch {
 	case len(variables) > 0 && !pl.AbandonedPath:
@@ -156,10 +156,11 @@ func (p *plan) keepDataPath(r ref, inputs map[string]string) {
 		}
 		reason := fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
 			api.JoinList(variables), data)
-		p.needRelease(n, pl, reason)
-	case len(variables) == 0 && pl.AbandonedPath && !n.keepsPlacements():
+		p.reportReleaseNeeded(n, pl, reason)
+	case len(variables) == 0 && pl.AbandonedPath && !n.mustKeepPlacements():
 		n.editPlacement(r.at).AbandonedPath = false
-		p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl),
+			"the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
 	}
 }
 
@@ -167,11 +168,11 @@ func (p *plan) keepDataPath(r ref, inputs map[string]string) {
 // removal of that disk, or "". If disk is "", it checks the whole node. The data has to block the
 // removal because the disk may be erased afterwards.
 func (p *plan) retainedBlocker(n *node, disk string) (first string) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		isSelected := disk == "" || pl.Disk == disk
 		if pl.Retained && isSelected && blueprint.HasData(pl, p.versionOf(pl)) {
-			p.needRelease(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
+			p.reportReleaseNeeded(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
 			if first == "" {
 				first = "it has data that " + pl.Name + " left behind"
 			}
@@ -183,12 +184,12 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 // unpinnedData returns a placement of a pinned module that is on a node which is no longer pinned,
 // and whose data has no provable copy. A placement on the newly pinned node would start empty. It
 // returns nil if there is none.
-func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
-	if len(k.desired.Place.Pinned) == 0 {
+func (p *plan) unpinnedData(mod *moduleState) (*node, *api.BlueprintPlacement) {
+	if len(mod.desired.Place.Pinned) == 0 {
 		return nil, nil
 	}
-	for _, r := range k.all {
-		if n, pl := p.at(r); !pl.HasEnded() && p.lacksEvidence(k, pl) && !isPinnedTo(k.desired, n) {
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); !pl.HasEnded() && p.lacksEvidence(mod, pl) && !isPinnedTo(mod.desired, n) {
 			return n, pl
 		}
 	}
@@ -198,8 +199,8 @@ func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
 // staleDataReason returns a rejection if an earlier placement of the named module has left data on
 // the node, which a new placement could pick up. Otherwise it returns nil.
 func (n *node) staleDataReason(name string) rejection {
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.LeftData() && pl.Module == name {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; pl.LeftData() && pl.Module == name {
 			return holdsStaleData
 		}
 	}
@@ -210,8 +211,8 @@ func (n *node) staleDataReason(name string) rejection {
 // placement pl of the same module now uses it on the same node and disk. That data is not stale,
 // since no placement elsewhere has replaced the earlier one.
 func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
-	for at := range n.now.Placements {
-		old := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		old := &n.planned.Placements[at]
 		sameSlot := old.Module == pl.Module && old.Disk == pl.Disk
 		if sameSlot && old.HasEnded() && old.Abandoned {
 			n.editPlacement(at).Abandoned = false
@@ -223,14 +224,14 @@ func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
 // dropLeftData stops listing the data that ended placements have left behind, once its node or disk
 // has left the fleet.
 func (p *plan) dropLeftData(n *node) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		if !pl.LeftData() || n.in == nil {
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		if !pl.LeftData() || n.input == nil {
 			continue
 		}
 		d := n.disk(pl.Disk)
 		diskInFleet := d != nil && d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned
-		if !n.isGone() && (pl.Disk == "" || diskInFleet) {
+		if !n.hasLeftFleet() && (pl.Disk == "" || diskInFleet) {
 			continue
 		}
 		pl = n.editPlacement(at)

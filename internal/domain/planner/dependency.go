@@ -15,22 +15,25 @@ import (
 func (p *plan) keepDependencies() {
 	var live map[string][]int64 // computed on first use
 	for pending := sortedKeys(p.moduleStates); len(pending) > 0; pending = pending[1:] {
-		k, rollout := p.moduleStates[pending[0]], p.moduleRollouts[pending[0]]
-		for _, m := range p.versionsOf(k) {
+		mod, rollout := p.moduleStates[pending[0]], p.moduleRollouts[pending[0]]
+		for _, m := range p.knownVersions(mod) {
 			for _, name := range m.After {
 				if p.moduleStates[name] != nil {
 					continue
 				}
 				if live == nil {
-					live = liveVersions(p.in.Parent)
+					live = liveVersions(p.input.Parent)
 				}
 				switch {
 				case len(live[name]) == 0:
 					continue
-				case m == k.desired:
-					p.reportRefusal(subject{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, k.name)
-				case slices.Contains(live[k.name], m.Version), mayRestore(rollout, m.Version):
-					p.reportWait(subject{module: name}, "module %s is not removed yet: version %d of %s depends on it and is not fully replaced", name, m.Version, k.name)
+				case m == mod.desired:
+					p.reportRefusal(subject{module: name},
+						"cannot remove module %s: %s depends on it; remove that module first", name, mod.name)
+				case slices.Contains(live[mod.name], m.Version), mayRestore(rollout, m.Version):
+					p.reportWait(subject{module: name},
+						"module %s is not removed yet: version %d of %s depends on it and is not fully replaced",
+						name, m.Version, mod.name)
 				default:
 					continue
 				}
@@ -50,17 +53,17 @@ func mayRestore(r *api.Rollout, version int64) bool {
 	return !r.State.Ended() || r.State == api.RolloutRolledBack
 }
 
-// versionsOf returns the desired version of a module, then those in the parent blueprint.
-func (p *plan) versionsOf(k *moduleState) []*module.Module {
-	if k.desired == nil {
+// knownVersions returns the desired version of a module, then those in the parent blueprint.
+func (p *plan) knownVersions(mod *moduleState) []*module.Module {
+	if mod.desired == nil {
 		return nil
 	}
-	all := []*module.Module{k.desired}
-	if p.in.Parent == nil {
+	all := []*module.Module{mod.desired}
+	if p.input.Parent == nil {
 		return all
 	}
-	for i := range p.in.Parent.Modules {
-		if m := &p.in.Parent.Modules[i]; m.Name == k.name {
+	for i := range p.input.Parent.Modules {
+		if m := &p.input.Parent.Modules[i]; m.Name == mod.name {
 			all = append(all, m)
 		}
 	}
@@ -90,26 +93,27 @@ func (p *plan) sortModules() {
 	const visiting, done = 1, 2
 	state := map[string]int{}
 	// visit returns false if the module is already being visited, which means that there is a cycle.
-	var visit func(k *moduleState) bool
-	visit = func(k *moduleState) bool {
-		if state[k.name] != 0 {
-			return state[k.name] == done
+	var visit func(mod *moduleState) bool
+	visit = func(mod *moduleState) bool {
+		if state[mod.name] != 0 {
+			return state[mod.name] == done
 		}
-		state[k.name] = visiting
+		state[mod.name] = visiting
 		inCycle := false
-		if k.desired != nil {
-			for _, dependency := range k.desired.After {
+		if mod.desired != nil {
+			for _, dependency := range mod.desired.After {
 				if o := p.moduleStates[dependency]; o != nil && !visit(o) {
 					inCycle = true
 				}
 			}
 		}
 		if inCycle {
-			p.reportRefusal(subject{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.desired.After, ", "))
+			p.reportRefusal(subject{module: mod.name}, "module %s is left unchanged: it has a dependency cycle through %s",
+				mod.name, strings.Join(mod.desired.After, ", "))
 		} else {
-			p.order = append(p.order, k)
+			p.order = append(p.order, mod)
 		}
-		state[k.name] = done
+		state[mod.name] = done
 		return true
 	}
 	for _, name := range sortedKeys(p.moduleStates) {
@@ -120,26 +124,26 @@ func (p *plan) sortModules() {
 // readiness records whether a module has been up. Modules that depend on it are placed only then.
 type readiness struct {
 	ready   bool
-	stopped *ref // if not ready: a placement that stays stopped until an operator resumes its node, or nil
+	stopped *placementRef // if not ready: a placement that stays stopped until an operator resumes its node, or nil
 }
 
 // readinessOf returns a module's readiness, computing it on first use.
-func (p *plan) readinessOf(k *moduleState) *readiness {
-	if k.readiness != nil {
-		return k.readiness
+func (p *plan) readinessOf(mod *moduleState) *readiness {
+	if mod.readiness != nil {
+		return mod.readiness
 	}
-	k.readiness = &readiness{}
-	for _, r := range k.all {
-		switch n, pl := p.at(r); {
+	mod.readiness = &readiness{}
+	for _, r := range mod.placements {
+		switch n, pl := p.resolve(r); {
 		case pl.State == api.PlacementPlaced || n.up[r.at]: // a moving placement may never have been up
-			k.readiness.ready = true
-			return k.readiness
-		case k.readiness.stopped != nil || n.in == nil:
-		case pl.IsSuspended() && n.in.isDrainedOrRemoved():
-			k.readiness.stopped = &r
+			mod.readiness.ready = true
+			return mod.readiness
+		case mod.readiness.stopped != nil || n.input == nil:
+		case pl.IsSuspended() && n.input.isDrainedOrRemoved():
+			mod.readiness.stopped = &r
 		}
 	}
-	return k.readiness
+	return mod.readiness
 }
 
 // blockedByDependency reports whether one of module m's dependencies has never been up, and then
@@ -147,18 +151,19 @@ func (p *plan) readinessOf(k *moduleState) *readiness {
 // instead. what names the blocked placements in that line, as in "web on node1".
 func (p *plan) blockedByDependency(m *module.Module, about subject, what string) bool {
 	for _, name := range m.After {
-		k := p.moduleStates[name]
-		if k == nil || k.desired == nil && len(k.all) == 0 {
+		mod := p.moduleStates[name]
+		if mod == nil || mod.desired == nil && len(mod.placements) == 0 {
 			p.reportRefusal(about, "cannot place %s: it depends on %s, which is not a desired module", what, name)
 			return true
 		}
-		switch r := p.readinessOf(k); {
+		switch r := p.readinessOf(mod); {
 		case r.ready:
 			continue
 		case r.stopped != nil:
-			n, pl := p.at(*r.stopped)
-			about.node = cmp.Or(about.node, n.now.ID)
-			p.reportWait(about, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
+			n, pl := p.resolve(*r.stopped)
+			about.node = cmp.Or(about.node, n.planned.ID)
+			p.reportWait(about, "%s is pending: it depends on %s, and %s is stopped until %s is resumed",
+				what, name, pl.Name, n.title())
 		default:
 			p.reportWait(about, "%s is pending: it depends on %s, which is not up yet", what, name)
 		}

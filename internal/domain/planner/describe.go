@@ -32,15 +32,15 @@ func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
 // without an ID. found is false if the named module is not in that situation.
 func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool) {
 	p := loadPlan(&in, newInvalidDeclarations())
-	k := p.moduleStates[name]
-	if k == nil || k.desired == nil || p.moduleRollouts[name] != nil {
+	mod := p.moduleStates[name]
+	if mod == nil || mod.desired == nil || p.moduleRollouts[name] != nil {
 		return d, false
 	}
-	k.target = p.desiredRevision(k.desired)
-	if p.needsRollout(k) {
+	mod.target = p.desiredRevision(mod.desired)
+	if p.needsRollout(mod) {
 		return d, false
 	}
-	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: k.target})
+	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: mod.target})
 	d.Total, d.Started, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
 	return d, true
 }
@@ -52,17 +52,17 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 		return r, false
 	}
 	p := loadPlan(&in, newInvalidDeclarations())
-	k := p.moduleState(name)
-	if k.desired == nil {
+	mod := p.moduleState(name)
+	if mod.desired == nil {
 		return r, false
 	}
-	k.rollout, k.target = p.moduleRollouts[name], p.desiredRevision(k.desired)
-	if !p.needsRollout(k) {
+	mod.rollout, mod.target = p.moduleRollouts[name], p.desiredRevision(mod.desired)
+	if !p.needsRollout(mod) {
 		return r, false
 	}
-	p.startRollout(k)
-	k.rollout.ID = ""
-	return *k.rollout, true
+	p.startRollout(mod)
+	mod.rollout.ID = ""
+	return *mod.rollout, true
 }
 
 // describeCurrent returns the details of rollout r. It runs the planner to learn the next steps and
@@ -79,28 +79,28 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	}
 	d.Next, d.Waits, d.Refused = forModule(report.Done), forModule(report.Waits), forModule(report.Refused)
 	p := loadPlan(&in, newInvalidDeclarations())
-	k := p.moduleState(r.Module)
-	k.target = r.To
-	for _, placement := range k.all {
-		n, pl := p.at(placement)
+	mod := p.moduleState(r.Module)
+	mod.target = r.To
+	for _, placement := range mod.placements {
+		n, pl := p.resolve(placement)
 		if pl.HasEnded() {
 			continue
 		}
-		progress, reason := p.placementProgress(k, placement)
+		progress, reason := p.placementProgress(mod, placement)
 		d.Placements = append(d.Placements, api.RolloutPlacement{
 			ID:       pl.ID,
 			Name:     pl.Name,
-			NodeID:   n.now.ID,
+			NodeID:   n.planned.ID,
 			Node:     n.title(),
 			Version:  pl.Version,
 			Progress: progress,
 			Reason:   reason,
 		})
-		if !k.isUpdated(pl) || progress == api.ProgressDeferred {
+		if !mod.isUpdated(pl) || progress == api.ProgressDeferred {
 			continue
 		}
 		// A resource that the agent leaves different from its declaration needs a person.
-		if seen := n.currentState(placement.at); seen != nil && seen.Kept {
+		if seen := n.currentReport(placement.at); seen != nil && seen.Kept {
 			d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
 		}
 	}
@@ -108,16 +108,16 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	return d
 }
 
-// placementProgress returns how far one placement is in the rollout of revision k.target. reason
+// placementProgress returns how far one placement is in the rollout of revision mod.target. reason
 // says why it is not up or is deferred.
-func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementProgress, reason string) {
-	n, pl := p.at(r)
+func (p *plan) placementProgress(mod *moduleState, r placementRef) (progress api.PlacementProgress, reason string) {
+	n, pl := p.resolve(r)
 	m := p.versionOf(pl)
-	updated, up := k.isUpdated(pl), n.up[r.at]
+	updated, up := mod.isUpdated(pl), n.up[r.at]
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}
-	if n.keepsStopped(pl) {
+	if n.isStoppedByOperator(pl) {
 		return api.ProgressStopped, stoppedByOperator
 	}
 	if deferred := p.deferReason(n, pl); deferred != "" && (!updated || !up) {
@@ -135,7 +135,7 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 		}
 	case up:
 		return api.ProgressVerified, ""
-	case n.currentState(r.at) != nil:
+	case n.currentReport(r.at) != nil:
 		return api.ProgressUnhealthy, reason
 	}
 	return api.ProgressStarting, reason
@@ -151,20 +151,20 @@ func DescribeBudget(in Input) api.BudgetStatus {
 	s.FaultyLimit = p.maxFaulty()
 	for _, n := range p.faulty {
 		s.Faulty = append(s.Faulty,
-			api.FaultyNode{ID: n.now.ID, Node: n.title(), Since: n.in.FaultySince, Avoided: n.avoided})
+			api.FaultyNode{ID: n.planned.ID, Node: n.title(), Since: n.input.FaultySince, Avoided: n.avoided})
 	}
 	for _, n := range p.unavailable {
-		reason := describePolicy(n.in.Policy)
+		reason := describePolicy(n.input.Policy)
 		if n.rebooting {
 			reason = "rebooting"
 		}
 		s.Unavailable = append(s.Unavailable,
-			api.UnavailableNode{ID: n.now.ID, Node: n.title(), Domain: n.in.Labels[in.Budget.Domain], Reason: reason})
+			api.UnavailableNode{ID: n.planned.ID, Node: n.title(), Domain: n.input.Labels[in.Budget.Domain], Reason: reason})
 	}
 	for _, name := range sortedKeys(p.moduleStates) {
-		if k := p.moduleStates[name]; k.desired != nil {
+		if mod := p.moduleStates[name]; mod.desired != nil {
 			s.Modules = append(s.Modules,
-				api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.pace().Minimum})
+				api.ModuleAvailability{Module: name, Available: mod.available, Minimum: mod.pace().Minimum})
 		}
 	}
 	return s

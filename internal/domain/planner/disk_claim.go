@@ -28,11 +28,11 @@ func (p *plan) diskUse(m *module.Module, role module.DiskRole) module.DiskUse {
 // diskHolder returns what already uses disk d in a way that excludes the given use by a placement of
 // m, or nil. It ignores the placement with the ID except.
 func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, except string) rejection {
-	if own := n.in.ownDisk(d.ID); own != nil {
+	if own := n.input.ownDisk(d.ID); own != nil {
 		return takenByOwn.with(own.Ref)
 	}
-	for at := range n.now.Placements {
-		pl, role := &n.now.Placements[at], module.DurableDisk
+	for at := range n.planned.Placements {
+		pl, role := &n.planned.Placements[at], module.DurableDisk
 		if pl.Transient == d.ID {
 			role = module.TransientDisk
 		} else if pl.Disk != d.ID {
@@ -76,8 +76,8 @@ func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.
 // that is only failing or taken. It names no disk, so that nodes with equal reasons can be counted
 // together.
 func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, reason rejection) rejection {
-	for i := range n.in.Disks {
-		d := &n.in.Disks[i]
+	for i := range n.input.Disks {
+		d := &n.input.Disks[i]
 		if n.wouldUseIfHealthy(d, m) {
 			return exceptFailingDisk.with(reason)
 		}

@@ -25,11 +25,11 @@ const (
 
 // A zone is the working state of the DNS records during one pass.
 type zone struct {
-	was      api.DNSZone        // the zone of the parent blueprint
-	now      api.DNSZone        // the new zone; finishZone fills in its Records
+	previous api.DNSZone        // the zone of the parent blueprint
+	next     api.DNSZone        // the new zone; finishZone fills in its Records
 	records  map[string]*record // by placement ID
 	byModule map[string][]*record
-	servers  []ref // running placements of the modules that serve the zone
+	servers  []placementRef // running placements of the modules that serve the zone
 	ttl      time.Duration
 	maxWait  time.Duration // the longest that a withdrawal from DNS can delay a stop
 	desired  bool          // a module that serves the zone is desired
@@ -41,7 +41,7 @@ func (z *zone) isServed() bool { return z != nil && z.desired && len(z.servers) 
 // A record is the working state of one placement's record.
 type record struct {
 	api.DNSRecord
-	ref
+	placementRef
 	condition condition
 	needed    bool   // a step of this pass is waiting for the record's withdrawal
 	reason    string // why this pass unpublished the record
@@ -66,33 +66,33 @@ func (r *record) isLive() bool { return r.Published && r.condition <= conditionU
 // without a DNS module.
 func (p *plan) loadZone() {
 	served := false
-	for _, m := range p.defs {
+	for _, m := range p.versions {
 		served = served || m.DNS != nil
 	}
 	if !served {
 		return
 	}
 	z := &zone{}
-	if p.in.Parent != nil && p.in.Parent.DNS != nil {
-		z.was = *p.in.Parent.DNS
+	if p.input.Parent != nil && p.input.Parent.DNS != nil {
+		z.previous = *p.input.Parent.DNS
 	}
 	p.zone = z
-	z.now = z.was
-	z.records = make(map[string]*record, len(z.was.Records))
-	for _, r := range z.was.Records {
+	z.next = z.previous
+	z.records = make(map[string]*record, len(z.previous.Records))
+	for _, r := range z.previous.Records {
 		z.records[r.Placement] = &record{DNSRecord: r}
 	}
 	p.findServers()
 
 	// If no node at all is connected, the control plane itself is probably cut off.
-	z.now.Isolated = true
+	z.next.Isolated = true
 	for i := range p.nodes {
-		if n := &p.nodes[i]; n.isAlive() && !n.isGone() {
-			z.now.Isolated = false
+		if n := &p.nodes[i]; n.isApprovedAndConnected() && !n.hasLeftFleet() {
+			z.next.Isolated = false
 		}
 	}
-	if z.was.Isolated && !z.now.Isolated {
-		z.now.ReconnectedAt = p.in.CreatedAt
+	if z.previous.Isolated && !z.next.Isolated {
+		z.next.ReconnectedAt = p.input.CreatedAt
 	}
 	p.refreshRecords()
 	p.confirmWithdrawals()
@@ -105,7 +105,7 @@ func (p *plan) findServers() {
 		return
 	}
 	names := map[string]bool{} // of the modules that serve DNS in some version
-	for v, m := range p.defs {
+	for v, m := range p.versions {
 		if m.DNS != nil && p.moduleStates[v.name] != nil {
 			names[v.name] = true
 		}
@@ -113,11 +113,11 @@ func (p *plan) findServers() {
 	var ttl time.Duration
 	z.servers, z.maxWait = nil, 0
 	for _, name := range sortedKeys(names) {
-		k := p.moduleStates[name]
-		z.desired = z.desired || k.desired != nil && k.desired.DNS != nil
-		for _, r := range k.all {
-			_, pl := p.at(r)
-			if m := p.defs[key{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {
+		mod := p.moduleStates[name]
+		z.desired = z.desired || mod.desired != nil && mod.desired.DNS != nil
+		for _, r := range mod.placements {
+			_, pl := p.resolve(r)
+			if m := p.versions[versionKey{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {
 				z.servers = append(z.servers, r)
 				ttl = max(ttl, m.DNS.TTLTime())
 			}
@@ -137,7 +137,7 @@ func (p *plan) refreshRecords() {
 	z.byModule = map[string][]*record{}
 	for _, name := range sortedKeys(p.moduleStates) {
 		var all []*record
-		for _, placement := range p.moduleStates[name].all {
+		for _, placement := range p.moduleStates[name].placements {
 			if r := p.refreshRecord(placement); r != nil {
 				all = append(all, r)
 				current[r.Placement] = r
@@ -150,12 +150,12 @@ func (p *plan) refreshRecords() {
 }
 
 // refreshRecord updates and returns the record of a placement, or returns nil if the placement has none.
-func (p *plan) refreshRecord(placement ref) *record {
-	n, pl := p.at(placement)
+func (p *plan) refreshRecord(placement placementRef) *record {
+	n, pl := p.resolve(placement)
 	m := p.versionOf(pl)
-	address := n.now.Address
-	if address == "" && n.in != nil {
-		address = n.in.Loopback
+	address := n.planned.Address
+	if address == "" && n.input != nil {
+		address = n.input.Loopback
 	}
 	if m == nil || !pl.Declared() || address == "" {
 		return nil
@@ -168,7 +168,7 @@ func (p *plan) refreshRecord(placement ref) *record {
 	if r == nil {
 		r = &record{DNSRecord: api.DNSRecord{Placement: pl.ID, Module: pl.Module, Since: pl.Since}}
 	}
-	r.ref = placement
+	r.placementRef = placement
 	r.Name, r.Address, r.Port = pl.Name, address, port
 	// A new Since alone does not mean a restart, because the end of a live move also changes it.
 	if r.Since != pl.Since && isUnverifiedRestart(pl) {
@@ -178,13 +178,13 @@ func (p *plan) refreshRecord(placement ref) *record {
 	switch {
 	case r.Port == 0:
 		r.condition, r.Restarting = conditionDown, false
-	case n.now.State == api.NodeQuiesced: // a drained node may be switched off at any time
+	case n.planned.State == api.NodeQuiesced: // a drained node may be switched off at any time
 		r.condition = conditionDown
 	case n.up[placement.at]:
 		r.condition, r.Restarting = conditionHealthy, false
-	case !n.isAlive():
+	case !n.isApprovedAndConnected():
 		r.condition = conditionDisconnected
-	case n.in.Held:
+	case n.input.Held:
 		r.condition = conditionUnchanged
 	case r.Restarting && pl.Unverified != nil && !p.hasMissed(pl.Unverified.StartedAt, startupGrace):
 		r.condition = conditionRestarting
@@ -201,17 +201,17 @@ func (p *plan) refreshRecord(placement ref) *record {
 // serving.
 func (p *plan) publish(all []*record) {
 	hasStable := slices.ContainsFunc(all, func(r *record) bool {
-		_, pl := p.at(r.ref)
+		_, pl := p.resolve(r.placementRef)
 		return (r.isLive() || r.condition == conditionHealthy) && !p.isDamped(pl)
 	})
 	anyFailed := false
 	for _, r := range all {
-		switch n, pl := p.at(r.ref); {
+		switch n, pl := p.resolve(r.placementRef); {
 		case r.condition == conditionDown:
 			r.Withdrawal = nil
 			// If the module has no stable placement, keep a flapping one published. Its next recovery would
 			// publish it again anyway, and each change is sent to every DNS server.
-			mayKeep := !hasStable && r.Port != 0 && n.now.State != api.NodeQuiesced
+			mayKeep := !hasStable && r.Port != 0 && n.planned.State != api.NodeQuiesced
 			if r.Published && !(mayKeep && p.isDamped(pl)) {
 				anyFailed = true
 				p.unpublish(r)
@@ -219,7 +219,7 @@ func (p *plan) publish(all []*record) {
 		case r.condition != conditionHealthy || r.Withdrawal != nil:
 		case !r.Published:
 			r.Published = !p.isFlapping(r)
-		case n.in.Seen.findPlacement(pl.ID, r.at).Failing:
+		case n.input.Seen.findPlacement(pl.ID, r.at).Failing:
 			// Its last probe failed. Ask for more at once, so that it is found unhealthy within seconds.
 			p.requestProbe(n)
 		}
@@ -237,7 +237,7 @@ func (p *plan) publish(all []*record) {
 	}
 
 	isDisconnected := func(r *record) bool { return r.Published && r.condition == conditionDisconnected }
-	dropDisconnected := slices.ContainsFunc(all, isDisconnected) && p.reachesAnother(all)
+	dropDisconnected := slices.ContainsFunc(all, isDisconnected) && p.hasResponsiveNode(all)
 	for _, r := range all {
 		if r.Published && r.condition == conditionRestarting {
 			r.Published, r.reason = false, "it is restarting"
@@ -247,14 +247,14 @@ func (p *plan) publish(all []*record) {
 	}
 }
 
-// reachesAnother reports whether the node of one of the live records has just answered a probe. If
+// hasResponsiveNode reports whether the node of one of the live records has just answered a probe. If
 // not, it probes some of those nodes. Without such an answer, a disconnected node may only mean that
 // the control plane is cut off.
-func (p *plan) reachesAnother(all []*record) bool {
-	if !p.hasPassed(p.zone.now.ReconnectedAt.Add(reconnectGrace)) {
+func (p *plan) hasResponsiveNode(all []*record) bool {
+	if !p.hasPassed(p.zone.next.ReconnectedAt.Add(reconnectGrace)) {
 		return false
 	}
-	if slices.ContainsFunc(all, func(r *record) bool { return r.isLive() && p.nodes[r.node].isFresh() }) {
+	if slices.ContainsFunc(all, func(r *record) bool { return r.isLive() && p.nodes[r.node].hasFreshProbe() }) {
 		return true
 	}
 	asked := 0
@@ -269,12 +269,12 @@ func (p *plan) reachesAnother(all []*record) bool {
 
 // unpublish takes a placement that is down or disconnected out of DNS, and records the reason.
 func (p *plan) unpublish(r *record) {
-	n, pl := p.at(r.ref)
+	n, pl := p.resolve(r.placementRef)
 	r.Published = false
 	switch {
 	case r.Port == 0:
 		r.reason = "it has no port"
-	case n.now.State == api.NodeQuiesced:
+	case n.planned.State == api.NodeQuiesced:
 		r.reason = nodeDrained.String()
 	default:
 		r.reason, r.failed = n.unavailableReason(pl, r.at), true
@@ -283,7 +283,7 @@ func (p *plan) unpublish(r *record) {
 
 // isFlapping reports whether a placement is kept out of DNS because it has failed repeatedly.
 func (p *plan) isFlapping(r *record) bool {
-	_, pl := p.at(r.ref)
+	_, pl := p.resolve(r.placementRef)
 	return !r.Published && p.isDamped(pl)
 }
 
@@ -307,13 +307,13 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 	}
 	p.expireWithdrawals()
 	p.refreshRecords() // again, for the placements that this pass has started and stopped
-	z.now.Records = make([]api.DNSRecord, 0, len(z.records))
+	z.next.Records = make([]api.DNSRecord, 0, len(z.records))
 	for _, all := range z.byModule {
 		for _, r := range all {
-			z.now.Records = append(z.now.Records, r.DNSRecord)
+			z.next.Records = append(z.next.Records, r.DNSRecord)
 		}
 	}
-	slices.SortFunc(z.now.Records, func(a, b api.DNSRecord) int {
+	slices.SortFunc(z.next.Records, func(a, b api.DNSRecord) int {
 		return cmp.Or(
 			strings.Compare(a.Module, b.Module),
 			strings.Compare(a.Name, b.Name),
@@ -321,28 +321,29 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		)
 	})
 	switch {
-	case slices.EqualFunc(z.was.Records, z.now.Records, sameAnswers):
+	case slices.EqualFunc(z.previous.Records, z.next.Records, sameAnswers):
 	case p.mustBatchZoneChanges():
-		p.reportWait(subject{}, "changes to DNS are collected: with %s, the records change at most every %v", api.Count(len(z.servers), "server"), z.changeInterval())
-		z.now.Records = z.was.Records
+		p.reportWait(subject{}, "changes to DNS are collected: with %s, the records change at most every %v",
+			api.Count(len(z.servers), "server"), z.changeInterval())
+		z.next.Records = z.previous.Records
 	default:
-		z.now.ChangedAt = p.in.CreatedAt
+		z.next.ChangedAt = p.input.CreatedAt
 		for _, r := range z.records {
 			if r.failed && !r.Published {
 				p.countFlap(&p.nodes[r.node], r.at)
 			}
 		}
 	}
-	changed = z.now.Isolated != z.was.Isolated || !slices.Equal(z.was.Records, z.now.Records)
+	changed = z.next.Isolated != z.previous.Isolated || !slices.Equal(z.previous.Records, z.next.Records)
 	p.reportRecords(changed)
-	return &z.now, changed
+	return &z.next, changed
 }
 
 // mustBatchZoneChanges reports whether the published records last changed too recently to change
 // again. It ignores a last change that is dated in the future.
 func (p *plan) mustBatchZoneChanges() bool {
-	interval, changedAt := p.zone.changeInterval(), p.zone.was.ChangedAt
-	if interval == 0 || p.in.assumeVerified || changedAt.After(p.in.CreatedAt) {
+	interval, changedAt := p.zone.changeInterval(), p.zone.previous.ChangedAt
+	if interval == 0 || p.input.previewSkipsWaits || changedAt.After(p.input.CreatedAt) {
 		return false
 	}
 	return !p.hasPassed(changedAt.Add(interval))
@@ -358,31 +359,35 @@ func sameAnswers(a, b api.DNSRecord) bool {
 // reportRecords reports how the records differ from those of the parent blueprint.
 func (p *plan) reportRecords(changed bool) {
 	z := p.zone
-	before := make(map[string]*api.DNSRecord, len(z.was.Records))
-	for i := range z.was.Records {
-		before[z.was.Records[i].Placement] = &z.was.Records[i]
+	before := make(map[string]*api.DNSRecord, len(z.previous.Records))
+	for i := range z.previous.Records {
+		before[z.previous.Records[i].Placement] = &z.previous.Records[i]
 	}
-	for i := range z.now.Records {
-		next := &z.now.Records[i]
+	for i := range z.next.Records {
+		next := &z.next.Records[i]
 		r := z.records[next.Placement]
 		if r == nil {
 			continue
 		}
 		previous := cmp.Or(before[next.Placement], &api.DNSRecord{})
-		switch n, pl := p.at(r.ref); {
+		switch n, pl := p.resolve(r.placementRef); {
 		case next.Published && !previous.Published:
 			p.reportDone(n.subjectOf(pl), "%s on %s is published in DNS", pl.Name, n.title())
 		case next.Withdrawal != nil && previous.Published:
-			p.reportDone(n.subjectOf(pl), "%s on %s is withdrawn from DNS for a %s", pl.Name, n.title(), next.Withdrawal.Cause)
+			p.reportDone(n.subjectOf(pl),
+				"%s on %s is withdrawn from DNS for a %s", pl.Name, n.title(), next.Withdrawal.Cause)
 		case !next.Published && previous.Published:
 			p.reportDone(n.subjectOf(pl), "%s on %s leaves DNS%s", pl.Name, n.title(), reasonSuffix(r.reason))
 		case next.Withdrawal != nil && previous.Withdrawal != nil &&
 			!next.Withdrawal.ConfirmedAt.Equal(previous.Withdrawal.ConfirmedAt):
-			p.reportDone(n.subjectOf(pl), "%s on %s is out of DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
+			p.reportDone(n.subjectOf(pl),
+				"%s on %s is out of DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
 		case r.condition == conditionHealthy && p.isFlapping(r):
-			p.reportWait(n.subjectOf(pl), "%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
 		case next.Published && r.condition == conditionDisconnected:
-			p.reportNote(n.subjectOf(pl), "%s on %s stays in DNS until another placement of %s is confirmed healthy", pl.Name, n.title(), pl.Module)
+			p.reportNote(n.subjectOf(pl), "%s on %s stays in DNS until another placement of %s is confirmed healthy",
+				pl.Name, n.title(), pl.Module)
 		}
 	}
 	if changed && len(p.report.Done) == 0 {

@@ -72,13 +72,13 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, indexes ...int) (f
 		return ""
 	}
 	for _, at := range indexes {
-		if r := p.recordOf(&n.now.Placements[at]); r != nil {
+		if r := p.recordOf(&n.planned.Placements[at]); r != nil {
 			first = cmp.Or(first, p.withdraw(r, cause))
 		}
 	}
 	// The node's drain has begun, so it uses the fleet's budget. A disconnected node never does.
 	drainHasBegun := first != "" && cause == api.WithdrawForDrain
-	if drainHasBegun && n.in != nil && !n.in.Disconnected {
+	if drainHasBegun && n.input != nil && !n.input.Disconnected {
 		p.markUnavailable(n)
 	}
 	return first
@@ -86,18 +86,18 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, indexes ...int) (f
 
 // waitsForDNS reports whether the placements of node n leave DNS before they stop.
 func (p *plan) waitsForDNS(n *node) bool {
-	if !p.zone.isServed() || n.isForced() || p.in.assumeVerified {
+	if !p.zone.isServed() || n.isForced() || p.input.previewSkipsWaits {
 		return false
 	}
 	// A held node receives no declaration, so a stop in the blueprint does not reach it yet.
-	return n.isFrozen() || !n.in.Held
+	return n.isUnapproved() || !n.input.Held
 }
 
 // withdraw begins or continues the withdrawal of record r from DNS. It returns what the placement's
 // stop still waits for, or "" if it may stop now.
 func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
-	n, k := &p.nodes[r.node], p.moduleStates[r.Module]
-	if k.desired != nil && k.isForced() {
+	n, mod := &p.nodes[r.node], p.moduleStates[r.Module]
+	if mod.desired != nil && mod.isForced() {
 		return ""
 	}
 	if r.Withdrawal == nil {
@@ -106,10 +106,11 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		}
 		records := p.zone.byModule[r.Module]
 		otherStaysLive := func(other *record) bool { return other != r && p.staysLive(other) }
-		if k.desired != nil && !slices.ContainsFunc(records, otherStaysLive) {
+		if mod.desired != nil && !slices.ContainsFunc(records, otherStaysLive) {
 			otherReturns := func(other *record) bool { return other != r && p.isReturning(other) }
 			if i := slices.IndexFunc(records, otherReturns); i >= 0 && r.isLive() {
-				return fmt.Sprintf("%s is the last placement of %s in DNS until %s has restarted", r.Name, r.Module, records[i].Name)
+				return fmt.Sprintf("%s is the last placement of %s in DNS until %s has restarted",
+					r.Name, r.Module, records[i].Name)
 			}
 			if cause == api.WithdrawForRestart {
 				return "" // clients have nowhere else to go, so a withdrawal would only lengthen the outage
@@ -117,21 +118,21 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		}
 
 		// From now on, the placement uses the disruption budget.
-		if e := k.evidence; e != nil {
-			p.discount(e, k, n, r.at)
+		if e := mod.evidence; e != nil {
+			p.excludeFromEvidence(e, mod, n, r.at)
 			e.disrupted[r.node] = true
 		}
 		if cause == api.WithdrawForRemoval {
-			k.countRemoval(n)
+			mod.countRemoval(n)
 		}
 		r.Published = false
-		r.Withdrawal = &api.Withdrawal{Cause: cause, At: p.in.CreatedAt}
+		r.Withdrawal = &api.Withdrawal{Cause: cause, At: p.input.CreatedAt}
 	}
 
 	// The first step of this pass that asks takes over a withdrawal that is idle or began for another cause.
 	if w := *r.Withdrawal; !r.needed && (w.Cause != cause || !w.IdleAt.IsZero()) {
 		if w.Cause != cause && cause == api.WithdrawForRemoval {
-			k.countRemoval(n)
+			mod.countRemoval(n)
 		}
 		w.Cause, w.IdleAt = cause, time.Time{}
 		r.Withdrawal = &w
@@ -141,8 +142,8 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 	switch w := r.Withdrawal; {
 	case w.ConfirmedAt.IsZero():
 		p.retryAt(p.confirmDeadline(w))
-		if !p.zone.now.Isolated {
-			p.retryAt(p.in.CreatedAt.Add(confirmInterval))
+		if !p.zone.next.Isolated {
+			p.retryAt(p.input.CreatedAt.Add(confirmInterval))
 		}
 		return fmt.Sprintf("waiting for %s to drop %s from DNS", p.describeUnconfirmed(w), r.Name)
 	case !p.hasPassed(w.ConfirmedAt.Add(p.zone.ttl)):
@@ -154,7 +155,7 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 // staysLive reports whether a record is live, and this pass has neither stopped nor restarted its
 // placement.
 func (p *plan) staysLive(r *record) bool {
-	_, pl := p.at(r.ref)
+	_, pl := p.resolve(r.placementRef)
 	return r.isLive() && pl.Declared() && !r.hasJustRestarted(pl)
 }
 
@@ -166,7 +167,7 @@ func (r *record) hasJustRestarted(pl *api.BlueprintPlacement) bool {
 
 // isReturning reports whether a placement is out of DNS only for a restart.
 func (p *plan) isReturning(r *record) bool {
-	n, pl := p.at(r.ref)
+	n, pl := p.resolve(r.placementRef)
 	if !pl.Declared() || !n.isReachable() {
 		return false
 	}
@@ -185,12 +186,12 @@ func (p *plan) maxDNSWait() time.Duration {
 // time does not run while the control plane is cut off from all nodes.
 func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	from := w.At
-	if z := &p.zone.now; z.Isolated {
-		from = p.in.CreatedAt
+	if z := &p.zone.next; z.Isolated {
+		from = p.input.CreatedAt
 	} else if z.ReconnectedAt.After(from) {
 		from = z.ReconnectedAt
 	}
-	return p.in.Behind.Deadline(from, confirmTimeout+2*p.zone.changeInterval())
+	return p.input.Behind.Deadline(from, confirmTimeout+2*p.zone.changeInterval())
 }
 
 // unconfirmedServers returns up to limit nodes whose DNS server may still answer with the record
@@ -198,19 +199,19 @@ func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 // unreachable ones.
 func (p *plan) unconfirmedServers(w *api.Withdrawal, limit int) (all []*node) {
 	z := p.zone
-	reconnecting := z.now.Isolated || p.in.CreatedAt.Before(z.now.ReconnectedAt.Add(reconnectGrace))
+	reconnecting := z.next.Isolated || p.input.CreatedAt.Before(z.next.ReconnectedAt.Add(reconnectGrace))
 	for _, server := range z.servers {
 		if len(all) >= limit {
 			break
 		}
-		n, pl := p.at(server)
-		if n.isFrozen() || n.isGone() {
+		n, pl := p.resolve(server)
+		if n.isUnapproved() || n.hasLeftFleet() {
 			continue
 		}
 		if !n.isReachable() && !reconnecting {
 			continue
 		}
-		if s := n.in.Seen; s != nil {
+		if s := n.input.Seen; s != nil {
 			if p.hasLoaded(n, w) {
 				continue
 			}
@@ -228,7 +229,7 @@ func (p *plan) unconfirmedServers(w *api.Withdrawal, limit int) (all []*node) {
 func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 	const maxNames = 3
 	nodes := p.unconfirmedServers(w, maxNames+1)
-	if len(nodes) == 0 || len(nodes) > maxNames || w.At.Equal(p.in.CreatedAt) {
+	if len(nodes) == 0 || len(nodes) > maxNames || w.At.Equal(p.input.CreatedAt) {
 		return "the DNS servers"
 	}
 	var names []string
@@ -242,23 +243,24 @@ func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 // loaded, or whose confirmDeadline has passed.
 func (p *plan) confirmWithdrawals() {
 	z := p.zone
-	for i := range z.was.Records {
-		r := z.records[z.was.Records[i].Placement]
+	for i := range z.previous.Records {
+		r := z.records[z.previous.Records[i].Placement]
 		if r == nil || r.Withdrawal == nil || !r.Withdrawal.ConfirmedAt.IsZero() {
 			continue
 		}
 		w := *r.Withdrawal
-		if w.At.Equal(p.in.CreatedAt) { // it began in an earlier pass of this plan, so no server can have loaded it
+		if w.At.Equal(p.input.CreatedAt) { // it began in an earlier pass of this plan, so no server can have loaded it
 			continue
 		}
 		if len(p.unconfirmedServers(&w, 1)) > 0 {
 			if !p.hasPassed(p.confirmDeadline(&w)) {
 				continue
 			}
-			n, pl := p.at(r.ref)
-			p.reportNote(n.subjectOf(pl), "no longer waiting for %s to drop %s from DNS; clients there may see errors", p.describeUnconfirmed(&w), r.Name)
+			n, pl := p.resolve(r.placementRef)
+			p.reportNote(n.subjectOf(pl), "no longer waiting for %s to drop %s from DNS; clients there may see errors",
+				p.describeUnconfirmed(&w), r.Name)
 		}
-		w.ConfirmedAt = p.in.CreatedAt
+		w.ConfirmedAt = p.input.CreatedAt
 		r.Withdrawal = &w
 	}
 }
@@ -267,16 +269,16 @@ func (p *plan) confirmWithdrawals() {
 // their stop was canceled or is blocked. It ends those that have been idle for long enough.
 func (p *plan) expireWithdrawals() {
 	z := p.zone
-	for i := range z.was.Records {
-		r := z.records[z.was.Records[i].Placement]
+	for i := range z.previous.Records {
+		r := z.records[z.previous.Records[i].Placement]
 		if r == nil || r.Withdrawal == nil || r.needed {
 			continue
 		}
 		if w := *r.Withdrawal; w.IdleAt.IsZero() {
-			w.IdleAt = p.in.CreatedAt
+			w.IdleAt = p.input.CreatedAt
 			r.Withdrawal = &w
 		}
-		if p.in.assumeVerified || p.hasExpired(r) {
+		if p.input.previewSkipsWaits || p.hasExpired(r) {
 			r.Withdrawal = nil
 		}
 	}
@@ -291,12 +293,12 @@ func (p *plan) hasExpired(r *record) bool {
 	if !p.hasMissed(r.Withdrawal.IdleAt, idleTimeout) {
 		return false
 	}
-	n, pl := p.at(r.ref)
+	n, pl := p.resolve(r.placementRef)
 	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(expiredAt)) {
 		p.countFlap(n, r.at)
 		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or delayed", r.Withdrawal.Cause, pl.Name, n.title())
 	}
-	return !p.isDamped(&n.now.Placements[r.at])
+	return !p.isDamped(&n.planned.Placements[r.at])
 }
 
 // withdrawUnwanted withdraws the placements of the named modules from DNS, because the modules are
@@ -321,7 +323,7 @@ func (p *plan) withdrawUnwanted(names []string) map[string]string {
 		}
 	}
 	for _, name := range names {
-		for _, r := range p.moduleStates[name].all {
+		for _, r := range p.moduleStates[name].placements {
 			postpone(name, p.stopPlacement(forWithdrawal, r, ""))
 		}
 	}

@@ -17,14 +17,14 @@ func (p *plan) inRequestOrder() []int {
 	order := make([]int, 0, len(p.nodes))
 	var requested []int
 	for i := range p.nodes {
-		if in := p.nodes[i].in; in != nil && in.awaitsBudget() {
+		if in := p.nodes[i].input; in != nil && in.awaitsBudget() {
 			requested = append(requested, i)
 		} else {
 			order = append(order, i)
 		}
 	}
 	slices.SortStableFunc(requested, func(a, b int) int {
-		return cmp.Compare(p.nodes[a].in.PolicySeq, p.nodes[b].in.PolicySeq)
+		return cmp.Compare(p.nodes[a].input.PolicySeq, p.nodes[b].input.PolicySeq)
 	})
 	return append(order, requested...)
 }
@@ -45,7 +45,7 @@ func (p *plan) drainPurpose(n *node) string {
 	switch {
 	case !n.rebooting:
 		return "drain"
-	case p.in.assumePatching:
+	case p.input.assumePatching:
 		return "patch"
 	}
 	return "reboot"
@@ -53,7 +53,7 @@ func (p *plan) drainPurpose(n *node) string {
 
 // reportUndrained reports what the drain of node n waits for.
 func (p *plan) reportUndrained(n *node, reason string) {
-	p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s", n.title(), reason)
+	p.reportWait(subject{node: n.planned.ID}, "node %s is not drained yet: %s", n.title(), reason)
 	forecast(p.report.Waits, "the %s of node %s will wait: %s", p.drainPurpose(n), n.title(), reason)
 }
 
@@ -62,18 +62,18 @@ func (p *plan) reportUndrained(n *node, reason string) {
 // placements keep their capacity, and are not replaced elsewhere.
 func (p *plan) quiesce(i int) {
 	n := &p.nodes[i]
-	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyQuiesce {
+	if n.mustKeepPlacements() || n.hasLeftFleet() || n.input.Policy != api.PolicyQuiesce {
 		return
 	}
 	running := p.stillRunning(n)
-	if n.now.State == api.NodeQuiesced {
+	if n.planned.State == api.NodeQuiesced {
 		if running != "" { // a new version of a module that kept running may ask to be stopped on drained nodes
 			p.requestDrain(n, p.stopsForDrain)
 		}
 		return
 	}
-	if len(n.in.Claims) > 0 {
-		p.reportUndrained(n, strings.Join(n.in.Claims, ", ")+" still needs it")
+	if len(n.input.Claims) > 0 {
+		p.reportUndrained(n, strings.Join(n.input.Claims, ", ")+" still needs it")
 		return
 	}
 	if name := n.leavingGuest(); name != "" {
@@ -85,7 +85,7 @@ func (p *plan) quiesce(i int) {
 	// They are not asked while the node only waits for stops and moves that have already begun.
 	asksModules := running == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
 	affected := func(pl *api.BlueprintPlacement) bool { return asksModules && runsInPlace(pl) }
-	needsPermission := running != "" || n.in.State != api.NodeQuiesced
+	needsPermission := running != "" || n.input.State != api.NodeQuiesced
 	if needsPermission && !p.requestDrain(n, affected) {
 		return
 	}
@@ -93,9 +93,9 @@ func (p *plan) quiesce(i int) {
 		p.reportUndrained(n, running+" is still running")
 		return
 	}
-	n.now.State, n.changed = api.NodeQuiesced, true
+	n.planned.State, n.changed = api.NodeQuiesced, true
 	p.markUnavailable(n)
-	p.reportDone(subject{node: n.now.ID}, "node %s is drained: only host configuration is running", n.title())
+	p.reportDone(subject{node: n.planned.ID}, "node %s is drained: only host configuration is running", n.title())
 }
 
 // runsWhileDrained reports whether a placement keeps running on a drained node. It stops if either
@@ -117,8 +117,8 @@ func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
 
 // stillRunning returns the name of a placement that has to stop or leave before node n is quiesced, or "".
 func (p *plan) stillRunning(n *node) (name string) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if blueprint.MayRun(pl) && (pl.DeclaredStopped() || !p.runsWhileDrained(pl)) {
 			name = pl.Name
 		}
@@ -132,11 +132,11 @@ func (n *node) isDrained() bool {
 	if n.drained {
 		return true
 	}
-	if n.in == nil || n.in.Policy != api.PolicyQuiesce {
+	if n.input == nil || n.input.Policy != api.PolicyQuiesce {
 		return false
 	}
-	return n.now.State == api.NodeQuiesced || n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
-		return pl.DeclaredStopped() && !n.keepsStopped(pl)
+	return n.planned.State == api.NodeQuiesced || n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		return pl.DeclaredStopped() && !n.isStoppedByOperator(pl)
 	})
 }
 
@@ -163,28 +163,29 @@ func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) b
 // gone.
 func (p *plan) removeNode(i int) {
 	n := &p.nodes[i]
-	if n.keepsPlacements() || n.isGone() {
+	if n.mustKeepPlacements() || n.hasLeftFleet() {
 		return
 	}
-	if n.in.Policy != api.PolicyGracefulRemove || n.now.State == api.NodeDecommissioned {
+	if n.input.Policy != api.PolicyGracefulRemove || n.planned.State == api.NodeDecommissioned {
 		return
 	}
 	wait := func(format string, args ...any) {
-		p.reportWait(subject{node: n.now.ID}, "node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
+		p.reportWait(subject{node: n.planned.ID},
+			"node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
 		forecast(p.report.Waits, "the removal of node %s will wait: %s", n.title(), fmt.Sprintf(format, args...))
 	}
 
 	// Wait for external schedulers, retained data, replicas that are moving, and evacuations.
-	if len(n.in.Claims) > 0 {
-		wait("%s still needs it", strings.Join(n.in.Claims, ", "))
+	if len(n.input.Claims) > 0 {
+		wait("%s still needs it", strings.Join(n.input.Claims, ", "))
 		return
 	}
 	if reason := p.retainedBlocker(n, ""); reason != "" {
 		wait("%s", reason)
 		return
 	}
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !pl.Gone() && p.isReplica(pl) {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; !pl.Gone() && p.isReplica(pl) {
 			wait("%s is still on it", pl.Name)
 			return
 		}
@@ -202,13 +203,13 @@ func (p *plan) removeNode(i int) {
 			wait("%s", w.describe())
 			return
 		}
-		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.now.Placements[at].Gone() }) {
+		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.planned.Placements[at].Gone() }) {
 			p.markUnavailable(n)
 		}
 	}
 	remaining := ""
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !pl.Gone() {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; !pl.Gone() {
 			remaining = pl.Name
 		}
 	}
@@ -220,11 +221,11 @@ func (p *plan) removeNode(i int) {
 		wait("%s", reason)
 		return
 	}
-	n.now.State, n.changed = api.NodeDecommissioned, true
-	for d := range n.now.Disks {
+	n.planned.State, n.changed = api.NodeDecommissioned, true
+	for d := range n.planned.Disks {
 		n.editDisk(d).Ready = true
 	}
-	p.reportDone(subject{node: n.now.ID}, "node %s is decommissioned: it has no placements", n.title())
+	p.reportDone(subject{node: n.planned.ID}, "node %s is decommissioned: it has no placements", n.title())
 }
 
 // isReplica reports whether pl is a replica, which must be replaced before it is
@@ -236,20 +237,20 @@ func (p *plan) isReplica(pl *api.BlueprintPlacement) bool {
 
 // editDisk returns the node's departing disk at index i, after making it writable.
 func (n *node) editDisk(i int) *api.BlueprintDisk {
-	n.now.Disks, n.changed = slices.Clone(n.now.Disks), true
-	return &n.now.Disks[i]
+	n.planned.Disks, n.changed = slices.Clone(n.planned.Disks), true
+	return &n.planned.Disks[i]
 }
 
 // removeDisks advances the removal of node i's disks.
 func (p *plan) removeDisks(i int) {
 	n := &p.nodes[i]
-	if n.keepsPlacements() || n.now.State == api.NodeDecommissioned {
+	if n.mustKeepPlacements() || n.planned.State == api.NodeDecommissioned {
 		return
 	}
 
 	// Drop the disks whose removal was canceled or is complete.
-	for d := len(n.now.Disks) - 1; d >= 0; d-- {
-		id := n.now.Disks[d].ID
+	for d := len(n.planned.Disks) - 1; d >= 0; d-- {
+		id := n.planned.Disks[d].ID
 		disk := n.disk(id)
 		if disk == nil {
 			continue
@@ -258,16 +259,16 @@ func (p *plan) removeDisks(i int) {
 		if disk.Policy != api.DiskPolicyInService && !isComplete {
 			continue
 		}
-		n.now.Disks = slices.Delete(slices.Clone(n.now.Disks), d, d+1)
+		n.planned.Disks = slices.Delete(slices.Clone(n.planned.Disks), d, d+1)
 		n.changed = true
 		what := "stays in service: its removal was canceled"
 		if disk.State == api.DiskDecommissioned {
 			what = "is decommissioned and dropped from the blueprint"
 		}
-		p.reportDone(subject{node: n.now.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
+		p.reportDone(subject{node: n.planned.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
 	}
-	for d := range n.in.Disks {
-		if disk := &n.in.Disks[d]; disk.Policy != api.DiskPolicyInService && disk.State != api.DiskDecommissioned {
+	for d := range n.input.Disks {
+		if disk := &n.input.Disks[d]; disk.Policy != api.DiskPolicyInService && disk.State != api.DiskDecommissioned {
 			p.removeDisk(i, disk)
 		}
 	}
@@ -289,39 +290,41 @@ func (n *node) usesDisk(disk string) bool {
 // it.
 func (p *plan) removeDisk(i int, disk *Disk) {
 	n := &p.nodes[i]
-	about := subject{node: n.now.ID, disk: disk.ID}
-	d, found := slices.BinarySearchFunc(n.now.Disks, disk.ID, func(d api.BlueprintDisk, id string) int {
+	about := subject{node: n.planned.ID, disk: disk.ID}
+	d, found := slices.BinarySearchFunc(n.planned.Disks, disk.ID, func(d api.BlueprintDisk, id string) int {
 		return strings.Compare(d.ID, id)
 	})
 	if !found {
-		n.now.Disks = slices.Insert(slices.Clone(n.now.Disks), d, api.BlueprintDisk{ID: disk.ID})
+		n.planned.Disks = slices.Insert(slices.Clone(n.planned.Disks), d, api.BlueprintDisk{ID: disk.ID})
 		n.changed = true
-		p.reportDone(about, "disk %s of %s is being removed (%s)%s", disk.title(), n.title(), disk.Policy, reasonSuffix(n.poolImpact(disk)))
+		p.reportDone(about, "disk %s of %s is being removed (%s)%s",
+			disk.title(), n.title(), disk.Policy, reasonSuffix(n.poolImpact(disk)))
 	}
-	if n.now.Disks[d].Ready {
+	if n.planned.Disks[d].Ready {
 		return
 	}
 	if p.ownBlocksRemoval(n, disk) {
 		return
 	}
-	if !n.now.Disks[d].Unused {
+	if !n.planned.Disks[d].Unused {
 		if reason := p.evacuateDisk(i, disk); reason != "" {
 			p.reportWait(about, "disk %s of %s cannot be removed yet: %s", disk.title(), n.title(), reason)
 			forecast(p.report.Waits, "the removal of disk %s of %s will wait: %s", disk.title(), n.title(), reason)
 			return
 		}
 		leaving := n.editDisk(d)
-		leaving.Unused, leaving.AsOf = true, max(n.now.Generation, n.newGeneration)
+		leaving.Unused, leaving.AsOf = true, max(n.planned.Generation, n.newGeneration)
 		p.reportDone(about, "no placement on %s uses disk %s any more", n.title(), disk.title())
 	}
 	s := n.seen()
 	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: disk.ID, InUse: true})
-	switch asOf := n.now.Disks[d].AsOf; {
+	switch asOf := n.planned.Disks[d].AsOf; {
 	case s == nil || s.Reconciled < asOf:
 		p.reportWait(about, "disk %s of %s is not decommissioned yet: %s", disk.title(), n.title(), n.lagReason(asOf))
-	case mounted && n.in.Boot.ApplyFailed:
-		p.reportNeed(about, api.AttentionPlanWaiting, "machine config report "+n.now.ID,
-			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause", disk.title(), n.title())
+	case mounted && n.input.Boot.ApplyFailed:
+		p.reportNeed(about, api.AttentionPlanWaiting, "machine config report "+n.planned.ID,
+			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause",
+			disk.title(), n.title())
 	case mounted, n.usesDisk(disk.ID):
 		p.reportWait(about, "disk %s of %s is not decommissioned yet: the agent still uses it", disk.title(), n.title())
 	case s.Pooled[disk.ID] != "":
@@ -357,8 +360,8 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 	if reason := p.retainedBlocker(n, disk.ID); reason != "" {
 		return reason
 	}
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if pl.HasEnded() || !isOnDisk(pl, disk.ID) {
 			continue
 		}
@@ -371,7 +374,9 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 		} else if other := p.otherTransient(n, pl); other != "" {
 			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+disk.title()+" is being removed")
 		} else {
-			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, disk.title(), n.title())
+			p.reportRefusal(n.subjectOf(pl),
+				"cannot move %s off transient disk %s of %s: no other disk on the node has enough space",
+				pl.Name, disk.title(), n.title())
 			return pl.Name + " is still on it"
 		}
 		if w.reason != "" {

@@ -45,8 +45,8 @@ func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 	for _, name := range sortedKeys(p.moduleStates) {
 		counts := &api.Effect{Minimum: health.Modules[name].Minimum}
 		s := effectSum{Impact: api.Impact{Module: name, Effect: counts}}
-		for _, r := range p.moduleStates[name].all {
-			n, pl := p.at(r)
+		for _, r := range p.moduleStates[name].placements {
+			n, pl := p.resolve(r)
 			if m := p.versionOf(pl); m != nil && !pl.HasEnded() {
 				s.add(n, pl, m, effectOf(n, pl, m), health.Placements[pl.ID].Health == api.Healthy)
 			}
@@ -78,9 +78,9 @@ type effectSum struct {
 // add adds effect e on pl, a placement of version m on node n. healthy is the placement's health
 // before the change.
 func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e effect, healthy bool) {
-	name, sum := n.now.ID, s.Effect
-	if n.in != nil {
-		name = n.in.shortName()
+	name, sum := n.planned.ID, s.Effect
+	if n.input != nil {
+		name = n.input.shortName()
 	}
 	if !pl.Declared() && (e.fate == fateStops || e.fate == fateRestarts) { // it is not running
 		e = effect{}
@@ -133,7 +133,7 @@ func (s *effectSum) addData(n *node, pl *api.BlueprintPlacement, m *module.Modul
 		s.losesGuest = pl.Guest != ""
 		s.checksCopies = m.ChecksCopies()
 		s.avoidable = s.avoidable || e.avoidable
-	case healthy, pl.IsSuspended() && n.isAlive():
+	case healthy, pl.IsSuspended() && n.isApprovedAndConnected():
 		s.hasCopy = true
 	}
 }

@@ -18,33 +18,33 @@ const stragglerShare = 5
 // awaitEvidence handles a stop of the placements at the given indexes of node n that lacks only
 // fresh probes. It requests those probes, unless the stop would still have to wait for DNS
 // afterwards. It always returns a reason to wait.
-func (p *plan) awaitEvidence(k *moduleState, n *node, indexes []int) string {
-	e := p.evidenceOf(k)
+func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int) string {
+	e := p.evidenceOf(mod)
 	e.waiting++
 	for _, at := range indexes {
 		if p.isWithdrawalRunning(n, at, idleTimeout) {
-			r := p.recordOf(&n.now.Placements[at])
+			r := p.recordOf(&n.planned.Placements[at])
 			if reason := p.withdraw(r, r.Withdrawal.Cause); reason != "" {
 				return reason
 			}
 		}
 	}
-	p.probeModule(k, e)
+	p.probeModule(mod, e)
 	// Before its update, node n itself has to answer a probe. Ask it in the same round, if it is in the
 	// next batch.
-	if p.isReliable(k, n, indexes[0]) && e.waiting <= k.batchSize() {
+	if p.isReliable(mod, n, indexes[0]) && e.waiting <= mod.batchSize() {
 		p.requestProbe(n)
 	}
-	return fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
+	return fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), mod.name)
 }
 
 // awaitsBatch reports whether a stop should wait for the placements of the previous batch to be
 // verified. Without that wait, the first placements to return would start a small batch of their
 // own, with its own probes and DNS changes, and batches would stay fragmented until the rollout
 // ends.
-func (p *plan) awaitsBatch(k *moduleState, n *node, cause stopCause, at int) bool {
-	e := p.evidenceOf(k)
-	if !cause.batched || !p.isReliable(k, n, at) {
+func (p *plan) awaitsBatch(mod *moduleState, n *node, cause stopCause, at int) bool {
+	e := p.evidenceOf(mod)
+	if !cause.batched || !p.isReliable(mod, n, at) {
 		return false
 	}
 	if cause.effect == restart {
@@ -52,8 +52,8 @@ func (p *plan) awaitsBatch(k *moduleState, n *node, cause stopCause, at int) boo
 	}
 	// The stop removes a replica that has been replaced. Count only as many unverified replacements as
 	// fit into this batch.
-	unverified := min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced)
-	waits := isUnderWay(unverified, k.replaced)
+	unverified := min(mod.progress.inFlight-mod.progress.down, mod.batchSize()-mod.replaced)
+	waits := isUnderWay(unverified, mod.replaced)
 	e.postponed = e.postponed || waits
 	return waits
 }
@@ -69,24 +69,24 @@ func isUnderWay(unverified, next int) bool { return unverified*stragglerShare > 
 // Of the nodes without a fresh probe, it asks twice the minimum and a few more, because some may not
 // answer or may be stopped themselves. The selection rotates over time, so that silent nodes cannot
 // block a stop that the other nodes would permit.
-func (p *plan) probeModule(k *moduleState, e *evidence) {
+func (p *plan) probeModule(mod *moduleState, e *evidence) {
 	if e.probed {
 		return
 	}
 	e.probed = true
-	first, limit := 0, 2*k.pace().Minimum+spareProbes
-	if limit < len(k.all) {
-		round := uint64(p.in.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
-		first = int(round * uint64(limit) % uint64(len(k.all)))
+	first, limit := 0, 2*mod.pace().Minimum+spareProbes
+	if limit < len(mod.placements) {
+		round := uint64(p.input.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
+		first = int(round * uint64(limit) % uint64(len(mod.placements)))
 	}
-	for i := range k.all {
-		r := k.all[(first+i)%len(k.all)]
-		switch n, pl := p.at(r); {
-		case !p.isReliable(k, n, r.at):
+	for i := range mod.placements {
+		r := mod.placements[(first+i)%len(mod.placements)]
+		switch n, pl := p.resolve(r); {
+		case !p.isReliable(mod, n, r.at):
 			if p.isWithdrawn(pl, api.WithdrawForRestart) && n.isReachable() {
 				p.requestProbe(n)
 			}
-		case n.isFresh():
+		case n.hasFreshProbe():
 			p.requestProbe(n)
 		case len(e.stale) > 0 && e.stale[len(e.stale)-1] == n: // already asked for its previous placement
 		case len(e.stale) < limit:
@@ -99,10 +99,10 @@ func (p *plan) probeModule(k *moduleState, e *evidence) {
 // isWithdrawalRunning reports whether a placement has been withdrawn from DNS for a stop, and the
 // wait for clients' caches is not over. grace extends that wait beyond the TTL.
 func (p *plan) isWithdrawalRunning(n *node, at int, grace time.Duration) bool {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	if !p.isLeavingDNS(pl) {
 		return false
 	}
 	confirmedAt := p.recordOf(pl).Withdrawal.ConfirmedAt
-	return p.waitsForDNS(n) && (confirmedAt.IsZero() || p.in.CreatedAt.Before(confirmedAt.Add(p.zone.ttl+grace)))
+	return p.waitsForDNS(n) && (confirmedAt.IsZero() || p.input.CreatedAt.Before(confirmedAt.Add(p.zone.ttl+grace)))
 }

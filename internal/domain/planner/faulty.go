@@ -13,18 +13,18 @@ import (
 func (p *plan) avoidFaulty() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.isFrozen() || n.isGone() {
+		if n.isUnapproved() || n.hasLeftFleet() {
 			continue
 		}
-		if !n.in.FaultySince.IsZero() && n.in.Policy == api.PolicyInService {
+		if !n.input.FaultySince.IsZero() && n.input.Policy == api.PolicyInService {
 			p.faulty = append(p.faulty, n)
 		}
 	}
-	slices.SortStableFunc(p.faulty, func(a, b *node) int { return a.in.FaultySince.Compare(b.in.FaultySince) })
+	slices.SortStableFunc(p.faulty, func(a, b *node) int { return a.input.FaultySince.Compare(b.input.FaultySince) })
 	for _, n := range p.faulty[:min(len(p.faulty), p.maxFaulty())] {
 		n.avoided = true
 	}
 }
 
 // maxFaulty returns how many faulty nodes may be closed to new placements.
-func (p *plan) maxFaulty() int { return p.in.Budget.FaultyAmount().Of(p.fleetSize) }
+func (p *plan) maxFaulty() int { return p.input.Budget.FaultyAmount().Of(p.fleetSize) }

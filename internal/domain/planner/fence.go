@@ -13,8 +13,8 @@ type fenceWait struct{ module, node string }
 // isExclusive reports whether pl must not run twice.
 func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
 	var desired *module.Module
-	if k := p.moduleStates[pl.Module]; k != nil {
-		desired = k.desired
+	if mod := p.moduleStates[pl.Module]; mod != nil {
+		desired = mod.desired
 	}
 	return blueprint.IsExclusive(p.versionOf(pl), desired)
 }
@@ -22,7 +22,7 @@ func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
 // isUnfenced reports whether pl must not run twice, was lost with its node or disk, and
 // may still be running.
 func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
-	lost := pl.State == api.PlacementLost || pl.State == api.PlacementRemoved && n.isGone()
+	lost := pl.State == api.PlacementLost || pl.State == api.PlacementRemoved && n.hasLeftFleet()
 	return lost && !pl.Gone() && p.isExclusive(pl)
 }
 
@@ -30,16 +30,16 @@ func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
 // that must not run twice is marked only once the node is fenced, that is, known to have stopped it.
 // Until then the placement stays in the blueprint, and keeps its replacement from starting.
 func (p *plan) releaseIfFenced(n *node, at int) {
-	pl := &n.now.Placements[at]
-	if n.in.Unfenced && p.isUnfenced(n, pl) {
-		w := p.copyWait(ref{n.index, at})
-		p.awaitedNodes[fenceWait{pl.Module, n.now.ID}] = true
+	pl := &n.planned.Placements[at]
+	if n.input.Unfenced && p.isUnfenced(n, pl) {
+		w := p.copyWait(placementRef{n.index, at})
+		p.awaitedNodes[fenceWait{pl.Module, n.planned.ID}] = true
 		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, "%s", w.reason)
 		return
 	}
-	if n.now.State == api.NodeDecommissioned && !pl.Gone() {
+	if n.planned.State == api.NodeDecommissioned && !pl.Gone() {
 		reason := "its node is fenced"
-		if n.in.Unfenced {
+		if n.input.Unfenced {
 			reason = "its module may run twice"
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is no longer waited for: %s", pl.Name, n.title(), reason)

@@ -17,12 +17,12 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.bumpDependents()
 	p.bumpSuperseded() // last, because it only concerns nodes that have no new generation yet
 	sharedChanged := p.reissuesShared() || zoneChanged
-	listsChanged := p.dropped || p.rolloutsChanged || p.guestsChanged
+	listsChanged := p.droppedNode || p.rolloutsChanged || p.guestsChanged
 	changed := sharedChanged || listsChanged
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
-			n.now.Generation = n.newGeneration
+			n.planned.Generation = n.newGeneration
 			p.updateKinds(n)
 		}
 		changed = changed || n.changed
@@ -30,30 +30,30 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	if len(p.report.Done) == 0 {
 		p.report.Done = nil
 	}
-	if p.in.Parent != nil {
-		p.report.Parent = p.in.Parent.ID
+	if p.input.Parent != nil {
+		p.report.Parent = p.input.Parent.ID
 		if !changed {
-			return *p.in.Parent, p.report
+			return *p.input.Parent, p.report
 		}
 	}
 	b := api.Blueprint{
-		ID:                 p.in.ID,
+		ID:                 p.input.ID,
 		Parent:             p.report.Parent,
-		CreatedAt:          p.in.CreatedAt,
-		Reason:             p.in.Reason,
+		CreatedAt:          p.input.CreatedAt,
+		Reason:             p.input.Reason,
 		Nodes:              p.blueprintNodes(),
 		Rollouts:           p.collectRollouts(),
 		Guests:             p.collectGuests(),
 		DNS:                zone,
 		LastOverlayAddress: p.lastOverlayAddress,
 	}
-	known := make([]module.Module, 0, len(p.defs))
-	for _, m := range p.defs {
+	known := make([]module.Module, 0, len(p.versions))
+	for _, m := range p.versions {
 		known = append(known, *m)
 	}
 	var parentGroups map[string][]api.GroupMember
-	if p.in.Parent != nil {
-		parentGroups = p.in.Parent.Groups
+	if p.input.Parent != nil {
+		parentGroups = p.input.Parent.Groups
 	}
 	b.Modules = blueprint.UsedModules(&b, known)
 	b.Groups = blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
@@ -65,8 +65,8 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 // updateKinds updates the Kind of the node's placements whose new version makes their module a base
 // module, or stops it from being one.
 func (p *plan) updateKinds(n *node) {
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.Kind != api.PlacementService {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; pl.Kind != api.PlacementService {
 			if m := p.versionOf(pl); m != nil && kindOf(m) != pl.Kind {
 				n.editPlacement(at).Kind = kindOf(m)
 			}
@@ -77,7 +77,7 @@ func (p *plan) updateKinds(n *node) {
 func (p *plan) blueprintNodes() []api.BlueprintNode {
 	all := make([]api.BlueprintNode, len(p.nodes))
 	for i := range p.nodes {
-		all[i] = p.nodes[i].now
+		all[i] = p.nodes[i].planned
 	}
 	return all
 }
@@ -92,15 +92,15 @@ func (p *plan) bumpDependents() {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.newGeneration > 0 || n.isGone() {
+		if n.newGeneration > 0 || n.hasLeftFleet() {
 			continue
 		}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			if !pl.InDeclaration() {
 				continue
 			}
-			v := key{pl.Module, pl.Version}
+			v := versionKey{pl.Module, pl.Version}
 			listChanged := usesChangedList[v] && !p.onlySelfChanged(i, pl)
 			if listChanged || usesOwnAddress[v] && p.addressChanged(n) {
 				n.bumpGeneration()
@@ -117,18 +117,20 @@ func (p *plan) bumpDependents() {
 func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.newGeneration > 0 || n.in == nil || n.isGone() {
+		if n.newGeneration > 0 || n.input == nil || n.hasLeftFleet() {
 			continue
 		}
-		if n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
+		if n.planned.Generation == 0 || n.generationFloor() <= n.planned.Generation {
 			continue
 		}
 		// The higher generation may already contain the blueprint's, as after a change to the node's own
 		// resources.
-		if n.in.Planned == n.now.Generation && n.generationFloor() == n.in.Floor {
+		if n.input.Planned == n.planned.Generation && n.generationFloor() == n.input.Floor {
 			continue
 		}
-		p.reportDone(subject{node: n.now.ID}, "node %s gets its declaration again: generation %d has superseded the blueprint's generation %d", n.title(), n.generationFloor(), n.now.Generation)
+		p.reportDone(subject{node: n.planned.ID},
+			"node %s gets its declaration again: generation %d has superseded the blueprint's generation %d",
+			n.title(), n.generationFloor(), n.planned.Generation)
 		n.bumpGeneration()
 	}
 }
@@ -136,27 +138,27 @@ func (p *plan) bumpSuperseded() {
 // affectedModules returns the module versions whose templates use a member list (such as
 // db.addresses) that has changed, and the versions that use their own node's address or hostname. It
 // ignores variables whose change restarts the placement.
-func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[key]bool) {
-	usesChangedList, usesOwnAddress = map[key]bool{}, map[key]bool{}
+func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey]bool) {
+	usesChangedList, usesOwnAddress = map[versionKey]bool{}, map[versionKey]bool{}
 	// Compare the admitted lists directly. They also change when a stop is confirmed, which markChanged
 	// does not record.
-	for v, m := range p.defs {
+	for v, m := range p.versions {
 		inputs := p.inputsOf(m)
-		if !inputs.usesAdmitted || slices.Contains(inputs.pinned, module.Admitted) || p.in.Parent == nil {
+		if !inputs.usesAdmitted || slices.Contains(inputs.pinned, module.Admitted) || p.input.Parent == nil {
 			continue
 		}
-		if !slices.Equal(p.admitted(v.name, p.in.Parent.Nodes), p.admitted(v.name, p.blueprintNodes())) {
+		if !slices.Equal(p.admitted(v.name, p.input.Parent.Nodes), p.admitted(v.name, p.blueprintNodes())) {
 			usesChangedList[v] = true
 		}
 	}
 	anyChanged := false
-	for _, k := range p.moduleStates {
-		anyChanged = anyChanged || k.moved != nowhere
+	for _, mod := range p.moduleStates {
+		anyChanged = anyChanged || mod.changedNode != noNode
 	}
 	if !anyChanged {
 		return usesChangedList, usesOwnAddress
 	}
-	for v, m := range p.defs {
+	for v, m := range p.versions {
 		for _, name := range m.Names() {
 			group, _, isList := module.SplitListName(name)
 			if group == module.Peers {
@@ -166,7 +168,7 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[key]bool) 
 			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
 			case !isList:
 				usesOwnAddress[v] = usesOwnAddress[v] || name == "node.address" || name == "node.hostname"
-			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].moved != nowhere:
+			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].changedNode != noNode:
 				usesChangedList[v] = true
 			}
 		}
@@ -179,7 +181,7 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[key]bool) 
 // then unchanged.
 func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 	m := p.versionOf(pl)
-	if p.moduleStates[pl.Module].moved != i {
+	if p.moduleStates[pl.Module].changedNode != i {
 		return false
 	}
 	for _, name := range m.Names() {
@@ -188,7 +190,7 @@ func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 		}
 	}
 	onNode := 0
-	for _, other := range p.nodes[i].now.Placements {
+	for _, other := range p.nodes[i].planned.Placements {
 		if other.Module == pl.Module && !other.Gone() {
 			onNode++
 		}

@@ -32,16 +32,16 @@ func flapDelay(f *api.Flaps) time.Duration {
 // countFlap records an interruption of a placement.
 func (p *plan) countFlap(n *node, at int) {
 	pl, count := n.editPlacement(at), 1
-	if f := pl.Flaps; f != nil && p.in.CreatedAt.Sub(f.At) <= flapDelay(f)+flapMemory {
+	if f := pl.Flaps; f != nil && p.input.CreatedAt.Sub(f.At) <= flapDelay(f)+flapMemory {
 		count += f.Count
 	}
-	pl.Flaps = &api.Flaps{Count: count, At: p.in.CreatedAt}
+	pl.Flaps = &api.Flaps{Count: count, At: p.input.CreatedAt}
 }
 
 // isDamped reports whether a placement was interrupted so often that its recovery is ignored for now.
 func (p *plan) isDamped(pl *api.BlueprintPlacement) bool {
 	delay := flapDelay(pl.Flaps)
-	return delay > 0 && !p.in.assumeVerified && !p.hasPassed(pl.Flaps.At.Add(delay))
+	return delay > 0 && !p.input.previewSkipsWaits && !p.hasPassed(pl.Flaps.At.Add(delay))
 }
 
 // flappingUntil returns until when a placement is shown as flapping, or zero if it is not. That is
@@ -59,7 +59,7 @@ func describeFlaps(f *api.Flaps) string {
 
 // reportFlapping reports a placement that keeps being interrupted.
 func (p *plan) reportFlapping(n *node, pl *api.BlueprintPlacement) {
-	if !p.in.assumeVerified && !p.hasPassed(flappingUntil(pl)) {
+	if !p.input.previewSkipsWaits && !p.hasPassed(flappingUntil(pl)) {
 		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "module logs "+pl.ID,
 			"%s on %s is flapping: %s; to find the cause", pl.Name, n.title(), describeFlaps(pl.Flaps))
 	}

@@ -22,20 +22,20 @@ const (
 // endTasks drops the stop check and the evacuation of pl, a writable placement that has just ended.
 // It adds a forget task if the module has that command.
 func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
-	k := p.moduleState(pl.Module)
+	mod := p.moduleState(pl.Module)
 	pl.StopCheck = nil
-	if k.desired == nil && pl.State == api.PlacementRemoved {
+	if mod.desired == nil && pl.State == api.PlacementRemoved {
 		return // the module may be deployed again, and the placement's evacuation must then be undone
 	}
 	pl.Evacuation = nil
 	if pl.Since == 0 {
 		return
 	}
-	k.tasks.shrunk = true
-	if p.hasForgetCommand(k, pl) {
-		pl.Forget = &api.Forget{EndedAt: p.in.CreatedAt, Hostname: n.now.Hostname, Address: n.now.Address}
-		k.tasks.active = true
-		if was := p.parentNode(n.now.ID); was != nil && n.now.Address == "" { // a decommissioned node has no address
+	mod.tasks.placementEnded = true
+	if p.hasForgetCommand(mod, pl) {
+		pl.Forget = &api.Forget{EndedAt: p.input.CreatedAt, Hostname: n.planned.Hostname, Address: n.planned.Address}
+		mod.tasks.active = true
+		if was := p.parentNode(n.planned.ID); was != nil && n.planned.Address == "" { // a decommissioned node has no address
 			pl.Forget.Address = was.Address
 		}
 	}
@@ -43,18 +43,18 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 
 // hasForgetCommand reports whether the version that pl runs, or the desired version, has a forget
 // command.
-func (p *plan) hasForgetCommand(k *moduleState, pl *api.BlueprintPlacement) bool {
-	return p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil
+func (p *plan) hasForgetCommand(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	return p.versionOf(pl).Commands().Forget != nil || mod.desired.Commands().Forget != nil
 }
 
 // findSurvivor returns the placement of the module that has the given ID, and its node. Both are nil
 // if there is none.
-func (p *plan) findSurvivor(k *moduleState, id string) (*node, *api.BlueprintPlacement) {
+func (p *plan) findSurvivor(mod *moduleState, id string) (*node, *api.BlueprintPlacement) {
 	if id == "" {
 		return nil, nil
 	}
-	for _, r := range k.all {
-		if n, pl := p.at(r); pl.ID == id {
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); pl.ID == id {
 			return n, pl
 		}
 	}
@@ -64,12 +64,12 @@ func (p *plan) findSurvivor(k *moduleState, id string) (*node, *api.BlueprintPla
 // confirmForgotten ends the forget tasks that have succeeded, and those that no placement is left to
 // run.
 func (p *plan) confirmForgotten() {
-	for _, k := range p.modulesWithTasks() {
-		for _, r := range k.all {
-			if _, pl := p.at(r); pl.Forget != nil && !p.dropForget(k, r) {
-				n, survivor := p.findSurvivor(k, pl.Forget.Survivor)
+	for _, mod := range p.modulesWithTasks() {
+		for _, r := range mod.placements {
+			if _, pl := p.resolve(r); pl.Forget != nil && !p.dropForget(mod, r) {
+				n, survivor := p.findSurvivor(mod, pl.Forget.Survivor)
 				if survivor != nil && p.canForget(survivor) && p.pollTask(n, survivor, blueprint.ForgetTask(pl)).OK {
-					p.setForget(k, r, nil, "is forgotten by "+survivor.Name+" on "+n.title())
+					p.setForget(mod, r, nil, "is forgotten by "+survivor.Name+" on "+n.title())
 				}
 			}
 		}
@@ -77,14 +77,14 @@ func (p *plan) confirmForgotten() {
 }
 
 // dropForget ends a forget task that no placement can ever run, and reports whether it did.
-func (p *plan) dropForget(k *moduleState, gone ref) bool {
+func (p *plan) dropForget(mod *moduleState, gone placementRef) bool {
 	canRun := func(pl *api.BlueprintPlacement) bool {
-		return (!pl.HasEnded() || pl.Retained) && p.hasForgetCommand(k, pl)
+		return (!pl.HasEnded() || pl.Retained) && p.hasForgetCommand(mod, pl)
 	}
-	if p.anyPlacement(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
+	if p.anyPlacement(mod.placements, canRun) || p.awaitsNextPlacement(mod, gone) {
 		return false
 	}
-	p.setForget(k, gone, nil, "needs no forgetting: no placement of "+k.name+" is left to do it")
+	p.setForget(mod, gone, nil, "needs no forgetting: no placement of "+mod.name+" is left to do it")
 	return true
 }
 
@@ -92,21 +92,21 @@ func (p *plan) dropForget(k *moduleState, gone ref) bool {
 // placement of its module to run it. The application may outlive all its placements, as a Ceph
 // cluster outlives its OSDs. A successor on the same node or disk cannot run the task, because it
 // has the same name as the lost placement.
-func (p *plan) awaitsNextPlacement(k *moduleState, gone ref) bool {
-	n, pl := p.at(gone)
-	if pl.State != api.PlacementLost || k.desired.Commands().Forget == nil {
+func (p *plan) awaitsNextPlacement(mod *moduleState, gone placementRef) bool {
+	n, pl := p.resolve(gone)
+	if pl.State != api.PlacementLost || mod.desired.Commands().Forget == nil {
 		return false
 	}
-	lostItsDisk := k.desired.Place.EachDisk && !n.diskInService(pl.Disk)
-	return p.isReplica(pl) || n.isGone() || lostItsDisk
+	lostItsDisk := mod.desired.Place.EachDisk && !n.diskInService(pl.Disk)
+	return p.isReplica(pl) || n.hasLeftFleet() || lostItsDisk
 }
 
 // setForget replaces the forget task of the ended placement r with f, or ends the task if f is nil.
 // The previous survivor gets a new declaration without the task. what follows the placement's name
 // in the report.
-func (p *plan) setForget(k *moduleState, r ref, f *api.Forget, what string) {
-	n, pl := p.at(r)
-	if survivorNode, survivor := p.findSurvivor(k, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
+func (p *plan) setForget(mod *moduleState, r placementRef, f *api.Forget, what string) {
+	n, pl := p.resolve(r)
+	if survivorNode, survivor := p.findSurvivor(mod, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
 		survivorNode.bumpGeneration()
 	}
 	n.editPlacement(r.at).Forget = f
@@ -115,38 +115,38 @@ func (p *plan) setForget(k *moduleState, r ref, f *api.Forget, what string) {
 
 // updateForgets advances the forget task of each ended placement of a module, once that placement
 // has stopped or is lost.
-func (p *plan) updateForgets(k *moduleState) {
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		if pl.Forget == nil || p.dropForget(k, r) {
+func (p *plan) updateForgets(mod *moduleState) {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		if pl.Forget == nil || p.dropForget(mod, r) {
 			continue
 		}
-		stopped := pl.StopConfirmed() || pl.State == api.PlacementLost || n.isGone()
-		if stopped && k.desired != nil {
-			p.updateForget(k, r)
+		stopped := pl.StopConfirmed() || pl.State == api.PlacementLost || n.hasLeftFleet()
+		if stopped && mod.desired != nil {
+			p.updateForget(mod, r)
 		}
 	}
 }
 
 // updateForget assigns the forget task of placement r to a survivor, if it has no usable one or the
 // current one has run out of time. It reports what the task waits for.
-func (p *plan) updateForget(k *moduleState, r ref) {
-	n, pl := p.at(r)
-	f, survivors := *pl.Forget, p.usableSurvivors(k)
-	current := slices.IndexFunc(survivors, func(r ref) bool { _, s := p.at(r); return s.ID == f.Survivor })
+func (p *plan) updateForget(mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
+	f, survivors := *pl.Forget, p.usableSurvivors(mod)
+	current := slices.IndexFunc(survivors, func(r placementRef) bool { _, s := p.resolve(r); return s.ID == f.Survivor })
 	timeout := backoff.Delay(firstForgetTurn, maxForgetTurn, f.Attempts-1)
 	switch {
 	case len(survivors) == 0:
 	case current < 0 || len(survivors) > 1 && p.hasMissed(f.AskedAt, timeout):
-		survivorNode, next := p.at(p.nextSurvivor(survivors, current, f.Attempts))
+		survivorNode, next := p.resolve(p.nextSurvivor(survivors, current, f.Attempts))
 		f.Survivor = next.ID
 		f.Request = survivorNode.bumpGeneration()
-		f.AskedAt = p.in.CreatedAt
+		f.AskedAt = p.input.CreatedAt
 		f.Attempts++
-		p.setForget(k, r, &f, "is to be forgotten by "+next.Name+" on "+survivorNode.title())
+		p.setForget(mod, r, &f, "is to be forgotten by "+next.Name+" on "+survivorNode.title())
 	}
-	_, pl = p.at(r) // setForget may have copied the placement
-	survivorNode, survivor := p.findSurvivor(k, f.Survivor)
+	_, pl = p.resolve(r) // setForget may have copied the placement
+	survivorNode, survivor := p.findSurvivor(mod, f.Survivor)
 	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, survivorNode, survivor).Output)
 }
 
@@ -157,9 +157,9 @@ func (p *plan) canForget(pl *api.BlueprintPlacement) bool {
 }
 
 // usableSurvivors returns the placements of a module beside which its forget command can run now.
-func (p *plan) usableSurvivors(k *moduleState) (all []ref) {
-	for _, r := range k.all {
-		if n, pl := p.at(r); p.canForget(pl) && n.taskObstacle(pl) == "" && !n.keepsPlacements() {
+func (p *plan) usableSurvivors(mod *moduleState) (all []placementRef) {
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); p.canForget(pl) && n.taskObstacle(pl) == "" && !n.mustKeepPlacements() {
 			all = append(all, r)
 		}
 	}
@@ -169,13 +169,13 @@ func (p *plan) usableSurvivors(k *moduleState) (all []ref) {
 // nextSurvivor returns the survivor to ask after all[current]. current is -1 if there is none yet.
 // The first attempts prefer a survivor that is serving, is not evacuating, and is on another node.
 // Later attempts try all survivors in turn.
-func (p *plan) nextSurvivor(all []ref, current, attempts int) ref {
+func (p *plan) nextSurvivor(all []placementRef, current, attempts int) placementRef {
 	const selectiveAttempts = 3
 	if attempts < selectiveAttempts {
 		for i := 1; i <= len(all); i++ {
 			r := all[(current+i)%len(all)]
 			onOtherNode := current < 0 || r.node != all[current].node
-			if n, pl := p.at(r); onOtherNode && n.isServing(r.at) && !isEvacuating(pl) {
+			if n, pl := p.resolve(r); onOtherNode && n.isServing(r.at) && !isEvacuating(pl) {
 				return r
 			}
 		}
@@ -210,7 +210,7 @@ func listHandOvers(in *Input, nodes map[string]*Node, isDesired func(module stri
 			if !hasTask(pl) || !isDesired(pl.Module) {
 				continue
 			}
-			n := &node{in: nodes[planned.ID], now: *planned}
+			n := &node{input: nodes[planned.ID], planned: *planned}
 			if h := n.handOverOf(pl, in); h != nil {
 				all = append(all, *h)
 			} else if f := pl.Forget; f != nil {
@@ -234,7 +234,7 @@ func findInBlueprint(b *api.Blueprint, nodes map[string]*Node, id string) (*node
 	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			if pl := &b.Nodes[i].Placements[at]; pl.ID == id {
-				return &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i]}, pl
+				return &node{input: nodes[b.Nodes[i].ID], planned: b.Nodes[i]}, pl
 			}
 		}
 	}

@@ -28,15 +28,15 @@ func (p *plan) needsEvacuation(pl *api.BlueprintPlacement) bool {
 // handOverBlocker requests the evacuation of a module's placements at the given indexes of node n,
 // if they need one. It returns the first reason why they cannot be removed yet, or "". No override
 // skips this check.
-func (p *plan) handOverBlocker(k *moduleState, n *node, indexes ...int) (first string) {
+func (p *plan) handOverBlocker(mod *moduleState, n *node, indexes ...int) (first string) {
 	for _, at := range indexes {
 		switch {
-		case !p.needsEvacuation(&n.now.Placements[at]):
-		case k.desired == nil:
+		case !p.needsEvacuation(&n.planned.Placements[at]):
+		case mod.desired == nil:
 			// The removal of the module can still be canceled while it leaves DNS, so it must keep its data.
 			return "its module is being removed"
 		default:
-			first = cmp.Or(first, p.evacuationWait(k, ref{n.index, at}))
+			first = cmp.Or(first, p.evacuationWait(mod, placementRef{n.index, at}))
 		}
 	}
 	return first
@@ -44,20 +44,21 @@ func (p *plan) handOverBlocker(k *moduleState, n *node, indexes ...int) (first s
 
 // evacuationWait notes that placement r must be evacuated, for updateTasks to request. It returns
 // what the evacuation waits for, or "" if it has succeeded and that result still counts.
-func (p *plan) evacuationWait(k *moduleState, r ref) string {
-	if k.tasks.leaving == nil {
-		k.tasks.leaving = map[ref]bool{}
+func (p *plan) evacuationWait(mod *moduleState, r placementRef) string {
+	if mod.tasks.leaving == nil {
+		mod.tasks.leaving = map[placementRef]bool{}
 	}
-	k.tasks.active = true
-	k.tasks.leaving[r] = true
-	n, pl := p.at(r)
-	// A stopped placement has to run for its evacuation. service.startSuspended does this for replicas.
+	mod.tasks.active = true
+	mod.tasks.leaving[r] = true
+	n, pl := p.resolve(r)
+	// A stopped placement has to run for its evacuation. replicaSet.startSuspended does this for replicas.
 	if pl.IsSuspended() && !p.isReplica(pl) {
-		p.startSuspended(k, r)
-		_, pl = p.at(r) // starting may have copied the placement
+		p.startSuspended(mod, r)
+		_, pl = p.resolve(r) // starting may have copied the placement
 	}
 	if !p.versionOf(pl).Evacuates() {
-		return fmt.Sprintf("it holds data, and must be updated to version %d before it can be evacuated", k.desired.Version)
+		return fmt.Sprintf("it holds data, and must be updated to version %d before it can be evacuated",
+			mod.desired.Version)
 	}
 	e := pl.Evacuation
 	if e == nil || e.Canceled {
@@ -69,11 +70,11 @@ func (p *plan) evacuationWait(k *moduleState, r ref) string {
 	case !result.OK:
 		return "it is evacuating" + reasonSuffix(result.Output)
 	}
-	if reason := p.departureInProgress(k); reason != "" {
+	if reason := p.departureInProgress(mod); reason != "" {
 		return "it is evacuated, but " + reason
 	}
 	// The result is stale if another placement has ended, or this one has restarted, since the request.
-	if e.Outdated || k.tasks.shrunk || e.Request < pl.Since {
+	if e.Outdated || mod.tasks.placementEnded || e.Request < pl.Since {
 		return "it is evacuating: " + awaitingAgent + " again"
 	}
 	return ""
@@ -82,14 +83,14 @@ func (p *plan) evacuationWait(k *moduleState, r ref) string {
 // departureInProgress returns a wait that names an ended placement of the module which the
 // application may still count as a member, because it has not stopped or is not forgotten yet. It
 // returns "" if there is none.
-func (p *plan) departureInProgress(k *moduleState) string {
-	for _, r := range k.all {
-		n, pl := p.at(r)
+func (p *plan) departureInProgress(mod *moduleState) string {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		if !pl.HasEnded() {
 			continue
 		}
 		// Do not wait for a lost placement whose node cannot confirm the stop.
-		awaitsStop := !pl.StopConfirmed() && !n.isGone()
+		awaitsStop := !pl.StopConfirmed() && !n.hasLeftFleet()
 		switch {
 		case awaitsStop && (pl.State == api.PlacementRemoved || n.isReachable()):
 			return pl.Name + " on " + n.title() + " has to stop first"
@@ -105,12 +106,12 @@ func (p *plan) departureInProgress(k *moduleState) string {
 // something else, such as a replacement that is briefly unhealthy. It is also true if the node's
 // placements must not change, so that the evacuation is not canceled.
 func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
-	return n.keepsPlacements() || pl.State == api.PlacementMoving || p.isUnwanted(n, pl, m)
+	return n.mustKeepPlacements() || pl.State == api.PlacementMoving || p.isUnwanted(n, pl, m)
 }
 
 // isUnwanted reports whether an operator has asked for a placement of m to leave its node or disk.
 func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
-	if n.in.Policy == api.PolicyGracefulRemove || !module.Selects(m.Place.Where, n.in.Labels) {
+	if n.input.Policy == api.PolicyGracefulRemove || !module.Selects(m.Place.Where, n.input.Labels) {
 		return true
 	}
 	if len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) {
@@ -132,18 +133,18 @@ func isEvacuating(pl *api.BlueprintPlacement) bool {
 // updateEvacuation starts, renews or cancels the evacuation of a placement that has not ended.
 // otherDeparting means that an ended placement of the module has yet to stop or to be forgotten. No
 // result counts until it has.
-func (p *plan) updateEvacuation(k *moduleState, r ref, otherDeparting bool) {
-	n, pl := p.at(r)
-	leaves := k.tasks.leaving[r]
+func (p *plan) updateEvacuation(mod *moduleState, r placementRef, otherDeparting bool) {
+	n, pl := p.resolve(r)
+	leaves := mod.tasks.leaving[r]
 	if !leaves && isEvacuating(pl) {
-		leaves = k.desired == nil || p.mustLeave(n, pl, k.desired)
+		leaves = mod.desired == nil || p.mustLeave(n, pl, mod.desired)
 	}
 	if !leaves || pl.Since == 0 || !p.versionOf(pl).Evacuates() {
 		p.cancelEvacuation(n, r.at)
 		return
 	}
 
-	e, what := api.Evacuation{StartedAt: p.in.CreatedAt}, "must be evacuated before it is removed"
+	e, what := api.Evacuation{StartedAt: p.input.CreatedAt}, "must be evacuated before it is removed"
 	wasCanceled := pl.Evacuation != nil && pl.Evacuation.Canceled
 	if isEvacuating(pl) {
 		e, what = *pl.Evacuation, "is asked again whether it is evacuated"
@@ -151,7 +152,7 @@ func (p *plan) updateEvacuation(k *moduleState, r ref, otherDeparting bool) {
 		e.Request, e.Outdated = pl.Evacuation.Request, true
 	}
 	// A request is outdated once another placement departs, or this one restarts.
-	isStale := k.tasks.shrunk || otherDeparting || e.Request < pl.Since
+	isStale := mod.tasks.placementEnded || otherDeparting || e.Request < pl.Since
 	e.Outdated = e.Request != 0 && (e.Outdated || isStale)
 
 	needsRequest := e.Request == 0 || e.Outdated && !otherDeparting
@@ -176,7 +177,7 @@ func (p *plan) updateEvacuation(k *moduleState, r ref, otherDeparting bool) {
 // cancelEvacuation ends the evacuation of a placement that no longer has to leave, if it has one. It
 // first runs the module's cancel command, if there is one, and waits for that to succeed.
 func (p *plan) cancelEvacuation(n *node, at int) {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	if pl.Evacuation == nil {
 		return
 	}
@@ -184,10 +185,11 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 	switch {
 	case pl.Evacuation.Request == 0 || p.versionOf(pl).Commands().Cancel == nil: // nothing to undo
 	case !pl.Evacuation.Canceled:
-		next = &api.Evacuation{StartedAt: p.in.CreatedAt, Request: n.bumpGeneration(), Canceled: true}
+		next = &api.Evacuation{StartedAt: p.input.CreatedAt, Request: n.bumpGeneration(), Canceled: true}
 	default:
 		if result := p.pollTask(n, pl, blueprint.EvacuationTask(pl.Evacuation)); !result.OK {
-			p.reportWait(n.subjectOf(pl), "the evacuation of %s on %s is not undone yet%s", pl.Name, n.title(), reasonSuffix(result.Output))
+			p.reportWait(n.subjectOf(pl),
+				"the evacuation of %s on %s is not undone yet%s", pl.Name, n.title(), reasonSuffix(result.Output))
 			return
 		}
 	}
@@ -207,7 +209,7 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 // over its data, by an evacuation or a live migration. All its stopped placements then start again,
 // because the hand-over may depend on them.
 func (p *plan) runsToEvacuate(n *node) bool {
-	if n.in.Policy != api.PolicyGracefulRemove || n.isFrozen() {
+	if n.input.Policy != api.PolicyGracefulRemove || n.isUnapproved() {
 		return false
 	}
 	return n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
@@ -223,14 +225,14 @@ func (p *plan) runsToEvacuate(n *node) bool {
 // being removed. They go before the node's other placements, which their commands may need. It
 // returns a wait that names the first placement which is still there, or "" once none is left.
 func (p *plan) removeEvacuated(n *node) (first string) {
-	for _, k := range slices.Backward(p.order) { // dependents first
+	for _, mod := range slices.Backward(p.order) { // dependents first
 		indexes := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-			return pl.Module == k.name && !pl.HasEnded() && p.needsEvacuation(pl)
+			return pl.Module == mod.name && !pl.HasEnded() && p.needsEvacuation(pl)
 		})
 		for _, at := range indexes {
-			reason := p.stopPlacement(forHandOver, ref{n.index, at}, "it is evacuated, and its node is being removed")
+			reason := p.stopPlacement(forHandOver, placementRef{n.index, at}, "it is evacuated, and its node is being removed")
 			if reason != "" {
-				pl := &n.now.Placements[at]
+				pl := &n.planned.Placements[at]
 				p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 				first = cmp.Or(first, pl.Name+" is still on it")
 			} else if p.isBeingEmptied(n) {
@@ -271,7 +273,7 @@ func (n *node) newHandOver(pl *api.BlueprintPlacement, step api.HandOverStep, re
 		Placement: pl.ID,
 		Name:      pl.Name,
 		Module:    pl.Module,
-		Node:      n.now.ID,
+		Node:      n.planned.ID,
 		NodeName:  n.title(),
 		Disk:      pl.Disk,
 		Step:      step,

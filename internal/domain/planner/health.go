@@ -38,14 +38,14 @@ func Health(in Input) api.FleetHealth {
 
 	// Judge each placement, and count it for its node and its module.
 	for i := range b.Nodes {
-		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i], stopped: stopped}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		n := &node{input: nodes[b.Nodes[i].ID], planned: b.Nodes[i], stoppedGuests: stopped}
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			if pl.HasEnded() {
 				continue
 			}
 			status := n.placementStatus(pl, at, in.CreatedAt)
-			if !n.keepsStopped(pl) {
+			if !n.isStoppedByOperator(pl) {
 				n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
 			}
 			if desired[pl.Module] != nil && n.isReturning(pl, status.Health, in.CreatedAt) {
@@ -93,13 +93,13 @@ func Health(in Input) api.FleetHealth {
 // countHealth adds a placement to the totals of its node and of its module m, which is
 // nil if it is no longer desired.
 func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *module.Module, healthy bool) {
-	onNode, ofModule := h.Nodes[n.now.ID], h.Modules[pl.Module]
+	onNode, ofModule := h.Nodes[n.planned.ID], h.Modules[pl.Module]
 	onNode.Placements++
 	if healthy {
 		onNode.Healthy++
 		ofModule.Healthy++
 	}
-	h.Nodes[n.now.ID] = onNode
+	h.Nodes[n.planned.ID] = onNode
 	if m == nil {
 		return
 	}
@@ -116,14 +116,14 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 
 // servesWhileHeld reports whether the node is held and its agent finds the placement healthy, in
 // whichever revision the node has. The planner does not rely on such a placement, but it should not
-// raise an alert either.
+// applyEvent an alert either.
 func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
-	if n.in == nil || !n.in.Held {
+	if n.input == nil || !n.input.Held {
 		return false
 	}
-	released := *n.in
+	released := *n.input
 	released.Held = false
-	return (&node{in: &released, now: n.now}).mayServe(pl, at)
+	return (&node{input: &released, planned: n.planned}).wasLastSeenHealthy(pl, at)
 }
 
 // isRecent reports whether start is within startupGrace of now. It may be in the future, if it comes
@@ -134,32 +134,32 @@ func isRecent(start, now time.Time) bool {
 
 // hasJustRestarted reports whether the node has restarted within startupGrace.
 func (n *node) hasJustRestarted(now time.Time) bool {
-	return isRecent(n.in.Seen.RestartedAt, now)
+	return isRecent(n.input.Seen.RestartedAt, now)
 }
 
 // isReturning reports whether a placement with the given health is expected back soon, because its
 // node has only just restarted or has yet to report the placement's health.
 func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, now time.Time) bool {
-	if !n.isReachable() || n.in.Seen == nil || !pl.Declared() {
+	if !n.isReachable() || n.input.Seen == nil || !pl.Declared() {
 		return false
 	}
-	restartedAt := n.in.Seen.RestartedAt
+	restartedAt := n.input.Seen.RestartedAt
 	isLate := !restartedAt.IsZero() && now.Sub(restartedAt) >= work.LongWait
 	// A node that has not reported for this long may never do so. It must not hide that a module is
 	// below its minimum.
-	if isLate && n.in.Seen.Unknown == api.HealthBeforeRestart {
+	if isLate && n.input.Seen.Unknown == api.HealthBeforeRestart {
 		return false
 	}
 	// A start that the planner has caused, such as after a drained reboot, has Unverified set and is not
 	// counted here.
 	startsByItself := health == api.HealthStarting && pl.Unverified == nil
-	return n.in.Seen.Unknown != "" || startsByItself && n.hasJustRestarted(now)
+	return n.input.Seen.Unknown != "" || startsByItself && n.hasJustRestarted(now)
 }
 
 // hasJustBootedGuest reports whether the guest of a healthy placement was booted within
 // startupGrace. Its operating system may still be starting, which the agent cannot see.
 func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.Time) bool {
-	return isRecent(n.in.Seen.findPlacement(pl.ID, at).BootedAt, now)
+	return isRecent(n.input.Seen.findPlacement(pl.ID, at).BootedAt, now)
 }
 
 // placementStatus returns the health of a placement that has not ended.
@@ -181,16 +181,16 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	switch {
 	case pl.RunState == api.RunPausing && s.Reconciled < pl.AsOf:
 		status.Health = api.HealthUnknown
-	case pl.DeclaredStopped() && seen != nil && s.Reconciled >= n.now.Generation:
+	case pl.DeclaredStopped() && seen != nil && s.Reconciled >= n.planned.Generation:
 		status.Reason = "it should be stopped: " + seen.Reason
-	case pl.RunState == api.RunUnstarted && !n.keepsStopped(pl):
+	case pl.RunState == api.RunUnstarted && !n.isStoppedByOperator(pl):
 		status.Health = api.HealthPending
 	case pl.IsSuspended():
 		status.Health = api.HealthStopped
 	case pl.InMigration():
 		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"
-	case n.wasReverted(pl) && n.lacksStart(pl): // unhealthy: its start failed, and is not tried again
-	case s.Reconciled < pl.Since || n.lacksStart(pl):
+	case n.wasReverted(pl) && n.isStartReverted(pl): // unhealthy: its start failed, and is not tried again
+	case s.Reconciled < pl.Since || n.isStartReverted(pl):
 		status.Health = api.HealthStarting
 	case seen == nil: // unhealthy: the agent does not report it
 	case seen.Failed:

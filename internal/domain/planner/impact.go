@@ -99,12 +99,12 @@ func newFleetRules(in *Input) fleetRules {
 	return f
 }
 
-// A placementSite is the node and the durable disk of a placement.
-type placementSite struct{ node, disk string }
+// A placementLocation is the node and the durable disk of a placement.
+type placementLocation struct{ node, disk string }
 
 // livePlacements returns, by module, the placements on the given nodes that have not
 // ended. A replica and its replacement count as one.
-func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]placementSite {
+func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]placementLocation {
 	if b == nil {
 		return nil
 	}
@@ -124,10 +124,10 @@ func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]place
 			replaced[pl.Replaces] = true
 		}
 	})
-	all := map[string][]placementSite{}
+	all := map[string][]placementLocation{}
 	each(func(node string, pl *api.BlueprintPlacement) {
 		if !replaced[pl.ID] {
-			all[pl.Module] = append(all[pl.Module], placementSite{node, pl.Disk})
+			all[pl.Module] = append(all[pl.Module], placementLocation{node, pl.Disk})
 		}
 	})
 	return all
@@ -136,7 +136,7 @@ func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]place
 // selects reports whether module m keeps its placement at the given place. m is nil if the module is
 // not desired. Replicas are kept wherever they are, because they leave a node only when they are
 // replaced.
-func (f fleetRules) selects(m *module.Module, place placementSite) bool {
+func (f fleetRules) selects(m *module.Module, place placementLocation) bool {
 	if m == nil || f.nodes[place.node] == nil {
 		return false
 	}
@@ -144,7 +144,7 @@ func (f fleetRules) selects(m *module.Module, place placementSite) bool {
 }
 
 // matches reports whether the labels and pins of m select the node and disk of a placement.
-func (f fleetRules) matches(m *module.Module, place placementSite) bool {
+func (f fleetRules) matches(m *module.Module, place placementLocation) bool {
 	n := f.nodes[place.node]
 	return n != nil && selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
 		return m.Place.EachDisk && d.ID == place.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
@@ -188,7 +188,7 @@ type Obstacle struct {
 // Obstacles returns the changes from before to after that the planner would refuse.
 func Obstacles(before, after *Input) (all []Obstacle) {
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
-	p := &plan{in: before, defs: versionsOf(before.Parent)}
+	p := &plan{input: before, versions: indexVersions(before.Parent)}
 	for i := range after.Modules {
 		m := &after.Modules[i]
 		old := oldRules.modules[m.Name]
@@ -200,7 +200,7 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 		if old != nil && old.Version == m.Version {
 			continue
 		}
-		if reason := cmp.Or(rivalOverlay(m, after.Modules), p.overlayConflict(m)); reason != "" {
+		if reason := cmp.Or(secondOverlayReason(m, after.Modules), p.overlayConflict(m)); reason != "" {
 			all = append(all, Obstacle{m.Name, "overlay", reason})
 		} else if reason := p.validateModule(m); reason != "" {
 			all = append(all, Obstacle{m.Name, fieldAtFault(p.newestVersion(m.Name), m), reason})

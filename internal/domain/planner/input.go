@@ -47,9 +47,9 @@ type Input struct {
 	// hasMissed.
 	Behind lag.Periods
 
-	// assumeVerified is set for the later steps of a preview. They skip everything that only takes time,
+	// previewSkipsWaits is set for the later steps of a preview. They skip everything that only takes time,
 	// such as the minimum healthy time, DNS caches and the commands of modules.
-	assumeVerified bool
+	previewSkipsWaits bool
 	// assumeRebooting is the ID of a node whose turn in a reboot rollout a preview assumes to have
 	// begun. assumePatching means that this turn installs updates.
 	assumeRebooting string

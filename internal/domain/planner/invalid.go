@@ -152,9 +152,10 @@ func (p *plan) reportFallback(n *node) {
 	switch n.fallback.level {
 	case fallbackModules:
 		modules := strings.Join(sortedKeys(n.fallback.modules), ", ")
-		p.reportRefusal(subject{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), modules, n.fallback.reason)
+		p.reportRefusal(subject{node: n.planned.ID},
+			"node %s does not get %s: its declaration would be invalid: %s", n.title(), modules, n.fallback.reason)
 	case fallbackPlacements, fallbackWithhold:
-		p.reportRefusal(subject{node: n.now.ID, reason: api.PlanDeclarationInvalid},
+		p.reportRefusal(subject{node: n.planned.ID, reason: api.PlanDeclarationInvalid},
 			"node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
 	}
 }
@@ -167,10 +168,10 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	p.invalid.attempts++
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.newGeneration == 0 || n.now.State == api.NodeDecommissioned {
+		if n.newGeneration == 0 || n.planned.State == api.NodeDecommissioned {
 			continue
 		}
-		current := p.invalid.nodes[n.now.ID]
+		current := p.invalid.nodes[n.planned.ID]
 		if current.level == fallbackWithhold {
 			continue
 		}
@@ -178,7 +179,7 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 			r = blueprint.NewRenderer(b)
 		}
 		var offending []string
-		reason := r.Validate(n.now.ID, nil)
+		reason := r.Validate(n.planned.ID, nil)
 		if reason != nil {
 			offending = p.offendingModules(r, n)
 		} else if c := p.ownConflict(r, n); c != nil && !current.modules[c.Module] {
@@ -186,7 +187,7 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 		} else {
 			continue
 		}
-		p.invalid.nodes[n.now.ID] = current.escalate(offending, reason)
+		p.invalid.nodes[n.planned.ID] = current.escalate(offending, reason)
 		found = true
 		for _, name := range offending {
 			p.invalid.modules[name] = p.invalid.modules[name] || p.invalid.attempts >= excludeModuleAfter
@@ -198,14 +199,14 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 // ownConflict returns a conflict between the node's own resources and one of its new or
 // updated placements, or nil.
 func (p *plan) ownConflict(r *blueprint.Renderer, n *node) *blueprint.Conflict {
-	if n.in == nil || len(n.in.Own) == 0 {
+	if n.input == nil || len(n.input.Own) == 0 {
 		return nil
 	}
 	var changed []api.BlueprintPlacement
 	for _, pl := range p.newPlacements(n) {
 		changed = append(changed, *pl)
 	}
-	return r.OwnConflict(n.now.ID, n.in.Own, changed)
+	return r.OwnConflict(n.planned.ID, n.input.Own, changed)
 }
 
 // offendingModules returns the new or updated modules that make a node's declaration invalid. To
@@ -218,19 +219,19 @@ func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []strin
 		changed[pl.Module] = append(changed[pl.Module], pl.ID)
 		omitted[pl.ID] = true
 	}
-	if r.Validate(n.now.ID, omitted) != nil {
+	if r.Validate(n.planned.ID, omitted) != nil {
 		return nil
 	}
-	for _, k := range p.order {
-		ids := changed[k.name]
+	for _, mod := range p.order {
+		ids := changed[mod.name]
 		for _, id := range ids {
 			delete(omitted, id)
 		}
-		if len(ids) > 0 && r.Validate(n.now.ID, omitted) != nil {
+		if len(ids) > 0 && r.Validate(n.planned.ID, omitted) != nil {
 			for _, id := range ids {
 				omitted[id] = true
 			}
-			modules = append(modules, k.name)
+			modules = append(modules, mod.name)
 		}
 	}
 	return modules
@@ -239,9 +240,9 @@ func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []strin
 // newPlacements returns the node's declared placements that are new or have a new
 // version.
 func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
-	was := p.parentNode(n.now.ID)
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	was := p.parentNode(n.planned.ID)
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		if !pl.InDeclaration() {
 			continue
 		}

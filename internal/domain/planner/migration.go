@@ -34,12 +34,12 @@ const (
 // isOutcomeStored reports whether the outcome of the guest's last migration attempt is in a stored
 // blueprint. Only then may a new attempt replace that record.
 func (p *plan) isOutcomeStored(g *api.Guest) bool {
-	return g.Migration == nil || p.in.assumeVerified || p.isStored(g.Migration.ProgressAt)
+	return g.Migration == nil || p.input.previewSkipsWaits || p.isStored(g.Migration.ProgressAt)
 }
 
 // migrationAddress returns the address at which the node receives migrating guests, or "". Simulated
 // nodes have only a loopback address.
-func (n *node) migrationAddress() string { return cmp.Or(n.now.Address, n.in.Loopback) }
+func (n *node) migrationAddress() string { return cmp.Or(n.planned.Address, n.input.Loopback) }
 
 // countMigrations returns how many migrations the node takes part in.
 func (n *node) countMigrations() int {
@@ -50,17 +50,17 @@ func (n *node) countMigrations() int {
 // the nodes whose IDs are in avoid. If skipBusy is true, it also skips the nodes that are unsuitable
 // only for now: those at their limit of migrations, and those that still have an earlier placement
 // of the guest.
-func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, skipBusy bool) *chooser {
+func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoid []string, skipBusy bool) *chooser {
 	pl := source.placement()
 	m := p.versionOf(pl)
 	// The guest keeps its version, but may have to leave because the desired version selects other labels.
-	if where := k.desired.Place.Where; !maps.Equal(where, m.Place.Where) {
+	if where := mod.desired.Place.Where; !maps.Equal(where, m.Place.Where) {
 		m = new(*m)
 		m.Place.Where = where
 	}
 	hasGuest := func(other *api.BlueprintPlacement) bool { return other.Guest == pl.Guest && !other.Gone() }
-	sourceHypervisor := source.n.in.Seen.Profile.Hypervisor
-	return p.guestChooser(k, m, func(n *node) rejection {
+	sourceHypervisor := source.n.input.Seen.Profile.Hypervisor
+	return p.guestChooser(mod, m, func(n *node) rejection {
 		switch {
 		case n == source.n:
 			return hostsGuest
@@ -69,7 +69,7 @@ func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, s
 		case n.migrationAddress() == "":
 			return addressMissing
 		case skipBusy && (n.anyPlacement(hasGuest) || n.countMigrations() >= maxMigrations),
-			slices.Contains(avoid, n.now.ID):
+			slices.Contains(avoid, n.planned.ID):
 			return busyMigrating
 		}
 		return n.hypervisorReason(m, sourceHypervisor)
@@ -78,16 +78,16 @@ func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, s
 
 // migrationBlocker returns why a running guest on node n has nowhere to go, or "".
 func (p *plan) migrationBlocker(n *node) string {
-	for at := range n.now.Placements {
-		pl, source := &n.now.Placements[at], site{n, at}
+	for at := range n.planned.Placements {
+		pl, source := &n.planned.Placements[at], nodePlacement{n, at}
 		if pl.Guest == "" || !pl.Declared() || pl.InMigration() {
 			continue
 		}
-		k := p.moduleState(pl.Module)
-		if k.desired.Guest() == nil || source.guestState() != resource.GuestRunning {
+		mod := p.moduleState(pl.Module)
+		if mod.desired.Guest() == nil || source.guestState() != resource.GuestRunning {
 			continue
 		}
-		c := p.destinationChooser(k, source, nil, false)
+		c := p.destinationChooser(mod, source, nil, false)
 		if _, ok := c.next(); !ok {
 			return pl.Name + " cannot be migrated; " + c.explainShortage()
 		}
@@ -99,11 +99,12 @@ func (p *plan) migrationBlocker(n *node) string {
 // It returns false if waiting may not help: the node is unreachable, the guest is not running, no
 // node fits, or an attempt has failed during a forced drain. The caller may then stop the guest
 // instead.
-func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason departure) bool {
+func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlacement, reason departure) bool {
 	n, pl := source.n, source.placement()
 	about := n.subjectOf(pl)
 	wait := func(format string, args ...any) {
-		p.reportWait(about, "%s must leave %s (%s) but cannot be migrated yet: %s", g.Name, n.title(), reason, fmt.Sprintf(format, args...))
+		p.reportWait(about, "%s must leave %s (%s) but cannot be migrated yet: %s",
+			g.Name, n.title(), reason, fmt.Sprintf(format, args...))
 	}
 
 	// The guest must be known to be running, and the pause after a failed attempt must be over.
@@ -111,8 +112,8 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("waiting for its node to report the end of the previous migration")
 		return true
 	}
-	if state := source.guestState(); state != resource.GuestRunning || n.in.Unchecked {
-		hasReport := n.currentState(source.at) != nil
+	if state := source.guestState(); state != resource.GuestRunning || n.input.Unchecked {
+		hasReport := n.currentReport(source.at) != nil
 		if hasReport {
 			wait("the state of the guest is %s", state)
 		} else {
@@ -125,30 +126,32 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		if n.isForced() && reason == nodeDrained {
 			return false
 		}
-		if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
-			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
+		if !p.input.previewSkipsWaits && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
+			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s",
+				g.Name, n.title(), failures, pause, g.Migration.Error)
 			return true
 		}
 	}
 
 	// Prefer a destination on which no attempt has failed, then any but that of the last attempt, then any.
-	c := p.destinationChooser(k, source, g.FailedOn, true)
+	c := p.destinationChooser(mod, source, g.FailedOn, true)
 	if _, ok := c.next(); !ok && g.FailedOn != nil {
 		lastFailed := g.FailedOn[len(g.FailedOn)-1:]
-		c = p.destinationChooser(k, source, lastFailed, true)
+		c = p.destinationChooser(mod, source, lastFailed, true)
 		if _, ok := c.next(); !ok {
-			c = p.destinationChooser(k, source, nil, true)
+			c = p.destinationChooser(mod, source, nil, true)
 		}
 	}
 	i, ok := c.next()
 	switch {
-	case !ok && !p.hasRoomLater(k, source):
+	case !ok && !p.hasDestinationLater(mod, source):
 		advice := ""
 		if reason == nodeDrained {
 			advice = "; to stop it instead, drain with --force"
 		}
-		shortage := p.destinationChooser(k, source, nil, false).explainShortage()
-		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, shortage, advice)
+		shortage := p.destinationChooser(mod, source, nil, false).explainShortage()
+		p.refuseGuest(g, about,
+			"%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, shortage, advice)
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")
@@ -161,7 +164,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 
 	// Create the destination's placement with the same revision, and tell its agent to prepare.
 	template := api.BlueprintPlacement{Replaces: pl.ID, RestartRequested: pl.RestartRequested}
-	destination := p.addSite(k, g, i, p.versionOf(pl), template)
+	destination := p.addGuestPlacement(mod, g, i, p.versionOf(pl), template)
 	incoming := destination.placement()
 	incoming.Secrets, incoming.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
@@ -170,10 +173,10 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 			State:      api.MigrationPreparing,
 			Reason:     reason.String(),
 			Attempt:    len(g.FailedOn) + 1,
-			ProgressAt: p.in.CreatedAt,
-			Source:     api.MigrationEnd{Node: n.now.ID, Placement: pl.ID},
+			ProgressAt: p.input.CreatedAt,
+			Source:     api.MigrationEnd{Node: n.planned.ID, Placement: pl.ID},
 			Destination: api.MigrationEnd{
-				Node:      destination.n.now.ID,
+				Node:      destination.n.planned.ID,
 				Placement: incoming.ID,
 				Address:   destination.n.migrationAddress(),
 				Action:    resource.MigrationStart,
@@ -185,39 +188,39 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	return true
 }
 
-// hasRoomLater reports whether some node could take the guest at source later: once that node's
+// hasDestinationLater reports whether some node could take the guest at source later: once that node's
 // other migrations have ended, or once it has removed the placement of an earlier attempt.
-func (p *plan) hasRoomLater(k *moduleState, source site) bool {
-	if _, ok := p.destinationChooser(k, source, nil, false).next(); ok {
+func (p *plan) hasDestinationLater(mod *moduleState, source nodePlacement) bool {
+	if _, ok := p.destinationChooser(mod, source, nil, false).next(); ok {
 		return true
 	}
-	return slices.ContainsFunc(k.all, func(r ref) bool {
-		n, pl := p.at(r)
+	return slices.ContainsFunc(mod.placements, func(r placementRef) bool {
+		n, pl := p.resolve(r)
 		isEarlierAttempt := pl.Guest == source.placement().Guest && isBeingRemoved(pl)
-		return isEarlierAttempt && n.isReachable() && !n.isGone()
+		return isEarlierAttempt && n.isReachable() && !n.hasLeftFleet()
 	})
 }
 
 const sourceLostError = "the source was lost"
 
 // A migrationAttempt advances the migration of guest g during one pass.
-type attempt struct {
+type migrationAttempt struct {
 	*plan
 	g                   *api.Guest
-	source, destination site
+	source, destination nodePlacement
 	// What each end has reported about this attempt. A report is zero if there is none yet.
 	sourceReport, destinationReport resource.GuestStatus
 }
 
-func (p *plan) newAttempt(g *api.Guest) *attempt {
+func (p *plan) newAttempt(g *api.Guest) *migrationAttempt {
 	m := g.Migration
-	a := &attempt{
+	a := &migrationAttempt{
 		plan:        p,
 		g:           g,
-		source:      p.findSite(m.Source.Node, m.Source.Placement),
-		destination: p.findSite(m.Destination.Node, m.Destination.Placement),
+		source:      p.findNodePlacement(m.Source.Node, m.Source.Placement),
+		destination: p.findNodePlacement(m.Destination.Node, m.Destination.Placement),
 	}
-	reportOf := func(end site) resource.GuestStatus {
+	reportOf := func(end nodePlacement) resource.GuestStatus {
 		// The ID of the destination's placement identifies the attempt.
 		if seen := end.seen(); seen != nil && seen.Guest != nil && seen.Guest.Attempt == m.Destination.Placement {
 			return *seen.Guest
@@ -231,13 +234,16 @@ func (p *plan) newAttempt(g *api.Guest) *attempt {
 // followMigration advances the migration of guest g as far as the agents' reports allow.
 func (p *plan) followMigration(g *api.Guest) {
 	a := p.newAttempt(g)
-	if n, _ := p.claimant(p.moduleState(g.Module), g); n != nil {
-		p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show", g.Name, n.title())
+	if n, _ := p.findClaimant(p.moduleState(g.Module), g); n != nil {
+		p.reportWait(p.subjectOfGuest(g),
+			"the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show",
+			g.Name, n.title())
 		return
 	}
-	for _, end := range []site{a.source, a.destination} {
-		if !end.hasEnded() && (end.n.keepsPlacements() || end.n.awaitsRecovery()) {
-			p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: the declaration of %s cannot be changed", g.Name, end.n.title())
+	for _, end := range []nodePlacement{a.source, a.destination} {
+		if !end.hasEnded() && (end.n.mustKeepPlacements() || end.n.awaitsRecovery()) {
+			p.reportWait(p.subjectOfGuest(g),
+				"the migration of %s cannot go on: the declaration of %s cannot be changed", g.Name, end.n.title())
 			return
 		}
 	}
@@ -260,7 +266,7 @@ func (p *plan) followMigration(g *api.Guest) {
 
 // step takes the attempt one step further, if the agents' reports allow it. The order of the cases
 // matters: a known outcome comes first.
-func (a *attempt) step() {
+func (a *migrationAttempt) step() {
 	m := a.g.Migration
 	sourceStep, destinationStep := a.sourceReport.Step, a.destinationReport.Step
 	// The source has promised never to run the guest again.
@@ -272,25 +278,25 @@ func (a *attempt) step() {
 
 	switch {
 	case hasArrived && a.g.Placement != m.Destination.Placement:
-		a.arrive()
+		a.settleAtDestination()
 	case m.State == api.MigrationCleaningUp:
 		a.cleanUp()
 	case sourceStep == resource.MigrationFailed:
-		a.stay(lifecycle.SettleMigration, a.failure(), m.SourceLost)
+		a.settleAtSource(lifecycle.SettleMigration, a.failure(), m.SourceLost)
 	case a.source.isGone() && destinationIsOut:
-		a.stay(lifecycle.SettleMigration, sourceLostError, true)
+		a.settleAtSource(lifecycle.SettleMigration, sourceLostError, true)
 	case m.State == api.MigrationRecovering:
 	// Wait for the remaining end to report the outcome.
 	case m.State == api.MigrationPreparing && !sourceGaveUp:
 		// The source has not been told to send, so the attempt can end without asking it.
 		if failure, aborts := a.abortReason(); aborts {
-			a.stay(lifecycle.AbortMigration, failure, a.source.hasEnded())
+			a.settleAtSource(lifecycle.AbortMigration, failure, a.source.hasEnded())
 		} else if destinationStep == resource.MigrationPrepared {
-			a.raise(lifecycle.SendGuest, func(m *api.MigrationAttempt) { m.Source.Action = resource.MigrationStart })
+			a.applyEvent(lifecycle.SendGuest, func(m *api.MigrationAttempt) { m.Source.Action = resource.MigrationStart })
 		}
 	case destinationIsOut && (sourceGaveUp || m.State == api.MigrationHandingOver):
 		// Neither end runs the guest, so the source has to boot it again.
-		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
+		a.applyEvent(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
 			m.Source.Action, m.SourceLost = resource.MigrationRecover, false
 			m.Error = cmp.Or(a.destinationReport.Error, "the destination was lost") +
 				"; the guest boots again at the source, whose local disks are as they were at the hand-over"
@@ -299,11 +305,11 @@ func (a *attempt) step() {
 	// Wait for the destination to resume the guest.
 	case sourceStep == resource.MigrationReleased || sourceGaveUp && a.source.isGone():
 		// The source's copy is certainly not running, so the destination may resume the guest.
-		a.raise(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
+		a.applyEvent(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
 	case a.source.isGone():
 		// Before it was lost, the source may have released the guest directly to the destination. So the
 		// destination has to report the outcome.
-		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
+		a.applyEvent(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
 			m.Destination.Action = resource.MigrationCancel
 			m.Error, m.SourceLost = sourceLostError, true
 			if a.versionOf(a.destination.placement()).Guest().HasLocalDisks() {
@@ -316,9 +322,9 @@ func (a *attempt) step() {
 		if hasAdvanced && a.isOverdue() {
 			// Record the progress, which restarts the timeout. Doing so for every report would create too many
 			// blueprints.
-			a.raise("", func(*api.MigrationAttempt) {})
+			a.applyEvent("", func(*api.MigrationAttempt) {})
 		} else if failure, aborts := a.abortReason(); aborts {
-			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) {
+			a.applyEvent(lifecycle.AbortMigration, func(m *api.MigrationAttempt) {
 				m.Source.Action = resource.MigrationCancel
 				m.Error, m.SourceLost = failure, a.source.hasEnded()
 			})
@@ -330,7 +336,7 @@ func (a *attempt) step() {
 // contradicts a destination that claims to have it. That report does not count if the source was
 // told to send and has since become unreachable, because it may have handed the guest over
 // afterwards.
-func (a *attempt) runsAtSource() bool {
+func (a *migrationAttempt) runsAtSource() bool {
 	seen := a.source.seen()
 	if a.source.hasEnded() || seen == nil || seen.Guest == nil {
 		return false
@@ -340,14 +346,14 @@ func (a *attempt) runsAtSource() bool {
 }
 
 // isOverdue reports whether the attempt has made no progress within the timeout of its state.
-func (a *attempt) isOverdue() bool {
+func (a *migrationAttempt) isOverdue() bool {
 	m := a.g.Migration
 	return a.hasMissed(m.ProgressAt, lifecycle.MigrationTimeout(m.State))
 }
 
 // failure returns the error of an attempt that has failed at the source. It is empty after a
 // cancellation.
-func (a *attempt) failure() string {
+func (a *migrationAttempt) failure() string {
 	if m := a.g.Migration; m.State == api.MigrationCanceling || m.State == api.MigrationRecovering {
 		return m.Error
 	}
@@ -356,7 +362,7 @@ func (a *attempt) failure() string {
 
 // abortReason reports whether the attempt should be aborted, and gives the error to record. failure
 // is empty if nothing went wrong, and the migration is only no longer wanted.
-func (a *attempt) abortReason() (failure string, aborts bool) {
+func (a *migrationAttempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
 	case a.source.hasEnded():
@@ -364,8 +370,8 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	case a.destination.hasEnded():
 		return "the destination was lost", true
 		// The destination is no longer trusted, and the source cannot know that its certificate is revoked.
-	case a.destination.n.isFrozen():
-		return "the destination is " + string(a.destination.n.in.Registration), true
+	case a.destination.n.isUnapproved():
+		return "the destination is " + string(a.destination.n.input.Registration), true
 	case a.destinationReport.Step == resource.MigrationFailed:
 		return cmp.Or(a.destinationReport.Error, "the destination gave no reason"), true
 	case desired.Guest() == nil, // the module was removed
@@ -377,7 +383,7 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	case m.State == api.MigrationPreparing && !a.source.n.isReachable():
 		return "the source disconnected", true
 	}
-	seen := a.destination.n.currentState(a.destination.at)
+	seen := a.destination.n.currentReport(a.destination.at)
 	if m.State == api.MigrationPreparing && seen != nil && seen.Failed {
 		return cmp.Or(seen.Reason, "the destination could not apply its declaration"), true
 	}
@@ -387,12 +393,12 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	return "", false
 }
 
-// raise applies a lifecycle event to a copy of the guest's migration record, lets change modify that
+// applyEvent applies a lifecycle event to a copy of the guest's migration record, lets change modify that
 // copy, and stores it. An empty event only records progress.
-func (a *attempt) raise(e api.Event, change func(*api.MigrationAttempt)) {
+func (a *migrationAttempt) applyEvent(e api.Event, change func(*api.MigrationAttempt)) {
 	m := a.g.Migration.WithProgress(&a.sourceReport)
 	m.State, _ = lifecycle.ApplyMigration(m.State, e)
-	m.ProgressAt = a.in.CreatedAt
+	m.ProgressAt = a.input.CreatedAt
 	a.changeGuest(a.g, func() {
 		change(&m)
 		a.g.Migration = &m
@@ -400,8 +406,8 @@ func (a *attempt) raise(e api.Event, change func(*api.MigrationAttempt)) {
 	a.reportDone(a.subjectOfGuest(a.g), "%s%s", a.describe(&m), reasonSuffix(m.Error))
 }
 
-func (a *attempt) describe(m *api.MigrationAttempt) string {
-	title := func(s site, end api.MigrationEnd) string {
+func (a *migrationAttempt) describe(m *api.MigrationAttempt) string {
+	title := func(s nodePlacement, end api.MigrationEnd) string {
 		if s.n == nil {
 			return api.ShortID(end.Node)
 		}
@@ -415,8 +421,8 @@ func (a *attempt) describe(m *api.MigrationAttempt) string {
 	return text
 }
 
-// arrive gives the guest to the destination, which has accepted it.
-func (a *attempt) arrive() {
+// settleAtDestination gives the guest to the destination, which has accepted it.
+func (a *migrationAttempt) settleAtDestination() {
 	if !a.destination.hasEnded() {
 		n, at := a.destination.n, a.destination.at
 		pl := n.editPlacement(at)
@@ -426,7 +432,7 @@ func (a *attempt) arrive() {
 			a.moduleState(pl.Module).available++
 		}
 	}
-	a.raise(lifecycle.SettleMigration, func(m *api.MigrationAttempt) {
+	a.applyEvent(lifecycle.SettleMigration, func(m *api.MigrationAttempt) {
 		a.g.Node, a.g.Placement = m.Destination.Node, m.Destination.Placement
 		a.g.FailedOn = nil
 		m.Source.Action, m.Destination.Action = resource.MigrationFinish, ""
@@ -434,10 +440,10 @@ func (a *attempt) arrive() {
 	})
 }
 
-// stay settles the attempt with the guest at its source, and tells the destination to discard its
+// settleAtSource settles the attempt with the guest at its source, and tells the destination to discard its
 // copy. failure is the error to record, or "" after a cancellation.
-func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
-	a.raise(e, func(m *api.MigrationAttempt) {
+func (a *migrationAttempt) settleAtSource(e api.Event, failure string, sourceLost bool) {
+	a.applyEvent(e, func(m *api.MigrationAttempt) {
 		m.Source.Action, m.Destination.Action = "", resource.MigrationCancel
 		m.Error, m.SourceLost = failure, sourceLost
 	})
@@ -446,7 +452,7 @@ func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
 // cleanUp ends the attempt, and removes the placement of the end that does not have the guest. It
 // first waits for that end to delete its copy, but only briefly, because the guest cannot migrate
 // again meanwhile.
-func (a *attempt) cleanUp() {
+func (a *migrationAttempt) cleanUp() {
 	m := a.g.Migration
 	unused, unusedStep := a.destination, a.destinationReport.Step
 	event, reason := lifecycle.WithdrawMigration, "its migration was canceled"
@@ -466,7 +472,7 @@ func (a *attempt) cleanUp() {
 	if !a.source.hasEnded() {
 		a.source.n.editPlacement(a.source.at).State = api.PlacementPlaced
 	}
-	a.raise(event, func(m *api.MigrationAttempt) {
+	a.applyEvent(event, func(m *api.MigrationAttempt) {
 		m.Source.Action, m.Destination.Action = "", ""
 		if event == lifecycle.FailMigration {
 			kept := a.g.FailedOn[:min(len(a.g.FailedOn), maxRememberedFailures-1)]
@@ -475,23 +481,23 @@ func (a *attempt) cleanUp() {
 	})
 }
 
-// abandon cancels an attempt that is recorded in a restored database, because the guest has since
-// moved to a node that is neither of its ends.
-func (a *attempt) abandon(reason string) {
-	for _, end := range []site{a.source, a.destination} {
+// cancelAfterRestore cancels an attempt that is recorded in a restored database, because the guest
+// has since moved to a node that is neither of its ends.
+func (a *migrationAttempt) cancelAfterRestore(reason string) {
+	for _, end := range []nodePlacement{a.source, a.destination} {
 		if !end.hasEnded() && end.placement().ID != a.g.Placement {
 			a.stopPlacement(forDiscard, end.ref(), reason)
 		}
 	}
 	if a.g.Migration.State != api.MigrationCleaningUp {
-		a.stay(lifecycle.SettleMigration, "", false)
+		a.settleAtSource(lifecycle.SettleMigration, "", false)
 	}
-	a.raise(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
+	a.applyEvent(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }
 
 // reportProgress reports what the attempt waits for, or that it has stalled. The line is attributed
 // to the source node, whose drain or removal waits for the migration.
-func (a *attempt) reportProgress() {
+func (a *migrationAttempt) reportProgress() {
 	m, about := a.g.Migration.WithProgress(&a.sourceReport), a.subjectOfGuest(a.g)
 	if a.source.n != nil {
 		about = a.source.n.subjectOf(a.source.placement())

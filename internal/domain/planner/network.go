@@ -18,7 +18,7 @@ func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
 // its network. That holds for a disconnected node too, because the removal may be what disconnected
 // it.
 func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
-	return isBeingRemoved(pl) && !n.isFrozen() && p.hasNetwork(pl)
+	return isBeingRemoved(pl) && !n.isUnapproved() && p.hasNetwork(pl)
 }
 
 // isBeingRemoved reports whether pl was removed by choice, and is not confirmed gone yet.
@@ -28,26 +28,26 @@ func isBeingRemoved(pl *api.BlueprintPlacement) bool {
 
 // networkRemovalWait returns why a placement of a removed module must stay for now, or "". A module
 // that configures the network is removed one batch at a time, and only from reachable nodes.
-func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
-	if !pl.InDeclaration() || n.isFrozen() || !p.hasNetwork(pl) {
+func (p *plan) networkRemovalWait(mod *moduleState, n *node, pl *api.BlueprintPlacement) string {
+	if !pl.InDeclaration() || n.isUnapproved() || !p.hasNetwork(pl) {
 		return ""
 	}
-	p.countRemovals(k)
+	p.countRemovals(mod)
 	switch {
 	case !n.isReachable():
 		return "its node is unreachable"
-	case k.removing >= p.versionOf(pl).Pace().Batch.Of(len(k.all)):
+	case mod.removing >= p.versionOf(pl).Pace().Batch.Of(len(mod.placements)):
 		return "waiting for other nodes to connect without the module's network"
 	}
 	return ""
 }
 
-// abandonNetworkRemoval stops waiting for the removal of a placement that configures the network, if
+// giveUpNetworkRemoval stops waiting for the removal of a placement that configures the network, if
 // the node has reverted that removal. It marks the placement as gone although its configuration is
 // still on the node, so that a new placement can take its place or the node can leave the fleet. It
 // reports whether it did.
-func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
-	pl := &n.now.Placements[at]
+func (p *plan) giveUpNetworkRemoval(n *node, at int) bool {
+	pl := &n.planned.Placements[at]
 	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) {
 		return false
 	}

@@ -15,10 +15,10 @@ import (
 // title returns the node's display name.
 func (n *node) title() string {
 	serial := ""
-	if n.in != nil {
-		serial = n.in.Serial
+	if n.input != nil {
+		serial = n.input.Serial
 	}
-	return api.NodeTitle(n.now.ID, n.now.Hostname, serial)
+	return api.NodeTitle(n.planned.ID, n.planned.Hostname, serial)
 }
 
 // title returns the disk's display name.
@@ -37,10 +37,10 @@ func (n *node) diskTitle(id string) string {
 // Pointers obtained before that still point to the parent's placements.
 func (n *node) editPlacement(at int) *api.BlueprintPlacement {
 	if !n.copied {
-		n.now.Placements, n.copied = slices.Clone(n.now.Placements), true
+		n.planned.Placements, n.copied = slices.Clone(n.planned.Placements), true
 	}
 	n.changed = true
-	return &n.now.Placements[at]
+	return &n.planned.Placements[at]
 }
 
 // bumpGeneration returns the generation of the node's new declaration, allocating it on
@@ -48,7 +48,7 @@ func (n *node) editPlacement(at int) *api.BlueprintPlacement {
 // restored blueprint is accepted.
 func (n *node) bumpGeneration() int64 {
 	if n.newGeneration == 0 {
-		n.newGeneration, n.changed = max(n.now.Generation, n.generationFloor())+1, true
+		n.newGeneration, n.changed = max(n.planned.Generation, n.generationFloor())+1, true
 	}
 	return n.newGeneration
 }
@@ -56,45 +56,47 @@ func (n *node) bumpGeneration() int64 {
 // generationFloor returns the newest declaration generation that the node's agent may
 // have received.
 func (n *node) generationFloor() int64 {
-	if n.in == nil {
+	if n.input == nil {
 		return 0
 	}
-	if s := n.in.Seen; s != nil {
-		return max(n.in.Floor, s.CurrentGeneration, s.Reconciled)
+	if s := n.input.Seen; s != nil {
+		return max(n.input.Floor, s.CurrentGeneration, s.Reconciled)
 	}
-	return n.in.Floor
+	return n.input.Floor
 }
 
 // seen returns the node's observed state, or nil if the node is not in the database or its agent has
 // never reported.
 func (n *node) seen() *Seen {
-	if n.in == nil {
+	if n.input == nil {
 		return nil
 	}
-	return n.in.Seen
+	return n.input.Seen
 }
 
-// isFrozen reports whether the node is missing from the database, or its registration is not
+// isUnapproved reports whether the node is missing from the database, or its registration is not
 // approved. Such a node gets no declarations, and its workloads keep running.
-func (n *node) isFrozen() bool { return n.in == nil || n.in.Registration != api.Approved }
+func (n *node) isUnapproved() bool { return n.input == nil || n.input.Registration != api.Approved }
 
-// keepsPlacements reports whether this pass must leave the node's placements unchanged, because the
+// mustKeepPlacements reports whether this pass must leave the node's placements unchanged, because the
 // node is missing from the database or its new declaration would be invalid.
-func (n *node) keepsPlacements() bool { return n.in == nil || n.fallback.level >= fallbackPlacements }
+func (n *node) mustKeepPlacements() bool {
+	return n.input == nil || n.fallback.level >= fallbackPlacements
+}
 
 // mustKeepModule reports whether this pass must not place or update the named module on the node,
 // because the node is missing from the database or its new declaration would be invalid.
 func (n *node) mustKeepModule(name string) bool {
-	return n.keepsPlacements() || n.fallback.modules[name]
+	return n.mustKeepPlacements() || n.fallback.modules[name]
 }
 
 // awaitsRecovery reports whether the database was restored from a backup, and the node may still be
 // running a declaration that the database has lost. The node must be in the database.
-func (n *node) awaitsRecovery() bool { return n.in.Held || n.in.Unchecked }
+func (n *node) awaitsRecovery() bool { return n.input.Held || n.input.Unchecked }
 
-// isGone reports whether the node is expunged or decommissioned.
-func (n *node) isGone() bool {
-	return n.in != nil && (n.in.Policy == api.PolicyExpunged || n.in.State == api.NodeDecommissioned)
+// hasLeftFleet reports whether the node is expunged or decommissioned.
+func (n *node) hasLeftFleet() bool {
+	return n.input != nil && (n.input.Policy == api.PolicyExpunged || n.input.State == api.NodeDecommissioned)
 }
 
 // findPlacement returns the observed state of the placement with the given ID, or nil. at is its
@@ -113,12 +115,12 @@ func (s *Seen) findPlacement(id string, at int) *SeenPlacement {
 
 // disk returns the adopted disk with the given ID, or nil.
 func (n *node) disk(id string) *Disk {
-	if n.in == nil || id == "" {
+	if n.input == nil || id == "" {
 		return nil
 	}
-	for i := range n.in.Disks {
-		if n.in.Disks[i].ID == id {
-			return &n.in.Disks[i]
+	for i := range n.input.Disks {
+		if n.input.Disks[i].ID == id {
+			return &n.input.Disks[i]
 		}
 	}
 	return nil
@@ -165,15 +167,15 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if !pl.Declared() || !n.isReachable() || pl.IsIncoming() {
 		return false
 	}
-	s := n.in.Seen
-	if s == nil || s.Reconciled < pl.Since || n.lacksStart(pl) {
+	s := n.input.Seen
+	if s == nil || s.Reconciled < pl.Since || n.isStartReverted(pl) {
 		return false
 	}
 	seen := s.findPlacement(pl.ID, at)
 	if seen == nil || !seen.Healthy || !seen.CaughtUp {
 		return false
 	}
-	// mayServe passes a Since of 0 to accept a probe of an earlier revision.
+	// wasLastSeenHealthy passes a Since of 0 to accept a probe of an earlier revision.
 	return (!seen.Outdated || pl.Since == 0) && n.canRun(pl, seen)
 }
 
@@ -193,7 +195,7 @@ func (n *node) canRun(pl *api.BlueprintPlacement, seen *SeenPlacement) bool {
 // healthy nor known to be down. For example, one of its files could not be changed, but its process
 // still runs.
 func (n *node) isDoubtful(at int) bool {
-	pl, s := &n.now.Placements[at], n.seen()
+	pl, s := &n.planned.Placements[at], n.seen()
 	wasUp := pl.State != api.PlacementReserved || isUnverifiedRestart(pl)
 	if !wasUp || !pl.Declared() || pl.IsIncoming() {
 		return false
@@ -205,27 +207,28 @@ func (n *node) isDoubtful(at int) bool {
 	return seen != nil && seen.Doubtful && n.canRun(pl, seen)
 }
 
-// servesAsBefore reports whether the agent has reverted the latest change to a placement, and the
+// servesInRevertedForm reports whether the agent has reverted the latest change to a placement, and the
 // placement works in its earlier form. Like a doubtful placement, it does not count as available,
 // but stopping it needs the budget.
-func (n *node) servesAsBefore(at int) bool {
-	pl := &n.now.Placements[at]
-	return n.lacksStart(pl) && n.mayServe(pl, at)
+func (n *node) servesInRevertedForm(at int) bool {
+	pl := &n.planned.Placements[at]
+	return n.isStartReverted(pl) && n.wasLastSeenHealthy(pl, at)
 }
 
-// answers reports whether a placement is doubtful or reverted, but has passed its latest probe.
-func (n *node) answers(at int) bool {
-	if n.servesAsBefore(at) {
-		return !n.seen().findPlacement(n.now.Placements[at].ID, at).Failing
+// isDoubtfulButPassing reports whether a placement is doubtful or reverted, but has passed its
+// latest probe.
+func (n *node) isDoubtfulButPassing(at int) bool {
+	if n.servesInRevertedForm(at) {
+		return !n.seen().findPlacement(n.planned.Placements[at].ID, at).Failing
 	}
-	seen := n.currentState(at)
+	seen := n.currentReport(at)
 	return seen != nil && seen.Answers && n.isDoubtful(at)
 }
 
-// mayServe reports whether a placement that has been up was healthy when last seen, even if its
+// wasLastSeenHealthy reports whether a placement that has been up was healthy when last seen, even if its
 // agent has not yet applied and probed its latest change. The planner neither relies on such a
 // placement nor treats it as down.
-func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
+func (n *node) wasLastSeenHealthy(pl *api.BlueprintPlacement, at int) bool {
 	before := *pl
 	before.Since = 0 // makes isAvailable accept a report about any revision
 	return pl.State != api.PlacementReserved && n.isAvailable(&before, at)
@@ -243,9 +246,9 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 // uses the code to time how long the same reason has lasted.
 func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.PlanReason, text string) {
 	switch s := n.seen(); {
-	case n.in == nil:
+	case n.input == nil:
 		return "node_unknown", "its node is not in the database"
-	case n.keepsStopped(pl):
+	case n.isStoppedByOperator(pl):
 		return "stopped_by_operator", stoppedByOperator
 	case pl.RunState == api.RunPaused:
 		return "stopped_for_drain", "it was stopped for its node's drain"
@@ -253,11 +256,11 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 		return "stopping_for_drain", "it is being stopped for its node's drain"
 	case pl.IsSuspended():
 		return "not_started", "it has not been started yet"
-	case n.isFrozen():
-		return "node_not_approved", fmt.Sprintf("its node's registration is %s", n.in.Registration)
-	case n.in.Disconnected:
+	case n.isUnapproved():
+		return "node_not_approved", fmt.Sprintf("its node's registration is %s", n.input.Registration)
+	case n.input.Disconnected:
 		return "node_disconnected", "its node is disconnected"
-	case n.in.Held:
+	case n.input.Held:
 		return "node_held", heldReason
 	case s == nil:
 		return "no_report", "the agent has not reported yet"
@@ -265,7 +268,7 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 		return "health_unknown", string(s.Unknown)
 	case s.Reconciled < pl.Since:
 		return "not_applied", n.lagReason(pl.Since)
-	case n.lacksStart(pl):
+	case n.isStartReverted(pl):
 		return api.PlanChangeReverted, describeRevert(n.revertOf(pl))
 	case pl.Disk != "" && !n.diskAttached(pl.Disk):
 		return "disk_missing", fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
@@ -290,11 +293,11 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 // lagReason explains why the agent has not reconciled the given generation.
 func (n *node) lagReason(generation int64) string {
 	switch s := n.seen(); {
-	case n.isFrozen():
+	case n.isUnapproved():
 		return "its node's registration is not approved, so it gets no declarations"
-	case n.in.Held:
+	case n.input.Held:
 		return heldReason
-	case n.in.Disconnected:
+	case n.input.Disconnected:
 		return "its node is disconnected"
 	case s == nil:
 		return "the agent has not reported yet"
@@ -316,8 +319,8 @@ func reasonSuffix(reason string) string {
 // the ID because restoring the database sets the counter back. An agent must not mistake a new
 // placement for one of another module that the database has lost.
 func (n *node) nextID(seed uint64, moduleName string) string {
-	n.now.IDCounter++
-	return deriveID(seed, n.now.IDCounter, n.now.ID+"/"+moduleName)
+	n.planned.IDCounter++
+	return deriveID(seed, n.planned.IDCounter, n.planned.ID+"/"+moduleName)
 }
 
 // deriveID returns a version 8 UUID (RFC 9562, section 5.8) that depends only on its

@@ -13,7 +13,9 @@ import (
 // observeStops checks the placements in stops, which should be stopped or removed on node n. It
 // returns those for which the agent's reports do not confirm that, each with the reason. own holds
 // the node's own resources.
-func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, own []resource.Resource) (all []SeenPlacement) {
+func (o *observer) observeStops(
+	r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, own []resource.Resource,
+) (all []SeenPlacement) {
 	// running maps each resource that must keep running to its module, or to "" if it is the node's own.
 	running := make(map[resource.Ref]string, len(own))
 	paused := map[resource.Ref]bool{} // the resources of placements that are declared as stopped
@@ -52,7 +54,9 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 // findLeftover describes one of refs that is still there although it should not be, or returns "". A
 // resource in paused only has to be stopped, any other has to be removed, and a resource in running
 // is ignored. canGiveUp is the described resource, if an operator can tell the agent to give it up.
-func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) (first string, canGiveUp resource.Ref) {
+func (o *observer) findLeftover(
+	refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool,
+) (first string, canGiveUp resource.Ref) {
 	for _, ref := range refs {
 		remains := o.mayExist(ref)
 		if paused[ref] {
@@ -96,7 +100,8 @@ func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, running map[
 		case !stays || owner == p.Module:
 			return ""
 		case owner == "":
-			reason = fmt.Sprintf("%s must not run twice, but the node's own declaration keeps it running; remove it there", ref)
+			reason = fmt.Sprintf("%s must not run twice, but the node's own declaration keeps it running; remove it there",
+				ref)
 		default:
 			reason = fmt.Sprintf("%s must not run twice, but module %s keeps it running; remove it there", ref, owner)
 		}

@@ -22,9 +22,9 @@ func (p *plan) overlayConflict(m *module.Module) string {
 		return ""
 	}
 	other := p.desiredOverlay()
-	if other == nil && p.in.Parent != nil {
-		for i := range p.in.Parent.Nodes {
-			other = p.placedOverlay(&p.in.Parent.Nodes[i])
+	if other == nil && p.input.Parent != nil {
+		for i := range p.input.Parent.Nodes {
+			other = p.placedOverlay(&p.input.Parent.Nodes[i])
 			if other != nil {
 				break
 			}
@@ -34,7 +34,7 @@ func (p *plan) overlayConflict(m *module.Module) string {
 	case other == nil:
 		return ""
 	case other.Name != m.Name:
-		return rivalOverlay(m, []module.Module{*other})
+		return secondOverlayReason(m, []module.Module{*other})
 	case *other.Overlay != *m.Overlay:
 		return fmt.Sprintf("version %d has %s, but this one has %s; all peers must agree, so remove the module first",
 			other.Version, other.Overlay, m.Overlay)
@@ -42,8 +42,8 @@ func (p *plan) overlayConflict(m *module.Module) string {
 	return ""
 }
 
-// rivalOverlay returns a refusal if both m and another module in all have an overlay, or "".
-func rivalOverlay(m *module.Module, all []module.Module) string {
+// secondOverlayReason returns a refusal if both m and another module in all have an overlay, or "".
+func secondOverlayReason(m *module.Module, all []module.Module) string {
 	for i := range all {
 		if m.Overlay != nil && all[i].Overlay != nil && all[i].Name != m.Name {
 			return fmt.Sprintf("module %s already provides an overlay; remove it first", all[i].Name)
@@ -54,8 +54,8 @@ func rivalOverlay(m *module.Module, all []module.Module) string {
 
 // desiredOverlay returns the desired module that has an overlay, or nil.
 func (p *plan) desiredOverlay() (found *module.Module) {
-	for _, k := range p.moduleStates {
-		m := k.desired
+	for _, mod := range p.moduleStates {
+		m := mod.desired
 		if m == nil || m.Overlay == nil {
 			continue
 		}
@@ -84,10 +84,10 @@ func (p *plan) placedOverlay(n *api.BlueprintNode) *module.Module {
 func (n *node) overlayRequirement(m *module.Module) rejection {
 	switch {
 	case m.Overlay == nil:
-	case inNetwork(n.now.Address, m.Overlay):
+	case inNetwork(n.planned.Address, m.Overlay):
 		return insideOverlay.with(m.Overlay.Network)
 	case n.hasAddressIn(m.Overlay):
-	case !overlaykey.IsPublicKey(n.in.OverlayKey):
+	case !overlaykey.IsPublicKey(n.input.OverlayKey):
 		return overlayKeyMissing
 	default:
 		return overlayAddressMissing
@@ -97,7 +97,7 @@ func (n *node) overlayRequirement(m *module.Module) rejection {
 
 // hasAddressIn reports whether the node has been assigned an address in the overlay's network.
 func (n *node) hasAddressIn(o *module.Overlay) bool {
-	return n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, o)
+	return n.planned.Overlay != nil && inNetwork(n.planned.Overlay.Address, o)
 }
 
 func inNetwork(address string, o *module.Overlay) bool {
@@ -109,8 +109,8 @@ func inNetwork(address string, o *module.Overlay) bool {
 // overlay's module. It continues after the address that was assigned last, so that an address is
 // reused as late as possible.
 func (p *plan) assignOverlayAddresses() {
-	if p.in.Parent != nil {
-		p.lastOverlayAddress = p.in.Parent.LastOverlayAddress
+	if p.input.Parent != nil {
+		p.lastOverlayAddress = p.input.Parent.LastOverlayAddress
 	}
 	m := p.desiredOverlay()
 	if m == nil {
@@ -122,7 +122,7 @@ func (p *plan) assignOverlayAddresses() {
 	taken := map[string]bool{}
 	isFull := false
 	for i := range p.nodes {
-		if o := p.nodes[i].now.Overlay; o != nil {
+		if o := p.nodes[i].planned.Overlay; o != nil {
 			taken[o.Address] = true
 		}
 	}
@@ -131,8 +131,8 @@ func (p *plan) assignOverlayAddresses() {
 		if n.hasAddressIn(m.Overlay) || !p.suitsOverlay(n, &withoutOverlay) {
 			continue
 		}
-		about := subject{node: n.now.ID, module: m.Name}
-		if !overlaykey.IsPublicKey(n.in.OverlayKey) || inNetwork(n.now.Address, m.Overlay) {
+		about := subject{node: n.planned.ID, module: m.Name}
+		if !overlaykey.IsPublicKey(n.input.OverlayKey) || inNetwork(n.planned.Address, m.Overlay) {
 			p.reportNote(about, "node %s does not join the overlay: it is %s", n.title(), n.overlayRequirement(m))
 			continue
 		}
@@ -142,10 +142,12 @@ func (p *plan) assignOverlayAddresses() {
 		}
 		if address == "" {
 			isFull = true
-			p.reportRefusal(about, "cannot give %s an overlay address: %s is full; remove module %s, and add it with a larger network", n.title(), m.Overlay.Network, m.Name)
+			p.reportRefusal(about,
+				"cannot give %s an overlay address: %s is full; remove module %s, and add it with a larger network",
+				n.title(), m.Overlay.Network, m.Name)
 			continue
 		}
-		n.now.Overlay = &api.OverlayMember{Address: address}
+		n.planned.Overlay = &api.OverlayMember{Address: address}
 		n.changed = true
 		taken[address] = true
 		p.lastOverlayAddress = address
@@ -176,7 +178,7 @@ func nextFreeAddress(network netip.Prefix, last string, taken map[string]bool) s
 
 // mayPeer reports whether the control plane still trusts the node.
 func (n *node) mayPeer() bool {
-	return !n.isFrozen() && !n.isGone() && n.now.State != api.NodeDecommissioned
+	return !n.isUnapproved() && !n.hasLeftFleet() && n.planned.State != api.NodeDecommissioned
 }
 
 // updateOverlayPeers records each node's public key and endpoint, from which the list of peers is
@@ -186,13 +188,13 @@ func (p *plan) updateOverlayPeers() {
 	desired := p.desiredOverlay()
 	holders := map[string]*node{} // by public key
 	for i := range p.nodes {
-		if o := p.nodes[i].now.Overlay; o != nil && o.PublicKey != "" {
+		if o := p.nodes[i].planned.Overlay; o != nil && o.PublicKey != "" {
 			holders[o.PublicKey] = &p.nodes[i]
 		}
 	}
 	p.setOverlayMembers(func(n *node) api.OverlayMember {
-		member := *n.now.Overlay
-		m := p.placedOverlay(&n.now)
+		member := *n.planned.Overlay
+		m := p.placedOverlay(&n.planned)
 		if m == nil && desired != nil && p.suitsOverlay(n, desired) {
 			m = desired
 		}
@@ -201,16 +203,16 @@ func (p *plan) updateOverlayPeers() {
 		}
 		if p.acceptsOverlayKey(n, holders) {
 			if member.PublicKey != "" {
-				member.KeyAt = p.in.CreatedAt
+				member.KeyAt = p.input.CreatedAt
 			}
-			member.PublicKey = n.in.OverlayKey
+			member.PublicKey = n.input.OverlayKey
 			holders[member.PublicKey] = n
 		}
 		// An endpoint inside the overlay's network would be routed through the tunnel itself.
-		if member.PublicKey != "" && !inNetwork(n.now.Address, m.Overlay) {
-			member.Endpoint = n.now.Address
+		if member.PublicKey != "" && !inNetwork(n.planned.Address, m.Overlay) {
+			member.Endpoint = n.planned.Address
 			if member.Endpoint == "" {
-				member.Endpoint = n.in.Loopback
+				member.Endpoint = n.input.Loopback
 			}
 		}
 		return member
@@ -220,15 +222,19 @@ func (p *plan) updateOverlayPeers() {
 // acceptsOverlayKey reports whether node n has reported a new, valid key that may take effect now.
 // holders maps each key in use to its node.
 func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
-	current, reported := n.now.Overlay, n.in.OverlayKey
+	current, reported := n.planned.Overlay, n.input.OverlayKey
 	switch {
 	case current.PublicKey == "" && reported == "":
-		p.reportNote(subject{node: n.now.ID}, "node %s is not an overlay peer until its agent reports a new key", n.title())
+		p.reportNote(subject{node: n.planned.ID},
+			"node %s is not an overlay peer until its agent reports a new key", n.title())
 	case reported == current.PublicKey || !overlaykey.IsPublicKey(reported):
 	case holders[reported] != nil:
-		p.reportRefusal(subject{node: n.now.ID}, "the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it", n.title(), holders[reported].title())
+		p.reportRefusal(subject{node: n.planned.ID},
+			"the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it",
+			n.title(), holders[reported].title())
 	case p.isTooSoon(current.KeyAt): // each change is sent to every peer
-		p.reportNote(subject{node: n.now.ID}, "node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), p.dampingInterval())
+		p.reportNote(subject{node: n.planned.ID},
+			"node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), p.dampingInterval())
 	default:
 		return true
 	}
@@ -240,14 +246,14 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.now.Overlay == nil {
+		if n.planned.Overlay == nil {
 			continue
 		}
-		before, after := *n.now.Overlay, next(n)
+		before, after := *n.planned.Overlay, next(n)
 		if after == before {
 			continue
 		}
-		switch about := (subject{node: n.now.ID}); {
+		switch about := (subject{node: n.planned.ID}); {
 		case after.PublicKey == "":
 			p.reportDone(about, "node %s leaves the overlay", n.title())
 		case before.PublicKey == "":
@@ -257,7 +263,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 		default:
 			p.reportDone(about, "the overlay reaches %s at %s", n.title(), cmp.Or(after.Endpoint, "no address"))
 		}
-		n.now.Overlay, n.changed = &after, true
+		n.planned.Overlay, n.changed = &after, true
 		if before.PublicKey != after.PublicKey && p.declaresOverlay(n) { // the node's declaration contains its own key
 			n.bumpGeneration()
 		}
@@ -266,7 +272,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 
 // declaresOverlay reports whether the node has a running placement of a module with an overlay.
 func (p *plan) declaresOverlay(n *node) bool {
-	return n.now.Overlay != nil && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+	return n.planned.Overlay != nil && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
 		m := p.versionOf(pl)
 		return m != nil && m.Overlay != nil && pl.Declared()
 	})
@@ -278,19 +284,19 @@ func (p *plan) declaresOverlay(n *node) bool {
 // in.Parent must not be nil. The report's Blueprint is empty if there is nothing to do.
 func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 	b := *in.Parent
-	p := &plan{in: &in, defs: versionsOf(in.Parent), nodes: make([]node, len(b.Nodes))}
+	p := &plan{input: &in, versions: indexVersions(in.Parent), nodes: make([]node, len(b.Nodes))}
 	inputs := make(map[string]*Node, len(in.Nodes))
 	for i := range in.Nodes {
 		inputs[in.Nodes[i].ID] = &in.Nodes[i]
 	}
 	for i := range b.Nodes {
-		p.nodes[i] = node{index: i, in: inputs[b.Nodes[i].ID], now: b.Nodes[i]}
+		p.nodes[i] = node{index: i, input: inputs[b.Nodes[i].ID], planned: b.Nodes[i]}
 	}
 	p.setOverlayMembers(func(n *node) api.OverlayMember {
 		if n.mayPeer() {
-			return *n.now.Overlay
+			return *n.planned.Overlay
 		}
-		return api.OverlayMember{Address: n.now.Overlay.Address}
+		return api.OverlayMember{Address: n.planned.Overlay.Address}
 	})
 	reason := "overlay peers revoked"
 	if p.reissuesShared() {
@@ -300,7 +306,7 @@ func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		n.now.Generation = cmp.Or(n.newGeneration, n.now.Generation)
+		n.planned.Generation = cmp.Or(n.newGeneration, n.planned.Generation)
 	}
 	b.ID, b.Parent = in.ID, in.Parent.ID
 	b.CreatedAt, b.Reason = in.CreatedAt, reason

@@ -50,7 +50,7 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 func RevocationImpacts(in Input, nodeIDs []string, provider string) []api.Impact {
 	nodes := setOf(nodeIDs)
 	return sumEffects(in, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
-		return stopsAtOnce(nodes[n.now.ID] && usesGrant(m, provider))
+		return stopsAtOnce(nodes[n.planned.ID] && usesGrant(m, provider))
 	})
 }
 
@@ -58,7 +58,7 @@ func RevocationImpacts(in Input, nodeIDs []string, provider string) []api.Impact
 func RebootImpacts(in Input, nodeIDs []string) []api.Impact {
 	nodes := setOf(nodeIDs)
 	return sumEffects(in, func(n *node, _ *api.BlueprintPlacement, _ *module.Module) effect {
-		return stopsAtOnce(nodes[n.now.ID])
+		return stopsAtOnce(nodes[n.planned.ID])
 	})
 }
 
@@ -78,8 +78,8 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 	nodes, disks := setOf(nodeIDs), setOf(diskIDs)
 	impacts := sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
 		switch {
-		case nodes[n.now.ID] || disks[pl.Disk]:
-			return effect{fate: fateEnds, avoidable: n.isAlive() && (pl.Disk == "" || n.diskWorks(pl.Disk))}
+		case nodes[n.planned.ID] || disks[pl.Disk]:
+			return effect{fate: fateEnds, avoidable: n.isApprovedAndConnected() && (pl.Disk == "" || n.diskWorks(pl.Disk))}
 		case disks[pl.Transient]:
 			return effect{fate: fateRestarts}
 		}

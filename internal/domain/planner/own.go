@@ -44,24 +44,24 @@ func (n *Node) ownInEffect() blueprint.Own {
 
 // publishesOwn reports whether a container in the node's own declaration publishes the port.
 func (n *node) publishesOwn(port int) bool {
-	if n.in == nil {
+	if n.input == nil {
 		return false
 	}
-	ref, _ := n.in.Own.FindPort(func(published int, _ string) bool { return published == port })
+	ref, _ := n.input.Own.FindPort(func(published int, _ string) bool { return published == port })
 	return ref != ""
 }
 
 // declareCommand returns the command, without "muster", that replaces the node's own declaration.
-func (n *node) declareCommand() string { return "machine config set " + n.now.ID + " FILE" }
+func (n *node) declareCommand() string { return "machine config set " + n.planned.ID + " FILE" }
 
 // ownBlocksRemoval reports whether the node's own declaration still mounts disk d, and so blocks its
 // graceful removal. If so, it asks the operator to change that declaration.
 func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
-	own := n.in.ownDisk(d.ID)
+	own := n.input.ownDisk(d.ID)
 	if own == nil || d.Policy == api.DiskPolicyExpunged {
 		return false
 	}
-	p.reportNeed(subject{node: n.now.ID, disk: d.ID}, api.AttentionDataWaiting, n.declareCommand(),
+	p.reportNeed(subject{node: n.planned.ID, disk: d.ID}, api.AttentionDataWaiting, n.declareCommand(),
 		"disk %s of %s cannot be removed yet: the node's own declaration has it as %s; "+
 			"copy its data, then declare the node without it",
 		d.title(), n.title(), own.Ref)
@@ -71,20 +71,21 @@ func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 // reportExpungedOwn reports the own resources that a node does not get or run because they use an
 // expunged disk.
 func (p *plan) reportExpungedOwn(n *node) {
-	if n.in == nil || n.isGone() {
+	if n.input == nil || n.hasLeftFleet() {
 		return
 	}
-	for _, d := range n.in.OwnDisks {
+	for _, d := range n.input.OwnDisks {
 		if !d.Expunged {
 			continue
 		}
-		_, removed, stopped := blueprint.WithoutDisks(n.in.Own, []resource.Ref{d.Ref})
+		_, removed, stopped := blueprint.WithoutDisks(n.input.Own, []resource.Ref{d.Ref})
 		effect := api.JoinList(removed)
 		if len(stopped) > 0 {
 			effect += ", and does not run " + api.JoinList(stopped)
 		}
-		p.reportAdvice(subject{node: n.now.ID, disk: d.ID}, api.AttentionPlanRefused, n.declareCommand(),
-			"disk %s is expunged, so node %s does not get its own %s; to declare the node without that disk", d.Title, n.title(), effect)
+		p.reportAdvice(subject{node: n.planned.ID, disk: d.ID}, api.AttentionPlanRefused, n.declareCommand(),
+			"disk %s is expunged, so node %s does not get its own %s; to declare the node without that disk",
+			d.Title, n.title(), effect)
 	}
 }
 
@@ -92,21 +93,21 @@ func (p *plan) reportExpungedOwn(n *node) {
 // own resources. No copy of that data is ever known.
 func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) {
 	for i := range in.Nodes {
-		n := &node{in: &in.Nodes[i]}
-		if len(n.in.Own) == 0 || n.isGone() {
+		n := &node{input: &in.Nodes[i]}
+		if len(n.input.Own) == 0 || n.hasLeftFleet() {
 			continue
 		}
-		impact := api.Impact{Module: api.OwnImpactPrefix + n.in.shortName()}
-		for _, ref := range n.in.ownInEffect().Data() {
+		impact := api.Impact{Module: api.OwnImpactPrefix + n.input.shortName()}
+		for _, ref := range n.input.ownInEffect().Data() {
 			disk := ""
-			if at := slices.IndexFunc(n.in.OwnDisks, func(d blueprint.OwnDisk) bool { return d.Ref == ref }); at >= 0 {
-				disk = n.in.OwnDisks[at].ID
+			if at := slices.IndexFunc(n.input.OwnDisks, func(d blueprint.OwnDisk) bool { return d.Ref == ref }); at >= 0 {
+				disk = n.input.OwnDisks[at].ID
 			}
-			if !nodes[n.in.ID] && !disks[disk] {
+			if !nodes[n.input.ID] && !disks[disk] {
 				continue
 			}
 			impact.OwnData = append(impact.OwnData, ref)
-			if n.isAlive() && (disk == "" || n.diskWorks(disk)) {
+			if n.isApprovedAndConnected() && (disk == "" || n.diskWorks(disk)) {
 				impact.AbandonsData = true
 			}
 		}

@@ -108,16 +108,16 @@ func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report a
 // so descriptions and previews run it by itself.
 func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p := &plan{
-		in:           in,
-		invalid:      invalid,
-		moduleStates: map[string]*moduleState{},
-		defs:         versionsOf(in.Parent),
-		stopped:      findStoppedGuests(in.Parent),
-		strays:       blueprint.FindStrays(in.Parent, in.Lost),
-		wasExclusive: map[string]bool{},
-		awaitedNodes: map[fenceWait]bool{},
-		inputs:       map[*module.Module]*moduleInputs{},
-		workloads:    map[[2]*module.Module]bool{},
+		input:         in,
+		invalid:       invalid,
+		moduleStates:  map[string]*moduleState{},
+		versions:      indexVersions(in.Parent),
+		stoppedGuests: findStoppedGuests(in.Parent),
+		strays:        blueprint.FindStrays(in.Parent, in.Lost),
+		wasExclusive:  map[string]bool{},
+		awaitedNodes:  map[fenceWait]bool{},
+		inputs:        map[*module.Module]*moduleInputs{},
+		workloads:     map[[2]*module.Module]bool{},
 	}
 
 	// loadModules needs the rollouts, which say which version stays in use if the desired one is
@@ -178,8 +178,9 @@ func (p *plan) settleDesired() {
 	p.beginRollouts()
 }
 
-// placeModules is the third phase. It creates, starts, moves and removes placements until each module is
-// where it should be. It needs each module's rollout and the revision for new placements, from settleDesired.
+// placeModules is the third phase. It creates, starts, moves and removes placements until each
+// module is where it should be. It needs each module's rollout and the revision for new placements,
+// from settleDesired.
 func (p *plan) placeModules() {
 	// Capacity goes first to the base modules, without which a node never enters service, and last to
 	// replicas, which can go elsewhere. activateNodes ends the drain of a node that must hand over its

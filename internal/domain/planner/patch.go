@@ -26,18 +26,18 @@ type PatchCommand struct {
 }
 
 // instruct gives a node its next instruction.
-func (b *reboot) instruct(entry *api.RolloutNode, stage api.PatchStage) {
+func (rr *rebootRollout) instruct(entry *api.RolloutNode, stage api.PatchStage) {
 	entry.Patch.Stage = stage
 	entry.Patch.Instructions++
 }
 
 // commandOf returns the state of a node's current patch instruction. It is zero if the node has no
 // instruction, or the control plane has not queued it yet.
-func (b *reboot) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
-	if entry.Patch.Stage == "" || n.in.Boot.Patch.ID != b.r.Instruction(*entry).ID {
+func (rr *rebootRollout) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
+	if entry.Patch.Stage == "" || n.input.Boot.Patch.ID != rr.rollout.Instruction(*entry).ID {
 		return PatchCommand{}
 	}
-	return n.in.Boot.Patch
+	return n.input.Boot.Patch
 }
 
 // keepsInstruction reports whether a node keeps its patch instruction when it moves from one step to
@@ -51,32 +51,32 @@ func keepsInstruction(from, to api.RebootStep) bool {
 
 // prepareNodes tells the reachable nodes of a patch rollout to select and download their updates. It
 // reports whether any node is still doing that.
-func (b *reboot) prepareNodes() (unfinished bool) {
-	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
-	if !b.r.State.Running() || b.r.Patch == nil {
+func (rr *rebootRollout) prepareNodes() (unfinished bool) {
+	preparing := rr.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
+	if !rr.rollout.State.Running() || rr.rollout.Patch == nil {
 		return preparing > 0
 	}
-	for i := range b.r.Nodes {
-		entry := &b.r.Nodes[i]
+	for i := range rr.rollout.Nodes {
+		entry := &rr.rollout.Nodes[i]
 		if entry.Step != api.RebootPending {
 			continue
 		}
-		n := b.findNode(entry.ID)
-		if alreadyRunsImage(entry, &n.in.Boot) && !n.in.Boot.changesImage() {
+		n := rr.findNode(entry.ID)
+		if alreadyRunsImage(entry, &n.input.Boot) && !n.input.Boot.changesImage() {
 			// The image has nothing new for this node, but its package mirror may. So patch it instead.
 			entry.Image = api.ImageRef{}
-			b.rolloutsChanged = true
+			rr.rolloutsChanged = true
 		}
 		switch {
-		case !b.r.Patches(*entry), b.deferral(n) != "":
-		case n.in.Illumos:
-			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
-		case n.in.Boot.changesImage():
-			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+
-				n.in.Boot.Assigned.Name+", which would undo the updates; reboot it first")
-		case b.turnOf(entry).unprepared && preparing < maxPreparing:
-			b.setStep(entry, api.RebootPreparing, "")
-			b.instruct(entry, api.PatchPrepare)
+		case !rr.rollout.Patches(*entry), rr.deferral(n) != "":
+		case n.input.Illumos:
+			rr.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
+		case n.input.Boot.changesImage():
+			rr.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+
+				n.input.Boot.Assigned.Name+", which would undo the updates; reboot it first")
+		case rr.turnOf(entry).unprepared && preparing < maxPreparing:
+			rr.setStep(entry, api.RebootPreparing, "")
+			rr.instruct(entry, api.PatchPrepare)
 			preparing++
 		}
 	}
@@ -92,16 +92,17 @@ func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
 // awaitResult returns the result of a node's patch instruction if that has succeeded, and otherwise
 // nil. It fails the node if the instruction has failed or is overdue. doing describes the
 // instruction, as in "installing its updates".
-func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
-	switch result := b.commandOf(entry, n).Result; {
-	case result == nil && b.isOverdue(entry):
-		b.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s", b.r.Deadline(), doing, entry.ID)
+func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
+	switch result := rr.commandOf(entry, n).Result; {
+	case result == nil && rr.isOverdue(entry):
+		rr.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s",
+			rr.rollout.Deadline(), doing, entry.ID)
 	case result == nil:
-		b.wait(entry, "is %s", doing)
+		rr.wait(entry, "is %s", doing)
 	case result.Unsupported:
-		b.setStep(entry, api.RebootSkipped, result.Error)
+		rr.setStep(entry, api.RebootSkipped, result.Error)
 	case result.Error != "":
-		b.fail(entry, "%s", result.Error)
+		rr.fail(entry, "%s", result.Error)
 	default:
 		const maxSources = 64
 		entry.Patch.Sources = display.Truncate(result.Sources, maxSources)
@@ -113,64 +114,65 @@ func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api
 }
 
 // followPatch moves a node through the steps of a turn that installs its updates.
-func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
+func (rr *rebootRollout) followPatch(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootDraining {
-		b.awaitPatchDelivery(entry, n)
+		rr.awaitPatchDelivery(entry, n)
 	}
-	b.followUpdates(entry, n)
-	if entry.Step == api.RebootRebooting && b.hasReturned(entry, n) {
-		b.setStep(entry, api.RebootVerifying, "")
-		b.instruct(entry, api.PatchVerify)
+	rr.followUpdates(entry, n)
+	if entry.Step == api.RebootRebooting && rr.hasReturned(entry, n) {
+		rr.setStep(entry, api.RebootVerifying, "")
+		rr.instruct(entry, api.PatchVerify)
 	}
-	if entry.Step == api.RebootVerifying && b.isPatchVerified(entry, n) {
-		b.verifyNode(entry, n)
+	if entry.Step == api.RebootVerifying && rr.isPatchVerified(entry, n) {
+		rr.verifyNode(entry, n)
 	}
 }
 
 // awaitPatchDelivery waits for a draining node to receive the instruction to install its updates.
-func (b *reboot) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
-	if b.commandOf(entry, n).Delivered {
-		b.setStep(entry, api.RebootInstalling, "")
+func (rr *rebootRollout) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
+	if rr.commandOf(entry, n).Delivered {
+		rr.setStep(entry, api.RebootInstalling, "")
 		return
 	}
-	if !b.endLostDrain(entry, n) {
-		b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
+	if !rr.endLostDrain(entry, n) {
+		rr.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
 	}
 }
 
-// followUpdates follows the download and the installation of a node's updates, until its reboot is delivered.
-func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
-	switch command := b.commandOf(entry, n); {
+// followUpdates follows the download and the installation of a node's updates, until its reboot is
+// delivered.
+func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
+	switch command := rr.commandOf(entry, n); {
 	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
-		b.deferNode(entry, cmp.Or(b.deferral(n), api.DeferredDisconnected))
+		rr.deferNode(entry, cmp.Or(rr.deferral(n), api.DeferredDisconnected))
 	case entry.Step == api.RebootPreparing:
-		if result := b.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
-			b.setStep(entry, api.RebootPending, "")
+		if result := rr.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
+			rr.setStep(entry, api.RebootPending, "")
 		} else if result != nil {
-			b.setStep(entry, api.RebootUnchanged, "")
+			rr.setStep(entry, api.RebootUnchanged, "")
 		}
 	case entry.Step == api.RebootInstalling:
-		result := b.awaitResult(entry, n, "installing its updates")
+		result := rr.awaitResult(entry, n, "installing its updates")
 		if result == nil {
 			return
 		}
 		entry.Patch.Reboot = display.Truncate(result.Reboot, maxPatchNote)
-		if b.r.Patch.NoReboot {
+		if rr.rollout.Patch.NoReboot {
 			entry.Patch.DeclinedReboot = entry.Patch.Reboot
 			entry.Patch.Reboot = ""
 		}
 		if entry.Patch.Reboot == "" {
-			b.setStep(entry, api.RebootVerifying, "")
+			rr.setStep(entry, api.RebootVerifying, "")
 			return
 		}
-		entry.BootID, entry.Reboots = n.in.Boot.ID, n.in.Boot.Completed
-		b.setStep(entry, api.RebootRebooting, "")
+		entry.BootID, entry.Reboots = n.input.Boot.ID, n.input.Boot.Completed
+		rr.setStep(entry, api.RebootRebooting, "")
 	case entry.Step == api.RebootRebooting:
 		// The reboot command is queued when this step is stored. If it has then gone without completing, it
 		// was canceled.
-		hasNoCommand := !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots
-		if hasNoCommand && b.isStored(entry.StepAt) {
-			b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+		hasNoCommand := !n.input.Boot.Queued && n.input.Boot.Completed == entry.Reboots
+		if hasNoCommand && rr.isStored(entry.StepAt) {
+			rr.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
 		}
 	}
 }
@@ -178,10 +180,10 @@ func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
 // isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it
 // had one. The control plane must also have removed the node's last instruction, because the node
 // stays drained until then.
-func (b *reboot) isPatchVerified(entry *api.RolloutNode, n *node) bool {
-	if entry.Patch.Stage == api.PatchVerify && b.awaitResult(entry, n, "confirming its updates") != nil {
-		entry.Patch.Stage, b.rolloutsChanged = "", true
-		b.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
+func (rr *rebootRollout) isPatchVerified(entry *api.RolloutNode, n *node) bool {
+	if entry.Patch.Stage == api.PatchVerify && rr.awaitResult(entry, n, "confirming its updates") != nil {
+		entry.Patch.Stage, rr.rolloutsChanged = "", true
+		rr.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
 	}
-	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.in.Boot.Patch.ID == ""
+	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.input.Boot.Patch.ID == ""
 }

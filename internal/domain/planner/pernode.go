@@ -12,8 +12,8 @@ import (
 // removeUnwanted removes the placements of modules that are no longer desired.
 func (p *plan) removeUnwanted() {
 	var names []string
-	for name, k := range p.moduleStates {
-		if k.desired == nil && len(k.all) > 0 {
+	for name, mod := range p.moduleStates {
+		if mod.desired == nil && len(mod.placements) > 0 {
 			names = append(names, name)
 		}
 	}
@@ -30,23 +30,23 @@ func (p *plan) removeUnwanted() {
 
 // removeModule removes the placements of a module that is no longer desired, and has left DNS. It
 // marks those with data as retained, so that they return if the module is deployed again.
-func (p *plan) removeModule(k *moduleState) {
+func (p *plan) removeModule(mod *moduleState) {
 	// If the first replica was lost before any other had joined it, the others have no data. Retaining
 	// them would keep the module from ever starting again, because only a first replica may start empty.
-	moduleHasData := p.anyPlacement(k.all, p.mayHoldData)
+	moduleHasData := p.anyPlacement(mod.placements, p.mayHoldData)
 	wasLive := map[string]bool{} // by placement ID
-	for _, r := range k.all {
-		if _, pl := p.at(r); !pl.HasEnded() {
+	for _, r := range mod.placements {
+		if _, pl := p.resolve(r); !pl.HasEnded() {
 			wasLive[pl.ID] = true
 		}
 	}
-	for _, r := range k.all {
-		n, pl := p.at(r)
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		// A migration must first settle which node has the guest.
 		if pl.HasEnded() || n.fallback.level >= fallbackPlacements || pl.InMigration() {
 			continue
 		}
-		if reason := p.networkRemovalWait(k, n, pl); reason != "" {
+		if reason := p.networkRemovalWait(mod, n, pl); reason != "" {
 			p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
@@ -73,14 +73,14 @@ func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 // restoreRetained brings back the placements that held data when their module was removed, once the
 // module is desired again. They return as suspended, and later steps start them.
 func (p *plan) restoreRetained() {
-	for _, k := range p.order {
+	for _, mod := range p.order {
 		// A module that has just been deployed again has no rollout yet. A guest can also return later, when
 		// the removal of its node is canceled.
-		if k.desired == nil || p.moduleRollouts[k.name] != nil && k.guests == nil {
+		if mod.desired == nil || p.moduleRollouts[mod.name] != nil && mod.guests == nil {
 			continue
 		}
-		for _, r := range k.all {
-			n, pl := p.at(r)
+		for _, r := range mod.placements {
+			n, pl := p.resolve(r)
 			if !pl.Retained {
 				continue
 			}
@@ -90,9 +90,10 @@ func (p *plan) restoreRetained() {
 				return other.Port == port && other.ID != pl.ID && !other.Gone()
 			}
 			if port != 0 && n.anyPlacement(hasPort) {
-				port = n.freePort(k.desired.Ports)
+				port = n.freePort(mod.desired.Ports)
 				if port == 0 {
-					p.reportRefusal(n.subjectOf(pl), "%s cannot return to its data on %s: the node is out of free ports", pl.Name, n.title())
+					p.reportRefusal(n.subjectOf(pl),
+						"%s cannot return to its data on %s: the node is out of free ports", pl.Name, n.title())
 					continue
 				}
 			}
@@ -101,7 +102,7 @@ func (p *plan) restoreRetained() {
 			pl.Retained, pl.Replaces = false, ""
 			p.advanceRunState(n, pl, lifecycle.ReturnPlacement)
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
-			if pl.Transient == "" || n.in == nil || n.diskInService(pl.Transient) {
+			if pl.Transient == "" || n.input == nil || n.diskInService(pl.Transient) {
 				continue
 			}
 			if other := p.otherTransient(n, pl); other != "" {
@@ -114,21 +115,21 @@ func (p *plan) restoreRetained() {
 // placeEverywhere plans the modules of the given kind that run on each node or each
 // disk.
 func (p *plan) placeEverywhere(kind api.PlacementKind) {
-	for _, k := range p.order {
-		if k.desired != nil && k.desired.Copies() == 0 && kindOf(k.desired) == kind {
-			p.placeOnAllNodes(k)
+	for _, mod := range p.order {
+		if mod.desired != nil && mod.desired.Copies() == 0 && kindOf(mod.desired) == kind {
+			p.placeOnAllNodes(mod)
 		}
 	}
 }
 
 // placeOnAllNodes plans a per-node or per-disk module on every node.
-func (p *plan) placeOnAllNodes(k *moduleState) {
+func (p *plan) placeOnAllNodes(mod *moduleState) {
 	type nodeWork struct {
 		node     int
-		existing []ref
+		existing []placementRef
 	}
 	var failing []nodeWork
-	remaining := k.all // sorted by node; the placements created below are not part of it
+	remaining := mod.placements // sorted by node; the placements created below are not part of it
 	for i := range p.nodes {
 		count := 0
 		for count < len(remaining) && remaining[count].node == i {
@@ -136,31 +137,31 @@ func (p *plan) placeOnAllNodes(k *moduleState) {
 		}
 		existing := remaining[:count]
 		remaining = remaining[count:]
-		if k.canaryPassed() || !p.nodes[i].isFailing(k.name) {
-			p.placeOnNode(k, i, existing)
+		if mod.canaryPassed() || !p.nodes[i].isFailing(mod.name) {
+			p.placeOnNode(mod, i, existing)
 		} else {
 			failing = append(failing, nodeWork{i, existing})
 		}
 	}
 	for _, f := range failing { // failing nodes come last, so that another node becomes the canary
-		p.placeOnNode(k, f.node, f.existing)
+		p.placeOnNode(mod, f.node, f.existing)
 	}
-	p.reportNoFit(k)
+	p.reportNoFit(mod)
 }
 
 // reportNoFit reports a module that has no placement and fits no node. If some node
 // fits, the module was placed or the reason is already in the report.
-func (p *plan) reportNoFit(k *moduleState) {
-	if p.anyPlacement(k.all, isNotGone) {
+func (p *plan) reportNoFit(mod *moduleState) {
+	if p.anyPlacement(mod.placements, isNotGone) {
 		return
 	}
 	for i := range p.nodes {
-		if p.misfitReason(&p.nodes[i], k.desired) == nil {
+		if p.misfitReason(&p.nodes[i], mod.desired) == nil {
 			return
 		}
 	}
-	summary := p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], k.desired) })
-	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, summary)
+	summary := p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], mod.desired) })
+	p.reportRefusal(subject{module: mod.name}, "cannot place %s: %s", mod.name, summary)
 }
 
 // misfitReason returns why a per-node or per-disk module does not fit node n, or nil if
@@ -173,8 +174,8 @@ func (p *plan) misfitReason(n *node, m *module.Module) rejection {
 		return reason
 	}
 	var reason rejection = usableDiskMissing
-	for i := range n.in.Disks {
-		d := &n.in.Disks[i]
+	for i := range n.input.Disks {
+		d := &n.input.Disks[i]
 		if !n.diskUsable(d) {
 			continue
 		}
@@ -192,31 +193,32 @@ func (p *plan) misfitReason(n *node, m *module.Module) rejection {
 
 // placeOnNode plans a per-node or per-disk module on node i. existing holds the module's placements
 // on that node.
-func (p *plan) placeOnNode(k *moduleState, i int, existing []ref) {
-	n, m := &p.nodes[i], k.desired
-	if n.keepsPlacements() || n.isGone() {
+func (p *plan) placeOnNode(mod *moduleState, i int, existing []placementRef) {
+	n, m := &p.nodes[i], mod.desired
+	if n.mustKeepPlacements() || n.hasLeftFleet() {
 		return
 	}
 	if !m.Place.EachDisk {
-		p.reconcileSlot(k, i, "", existing)
+		p.reconcileSlot(mod, i, "", existing)
 		return
 	}
-	for d := range n.in.Disks {
-		disk := &n.in.Disks[d]
-		var onDisk []ref
+	for d := range n.input.Disks {
+		disk := &n.input.Disks[d]
+		var onDisk []placementRef
 		for _, r := range existing {
-			if n.now.Placements[r.at].Disk == disk.ID {
+			if n.planned.Placements[r.at].Disk == disk.ID {
 				onDisk = append(onDisk, r)
 			}
 		}
-		about := subject{node: n.now.ID, disk: disk.ID, module: k.name}
+		about := subject{node: n.planned.ID, disk: disk.ID, module: mod.name}
 		switch {
 		case len(onDisk) > 0 || n.diskUsable(disk):
-			p.reconcileSlot(k, i, disk.ID, onDisk)
+			p.reconcileSlot(mod, i, disk.ID, onDisk)
 		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == nil && p.unmetRequirement(n, m) == nil:
-			p.reportWait(about, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
+			p.reportWait(about, "%s is not placed on disk %s of %s: the disk is failing", mod.name, disk.title(), n.title())
 		case disk.isFreeInService() && !n.diskAttached(disk.ID) && n.ineligibleReason(m) == nil:
-			p.reportWait(about, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
+			p.reportWait(about,
+				"%s is pending on disk %s of %s: the disk is not attached", mod.name, disk.title(), n.title())
 		}
 	}
 }
@@ -225,30 +227,33 @@ func (p *plan) placeOnNode(k *moduleState, i int, existing []ref) {
 // that is not "". existing holds the module's placements there, including those that have ended. It
 // creates, starts or removes the placement, depending on whether the module's labels select the node
 // and disk.
-func (p *plan) reconcileSlot(k *moduleState, i int, disk string, existing []ref) {
-	n, m := &p.nodes[i], k.desired
-	selected := module.Selects(m.Place.Where, n.in.Labels)
+func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []placementRef) {
+	n, m := &p.nodes[i], mod.desired
+	selected := module.Selects(m.Place.Where, n.input.Labels)
 	if d := n.disk(disk); d != nil {
 		selected = selected && module.Selects(m.Place.WhereDisk, d.Labels)
 	}
 	awaitsPredecessor := false // an ended placement is still in the way of a new one
 	for _, r := range existing {
-		_, pl := p.at(r)
+		_, pl := p.resolve(r)
 		switch {
 		case pl.Gone() && pl.Forget == nil:
 			// It is out of the way. A pending forget task would still block: a new placement has the same name
 			// and disk, so the task could make the application forget the wrong one.
 		case pl.HasEnded():
-			awaitsPredecessor = awaitsPredecessor || !selected || !p.abandonNetworkRemoval(n, r.at)
-		case !selected && pl.Declared() && n.in.Disconnected:
+			awaitsPredecessor = awaitsPredecessor || !selected || !p.giveUpNetworkRemoval(n, r.at)
+		case !selected && pl.Declared() && n.input.Disconnected:
 			// It may be serving clients, and the budget cannot tell whether it is needed.
-			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
-			k.deferred = append(k.deferred, n.now.ID)
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected",
+				pl.Name, n.title())
+			mod.deferred = append(mod.deferred, n.planned.ID)
 			return
 		case !selected:
-			if reason := p.removeUnselected(k, r, "the labels no longer match"); reason != "" {
-				k.unremoved++
-				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
+			if reason := p.removeUnselected(mod, r, "the labels no longer match"); reason != "" {
+				mod.unremoved++
+				p.reportWait(n.subjectOf(pl),
+					"%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			}
 			return
 		case pl.IsSuspended():
@@ -257,36 +262,36 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, existing []ref)
 			if mustLeaveDisk && p.stopPlacement(forDeparture, r, "its disk is being removed") == "" {
 				return
 			}
-			p.startSuspended(k, r)
+			p.startSuspended(mod, r)
 			return
 		default:
 			return
 		}
 	}
 	if selected && !awaitsPredecessor {
-		p.placeNew(k, i, disk)
+		p.placeNew(mod, i, disk)
 	}
 }
 
 // startSuspended declares a suspended placement (reserved but not running, such as one that a drain has
 // paused) as running. It reports whether it did.
-func (p *plan) startSuspended(k *moduleState, r ref) bool {
-	n, pl := p.at(r)
-	if n.isFrozen() || n.mustKeepModule(k.name) || n.keepsStopped(pl) {
+func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
+	n, pl := p.resolve(r)
+	if n.isUnapproved() || n.mustKeepModule(mod.name) || n.isStoppedByOperator(pl) {
 		return false
 	}
-	switch n.in.Policy {
+	switch n.input.Policy {
 	case api.PolicyQuiesce:
 		if !p.runsWhileDrained(pl) {
 			return false
 		}
 	case api.PolicyGracefulRemove:
 		// On a node that is being removed, a placement starts again only so that data can be handed over.
-		if pl.RunState == api.RunUnstarted || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n) {
+		if pl.RunState == api.RunUnstarted || n.planned.State == api.NodeQuiesced || !p.runsToEvacuate(n) {
 			return false
 		}
 	}
-	if w := p.startBlocker(k, n, pl); w.reason != "" {
+	if w := p.startBlocker(mod, n, pl); w.reason != "" {
 		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
 		return false
 	}
@@ -295,42 +300,42 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	pl.AsOf = 0
 	p.advanceRunState(n, pl, lifecycle.StartPlacement)
 	// A placement that has run keeps its revision until the rollout has proven the desired one.
-	takesStartRevision := !hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)
-	if takesStartRevision && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == nil) {
-		p.setRevision(n, pl, k.startRevision)
+	takesStartRevision := !hasRun || mod.mayGetDesiredRevision(n) || p.isSurplusCanary(mod, pl)
+	if takesStartRevision && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
+		p.setRevision(n, pl, mod.startRevision)
 	}
-	k.markChanged(r.node)
+	mod.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
 }
 
-// isProvenFor reports whether a stopped placement on node n may get the desired revision: the canary
-// has passed, and the rollout is not paused or halted. An unreachable node also waits for the
-// rollout to end, because the revision may fail before the node returns.
-func (k *moduleState) isProvenFor(n *node) bool {
-	if k.starts != k.desired || k.isOnHold() {
+// mayGetDesiredRevision reports whether a stopped placement on node n may get the desired revision:
+// the canary has passed, and the rollout is not paused or halted. An unreachable node also waits for
+// the rollout to end, because the revision may fail before the node returns.
+func (mod *moduleState) mayGetDesiredRevision(n *node) bool {
+	if mod.startVersion != mod.desired || mod.isOnHold() {
 		return false
 	}
-	return n.isReachable() || !k.isRollingOut()
+	return n.isReachable() || !mod.isRollingOut()
 }
 
 // isSurplusCanary reports whether pl should return to the stable revision when it starts again. That
 // is so if a drain stopped pl while it was the canary, another placement has become the canary
 // since, and pl has no data that the stable revision might be unable to read.
-func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
-	if !k.isUpdated(pl) || k.canaryPassed() || k.progress.updated < k.desired.Rollout.CanarySize() {
+func (p *plan) isSurplusCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	if !mod.isUpdated(pl) || mod.canaryPassed() || mod.progress.updated < mod.desired.Rollout.CanarySize() {
 		return false
 	}
-	return k.desired.RollsBack() || (&service{p: p, k: k}).isActiveReplacement(pl)
+	return mod.desired.RollsBack() || (&replicaSet{p: p, mod: mod}).isActiveReplacement(pl)
 }
 
 // placeNew creates a module's placement on node i, or on the disk with the given ID if that is not
 // "". If it cannot, it reports why, unless the module simply does not apply to that node or disk.
-func (p *plan) placeNew(k *moduleState, i int, disk string) {
-	n, m := &p.nodes[i], k.starts
+func (p *plan) placeNew(mod *moduleState, i int, disk string) {
+	n, m := &p.nodes[i], mod.startVersion
 	d := n.disk(disk)
 	ineligible, deferred := n.eligibility(m)
-	if p.invalid.modules[k.name] || ineligible != nil && !deferred {
+	if p.invalid.modules[mod.name] || ineligible != nil && !deferred {
 		return
 	}
 	if p.unmetRequirement(n, m) != nil || d != nil && !n.diskUsable(d) {
@@ -338,32 +343,34 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	}
 
 	// The module applies here. Check what it has to wait for.
-	about := subject{node: n.now.ID, disk: disk, module: k.name}
+	about := subject{node: n.planned.ID, disk: disk, module: mod.name}
 	if d != nil {
 		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != nil {
-			p.reportNote(about, "%s is not placed on disk %s of %s: the disk is taken by %s", k.name, d.title(), n.title(), holder)
+			p.reportNote(about,
+				"%s is not placed on disk %s of %s: the disk is taken by %s", mod.name, d.title(), n.title(), holder)
 			return
 		}
 	}
 	if deferred {
-		k.deferred = append(k.deferred, n.now.ID)
-		p.reportWait(about, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)
+		mod.deferred = append(mod.deferred, n.planned.ID)
+		p.reportWait(about, "%s is pending on %s: its node is %s", mod.name, n.title(), ineligible)
 		return
 	}
 	if kindOf(m) == api.PlacementPerDisk {
-		if reason := p.notInitialized(n); reason != "" {
-			p.reportWait(about, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), reason)
+		if reason := p.initializationWait(n); reason != "" {
+			p.reportWait(about, "%s is pending on disk %s of %s: %s", mod.name, n.diskTitle(disk), n.title(), reason)
 			return
 		}
 	}
-	if p.blockedByDependency(m, about, k.name+" on "+n.title()) {
-		k.unplaced++
+	if p.blockedByDependency(m, about, mod.name+" on "+n.title()) {
+		mod.unplaced++
 		return
 	}
-	if other, pl := p.unpinnedData(k); pl != nil {
-		k.unplaced++
-		p.needRelease(other, pl, noEvidence)
-		p.reportWait(about, "%s is pending on %s: it would start without the data of %s on %s", k.name, n.title(), pl.Name, other.title())
+	if other, pl := p.unpinnedData(mod); pl != nil {
+		mod.unplaced++
+		p.reportReleaseNeeded(other, pl, noEvidence)
+		p.reportWait(about, "%s is pending on %s: it would start without the data of %s on %s",
+			mod.name, n.title(), pl.Name, other.title())
 		return
 	}
 
@@ -376,40 +383,41 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		}
 	}
 	if shortfall != nil {
-		k.refused = true
-		p.reportRefusal(about, "cannot place %s on %s: node is %s", k.name, n.title(), shortfall)
+		mod.refused = true
+		p.reportRefusal(about, "cannot place %s on %s: node is %s", mod.name, n.title(), shortfall)
 		return
 	}
-	reason := p.newPlacementWait(k, n)
-	if reason == "" && !k.isForced() {
-		reason = p.agentRestartBlocker(k, n)
+	reason := p.newPlacementWait(mod, n)
+	if reason == "" && !mod.isForced() {
+		reason = p.agentRestartBlocker(mod, n)
 	}
 	if reason != "" {
 		if n.isReachable() {
-			k.unplaced++
+			mod.unplaced++
 		} else {
-			k.deferred = append(k.deferred, n.now.ID)
+			mod.deferred = append(mod.deferred, n.planned.ID)
 		}
-		p.reportWait(about, "%s is pending on %s: %s", k.name, n.title(), reason)
+		p.reportWait(about, "%s is pending on %s: %s", mod.name, n.title(), reason)
 		return
 	}
 
-	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
-	k.progress.total++
+	pl := p.createPlacement(i, mod, m, api.BlueprintPlacement{Disk: disk})
+	mod.progress.total++
 	if pl.IsSuspended() {
-		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
+		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), mod.name, describePlacement(m))
 		p.reuseData(n, pl)
-		p.startSuspended(k, k.all[len(k.all)-1]) // reports what it waits for
+		p.startSuspended(mod, mod.placements[len(mod.placements)-1]) // reports what it waits for
 		return
 	}
-	if m == k.desired && n.isReachable() {
-		k.countChange()
+	if m == mod.desired && n.isReachable() {
+		mod.countChange()
 	}
 	where := n.title()
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
 	}
-	p.reportDone(n.subjectOf(pl), "%s is scheduled on %s: %s runs %s%s", pl.Name, where, k.name, describePlacement(m), n.encryptionNote(pl))
+	p.reportDone(n.subjectOf(pl),
+		"%s is scheduled on %s: %s runs %s%s", pl.Name, where, mod.name, describePlacement(m), n.encryptionNote(pl))
 	p.reuseData(n, pl)
 }
 
@@ -418,67 +426,68 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 func (p *plan) activateNodes() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in == nil || n.isGone() {
+		if n.input == nil || n.hasLeftFleet() {
 			continue
 		}
-		resumes := n.now.State == api.NodeQuiesced &&
-			(n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision)
+		resumes := n.planned.State == api.NodeQuiesced &&
+			(n.input.Policy == api.PolicyInService || n.input.Policy == api.PolicyNoProvision)
 		switch {
-		case resumes && n.in.FirstBootWait != "":
-			p.reportWait(subject{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), n.in.FirstBootWait)
+		case resumes && n.input.FirstBootWait != "":
+			p.reportWait(subject{node: n.planned.ID}, "node %s is not in service yet: %s", n.title(), n.input.FirstBootWait)
 		case resumes:
-			n.now.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
-		case n.now.State == api.NodeQuiesced && p.runsToEvacuate(n):
-			n.now.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.now.ID}, "node %s is no longer drained: its placements must run to hand over their data", n.title())
-		case n.now.State == api.NodeInitializing:
-			if reason := p.notInitialized(n); reason != "" {
-				p.reportWait(subject{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), reason)
+			n.planned.State, n.changed = api.NodeInService, true
+			p.reportDone(subject{node: n.planned.ID}, "node %s is back in service", n.title())
+		case n.planned.State == api.NodeQuiesced && p.runsToEvacuate(n):
+			n.planned.State, n.changed = api.NodeInService, true
+			p.reportDone(subject{node: n.planned.ID},
+				"node %s is no longer drained: its placements must run to hand over their data", n.title())
+		case n.planned.State == api.NodeInitializing:
+			if reason := p.initializationWait(n); reason != "" {
+				p.reportWait(subject{node: n.planned.ID}, "node %s is not in service yet: %s", n.title(), reason)
 				continue
 			}
-			n.now.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.now.ID}, "node %s is in service: all base modules are up", n.title())
+			n.planned.State, n.changed = api.NodeInService, true
+			p.reportDone(subject{node: n.planned.ID}, "node %s is in service: all base modules are up", n.title())
 		}
 	}
 }
 
-// notInitialized returns what a new node waits for before it can enter service, or "" if it is ready
+// initializationWait returns what a new node waits for before it can enter service, or "" if it is ready
 // or is not new.
-func (p *plan) notInitialized(n *node) string {
+func (p *plan) initializationWait(n *node) string {
 	switch {
-	case n.now.State != api.NodeInitializing:
+	case n.planned.State != api.NodeInitializing:
 		return ""
-	case n.isFrozen():
-		return "its registration is " + string(n.in.Registration)
-	case n.in.Seen == nil:
+	case n.isUnapproved():
+		return "its registration is " + string(n.input.Registration)
+	case n.input.Seen == nil:
 		return "its agent has not reported yet"
-	case n.in.FirstBootWait != "":
-		return n.in.FirstBootWait
-	case n.in.Illumos:
+	case n.input.FirstBootWait != "":
+		return n.input.FirstBootWait
+	case n.input.Illumos:
 		return ""
 	case p.quorumWait(n, false) != "":
-		return n.in.QuorumWait
+		return n.input.QuorumWait
 	}
-	for _, k := range p.order {
-		if k.desired == nil || !k.desired.Base {
+	for _, mod := range p.order {
+		if mod.desired == nil || !mod.desired.Base {
 			continue
 		}
-		if p.unmetRequirement(n, k.desired) != nil && !n.fallback.modules[k.name] {
+		if p.unmetRequirement(n, mod.desired) != nil && !n.fallback.modules[mod.name] {
 			// The module does not apply to the node. But the agent reports its OS profile after its inventory,
 			// and until then every need of a module looks unmet.
-			lacksProfile := n.in.Seen.Profile.Arch == "" && n.in.InitrdOnlyImage == ""
-			if lacksProfile && len(k.desired.Needs) > 0 && module.Selects(k.desired.Place.Where, n.in.Labels) {
-				return "it may need " + k.name + ", and its agent has not reported its operating system yet"
+			lacksProfile := n.input.Seen.Profile.Arch == "" && n.input.InitrdOnlyImage == ""
+			if lacksProfile && len(mod.desired.Needs) > 0 && module.Selects(mod.desired.Place.Where, n.input.Labels) {
+				return "it may need " + mod.name + ", and its agent has not reported its operating system yet"
 			}
 			continue
 		}
-		isUp := func(pl *api.BlueprintPlacement) bool { return pl.Module == k.name && pl.State == api.PlacementPlaced }
+		isUp := func(pl *api.BlueprintPlacement) bool { return pl.Module == mod.name && pl.State == api.PlacementPlaced }
 		if !n.anyPlacement(isUp) {
-			if image := n.in.InitrdOnlyImage; image != "" {
-				return "it needs " + k.name + ", and its image " + image + " cannot apply declarations"
+			if image := n.input.InitrdOnlyImage; image != "" {
+				return "it needs " + mod.name + ", and its image " + image + " cannot apply declarations"
 			}
-			return k.name + " is not up yet"
+			return mod.name + " is not up yet"
 		}
 	}
 	return ""
@@ -486,59 +495,61 @@ func (p *plan) notInitialized(n *node) string {
 
 // placePinned plans the modules that are pinned to specific nodes.
 func (p *plan) placePinned() {
-	for _, k := range p.order {
-		if k.desired == nil || len(k.desired.Place.Pinned) == 0 {
+	for _, mod := range p.order {
+		if mod.desired == nil || len(mod.desired.Place.Pinned) == 0 {
 			continue
 		}
-		byNode := map[int][]ref{}
-		for _, r := range k.all {
+		byNode := map[int][]placementRef{}
+		for _, r := range mod.placements {
 			byNode[r.node] = append(byNode[r.node], r)
 		}
-		for _, id := range k.desired.Place.Pinned {
+		for _, id := range mod.desired.Place.Pinned {
 			n := p.findNode(id)
-			if n == nil || n.isGone() {
-				k.refused = true
-				p.reportRefusal(subject{node: id, module: k.name}, "%s is pinned to node %s, which is not in the fleet", k.name, id)
+			if n == nil || n.hasLeftFleet() {
+				mod.refused = true
+				p.reportRefusal(subject{node: id, module: mod.name},
+					"%s is pinned to node %s, which is not in the fleet", mod.name, id)
 				continue
 			}
-			p.placePinnedOnNode(k, n.index, byNode[n.index])
+			p.placePinnedOnNode(mod, n.index, byNode[n.index])
 		}
 
 		// Remove the placements on nodes that are no longer pinned.
-		for _, r := range slices.Clone(k.all) {
-			n, pl := p.at(r)
-			if !pl.HasEnded() && n.fallback.level < fallbackPlacements && !isPinnedTo(k.desired, n) {
-				reason := p.repinWait(k, r)
+		for _, r := range slices.Clone(mod.placements) {
+			n, pl := p.resolve(r)
+			if !pl.HasEnded() && n.fallback.level < fallbackPlacements && !isPinnedTo(mod.desired, n) {
+				reason := p.repinWait(mod, r)
 				if reason == "" {
-					reason = p.removeUnselected(k, r, "it is no longer pinned there")
+					reason = p.removeUnselected(mod, r, "it is no longer pinned there")
 				}
 				if reason != "" {
-					k.unremoved++
-					p.reportWait(n.subjectOf(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
+					mod.unremoved++
+					p.reportWait(n.subjectOf(pl),
+						"%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 				}
 			}
 		}
 	}
 }
 
-func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place.Pinned, n.now.ID) }
+func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place.Pinned, n.planned.ID) }
 
 // repinWait returns why placement old must stay although its node is no longer pinned, or "". It
 // waits until the module is verified on every pinned node. A module that must not run twice stops
 // first, and so needs only a reserved placement there.
-func (p *plan) repinWait(k *moduleState, old ref) string {
-	if k.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || k.isForced() {
+func (p *plan) repinWait(mod *moduleState, old placementRef) string {
+	if mod.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || mod.isForced() {
 		return ""
 	}
-	for _, id := range k.desired.Place.Pinned {
-		takesOver := func(r ref) bool {
-			n, pl := p.at(r)
-			if n.now.ID != id {
+	for _, id := range mod.desired.Place.Pinned {
+		takesOver := func(r placementRef) bool {
+			n, pl := p.resolve(r)
+			if n.planned.ID != id {
 				return false
 			}
-			return n.isVerified(r.at) || !k.desired.StartsFirst() && !pl.HasEnded()
+			return n.isVerified(r.at) || !mod.desired.StartsFirst() && !pl.HasEnded()
 		}
-		if !slices.ContainsFunc(k.all, takesOver) {
+		if !slices.ContainsFunc(mod.placements, takesOver) {
 			return "it is not up on pinned node " + id + " yet"
 		}
 	}
@@ -547,16 +558,17 @@ func (p *plan) repinWait(k *moduleState, old ref) string {
 
 // placePinnedOnNode plans a module on node i, to which it is pinned. existing holds the module's
 // placements on that node.
-func (p *plan) placePinnedOnNode(k *moduleState, i int, existing []ref) {
+func (p *plan) placePinnedOnNode(mod *moduleState, i int, existing []placementRef) {
 	n := &p.nodes[i]
 	if !p.anyPlacement(existing, isNotGone) {
-		if reason := cmp.Or(p.misfitReason(n, k.desired), n.staleDataReason(k.name)); reason != nil {
-			k.refused = true
-			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
+		if reason := cmp.Or(p.misfitReason(n, mod.desired), n.staleDataReason(mod.name)); reason != nil {
+			mod.refused = true
+			p.reportRefusal(subject{node: n.planned.ID, module: mod.name},
+				"cannot place %s on its pinned node %s: node is %s", mod.name, n.title(), reason)
 			return
 		}
 	}
-	if !n.keepsPlacements() {
-		p.reconcileSlot(k, i, "", existing)
+	if !n.mustKeepPlacements() {
+		p.reconcileSlot(mod, i, "", existing)
 	}
 }

@@ -17,14 +17,14 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 	case pl.Gone():
 		return api.PhaseGone
 	case pl.HasEnded():
-		if n.isGone() {
+		if n.hasLeftFleet() {
 			return api.PhaseAwaitingFence
 		}
 		return api.PhaseRemoving
 	case pl.IsStopping():
 		return api.PhaseStopping
 	case pl.IsSuspended():
-		if n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl) {
+		if n.input.Policy == api.PolicyQuiesce || n.planned.State == api.NodeQuiesced || n.isStoppedByOperator(pl) {
 			return api.PhaseStopped
 		}
 		return api.PhasePending
@@ -43,11 +43,11 @@ func (p *plan) trackPhases() {
 	var obstacles map[string]api.PlanLine // built on first use
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in == nil {
+		if n.input == nil {
 			continue
 		}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			if pl.Flaps != nil {
 				p.reportFlapping(n, pl)
 			}
@@ -69,7 +69,7 @@ func (p *plan) trackPhases() {
 // been in that phase for too long, it returns the time limit that was exceeded. Otherwise it returns
 // 0.
 func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time.Duration) {
-	pl, deadline := &n.now.Placements[at], module.DefaultDeadline
+	pl, deadline := &n.planned.Placements[at], module.DefaultDeadline
 	m := p.versionOf(pl)
 	if m != nil {
 		deadline = m.Rollout.DeadlineTime()
@@ -84,13 +84,13 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 		if deadline == 0 {
 			pl.Progress = nil
 		} else {
-			pl.Progress = &api.PhaseProgress{Phase: phase, Generation: generation, BeganAt: p.in.CreatedAt}
+			pl.Progress = &api.PhaseProgress{Phase: phase, Generation: generation, BeganAt: p.input.CreatedAt}
 		}
 		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
 			p.reportDone(n.subjectOf(pl), "%s on %s is %s", pl.Name, n.title(), describePhase(phase))
 		}
 	}
-	if deadline == 0 || p.in.assumeVerified {
+	if deadline == 0 || p.input.previewSkipsWaits {
 		return 0
 	}
 	// Migrations and evacuations may take hours. They are reported when they stop making progress.
@@ -134,7 +134,7 @@ func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 // asks for a person's attention, unless obstacle, the report line that explains the wait, already
 // does.
 func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle api.PlanLine) {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	phase := describePhase(pl.Progress.Phase)
 	reason, text := obstacle.Reason, obstacle.Text
 	if pl.Progress.Phase == api.PhaseStarting && !n.up[at] || text == "" {
@@ -147,14 +147,14 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
-		exit := work.PhaseExit(pl, n.now.ID, p.moduleState(pl.Module).hasNeverServed())
+		exit := work.PhaseExit(pl, n.planned.ID, p.moduleState(pl.Module).hasNeverServed())
 		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, "module explain "+pl.ID,
 			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, text, exit.Suffix())
 	}
 }
 
 // hasNeverServed reports whether a module is in its first rollout, and has no placement that is available.
-func (k *moduleState) hasNeverServed() bool {
-	isNew := k.rollout != nil && k.rollout.From.Version == 0
-	return isNew && !k.rollout.State.Ended() && k.available == 0
+func (mod *moduleState) hasNeverServed() bool {
+	isNew := mod.rollout != nil && mod.rollout.From.Version == 0
+	return isNew && !mod.rollout.State.Ended() && mod.available == 0
 }

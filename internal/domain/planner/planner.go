@@ -37,26 +37,26 @@ import (
 
 // A plan is the working state of one pass of the planner.
 type plan struct {
-	in           *Input
+	input        *Input
 	invalid      *invalidDeclarations
-	nodes        []node                  // sorted by ID
-	moduleStates map[string]*moduleState // by name
-	order        []*moduleState          // the desired modules, dependencies first
-	defs         map[key]*module.Module  // the module versions of the parent blueprint, and the desired ones
+	nodes        []node                        // sorted by ID
+	moduleStates map[string]*moduleState       // by name
+	order        []*moduleState                // the desired modules, dependencies first
+	versions     map[versionKey]*module.Module // the module versions of the parent blueprint, and the desired ones
 	report       api.PlanReport
 
-	dropped          bool                         // a node of the parent blueprint was dropped
+	droppedNode      bool                         // a node of the parent blueprint was dropped
 	capacityComputed bool                         // each node's free capacity and placement count are computed
 	conflicts        map[string]map[string]string // see conflictsOf
 	indexed          bool                         // each moduleState lists its placements
 
 	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module
 	rollouts        []api.Rollout           // the reboot rollouts
-	reboots         []*reboot               // the reboot rollouts that have not ended
+	reboots         []*rebootRollout        // the reboot rollouts that have not ended
 	rolloutsChanged bool
 	guests          []*api.Guest
 	guestsChanged   bool
-	stopped         *stoppedGuests
+	stoppedGuests   *stoppedGuests
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
 	faulty          []*node // nodes in service with a critical hardware condition, oldest fault first
@@ -68,7 +68,7 @@ type plan struct {
 	awaitedNodes map[fenceWait]bool // the waits for which the report already asks for a person
 
 	lastOverlayAddress string
-	unreleased         map[string]bool // IDs of the placements that needRelease has reported
+	unreleased         map[string]bool // IDs of the placements that reportReleaseNeeded has reported
 
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
@@ -80,122 +80,122 @@ type plan struct {
 	firstStart *api.Verification // shared by all placements created in this pass
 }
 
-// A key identifies one version of a module.
-type key struct {
+// A versionKey identifies one version of a module.
+type versionKey struct {
 	name    string
 	version int64
 }
 
 // A node is the working state of one node during planning.
 type node struct {
-	index         int               // in plan.nodes
-	drained       bool              // this pass has allowed its drain
-	in            *Node             // its record and observed state; nil if the node is not in the database
-	now           api.BlueprintNode // its entry in the new blueprint, which starts as that of the parent
-	fallback      fallback
-	stopped       *stoppedGuests // of the whole fleet
-	newGeneration int64          // the new generation, or 0 if the declaration is unchanged
-	up            []bool         // whether each placement is available, by its index
-	stoppable     []string       // IDs of the guests' placements that a drain stops instead of migrating them
-	free          module.Capacity
-	total         int  // number of placements that use capacity
-	copied        bool // its placements have been copied from the parent blueprint and may be modified
-	changed       bool // the node differs from the parent blueprint
-	added         bool // the node is not in the parent blueprint
-	probed        bool // this pass has requested a probe
-	rebooting     bool // a reboot rollout has reserved the budget for the node
-	forcedReboot  bool // that rollout is exempt from the budget
-	unavailable   bool // the node uses the fleet's disruption budget
-	avoided       bool // it gets no new placements because of a critical hardware condition
+	index          int               // in plan.nodes
+	drained        bool              // this pass has allowed its drain
+	input          *Node             // its record and observed state; nil if the node is not in the database
+	planned        api.BlueprintNode // its entry in the new blueprint, which starts as that of the parent
+	fallback       fallback
+	stoppedGuests  *stoppedGuests // of the whole fleet
+	newGeneration  int64          // the new generation, or 0 if the declaration is unchanged
+	up             []bool         // whether each placement is available, by its index
+	stoppable      []string       // IDs of the guests' placements that a drain stops instead of migrating them
+	free           module.Capacity
+	placementCount int  // number of placements that use capacity
+	copied         bool // its placements have been copied from the parent blueprint and may be modified
+	changed        bool // the node differs from the parent blueprint
+	added          bool // the node is not in the parent blueprint
+	probed         bool // this pass has requested a probe
+	rebooting      bool // a reboot rollout has reserved the budget for the node
+	forcedReboot   bool // that rollout is exempt from the budget
+	unavailable    bool // the node uses the fleet's disruption budget
+	avoided        bool // it gets no new placements because of a critical hardware condition
 }
 
 // A moduleState is a module and all its placements during planning.
 type moduleState struct {
-	name      string
-	desired   *module.Module // desired version, or nil if the module is no longer desired
-	all       []ref          // including those that have ended
-	guests    []*api.Guest
-	available int          // placements that are up
-	moved     int          // index of the only node on which a placement started or stopped; see markChanged
-	numbers   map[int]bool // replica numbers in use
-	lowest    int          // all lower replica numbers are in use
-	evidence  *evidence    // nil until needed
-	readiness *readiness   // nil until a dependent module needs it
-	tasks     moduleTasks
+	name        string
+	desired     *module.Module // desired version, or nil if the module is no longer desired
+	placements  []placementRef // including those that have ended
+	guests      []*api.Guest
+	available   int          // placements that are up
+	changedNode int          // index of the only node on which a placement started or stopped; see markChanged
+	numbers     map[int]bool // replica numbers in use
+	lowest      int          // all lower replica numbers are in use
+	evidence    *evidence    // nil until needed
+	readiness   *readiness   // nil until a dependent module needs it
+	tasks       moduleTasks
 
-	hasAbandoned bool           // an operator has abandoned data of one of the placements
-	hasRestarts  bool           // an operator has asked to restart one of the placements
-	stopped      *stoppedGuests // of the whole fleet
+	hasAbandoned  bool           // an operator has abandoned data of one of the placements
+	hasRestarts   bool           // an operator has asked to restart one of the placements
+	stoppedGuests *stoppedGuests // of the whole fleet
 
 	cachedPace module.Pace
 	paceOf     *module.Module // the version that cachedPace belongs to
 
-	byGuest        map[string][]ref // see placementsOfGuest
-	indexedByGuest int              // how many of the placements byGuest covers
+	byGuest        map[string][]placementRef // see placementsOfGuest
+	indexedByGuest int                       // how many of the placements byGuest covers
 
-	rollout       *api.Rollout   // the latest rollout, or nil
-	target        api.Revision   // the desired version with the newest secrets
-	starts        *module.Module // the version of new placements: the desired or the stable one
-	startRevision api.Revision   // that version with its secrets
-	progress      progress
-	settled       bool     // every placement has the desired revision, and keeps it throughout this pass
-	leavingDNS    bool     // the module is no longer desired, but its removal waits for DNS
-	unplaced      int      // placements that are waiting to be created
-	refused       bool     // a node that the module selects cannot take it
-	unremoved     int      // placements that are waiting to be removed
-	removing      int      // placements that are being removed, or -1 until counted
-	deferred      []string // IDs of disconnected, drained or faulty nodes that get the module later
-	probes        int      // nodes whose change waits for them to answer a probe
-	mostRoom      int      // see probeLimit
-	replaced      int      // old replicas whose replacement is verified, and that have not begun to leave
+	rollout         *api.Rollout   // the latest rollout, or nil
+	target          api.Revision   // the desired version with the newest secrets
+	startVersion    *module.Module // the version of new placements: the desired or the stable one
+	startRevision   api.Revision   // that version with its secrets
+	progress        progress
+	settled         bool     // every placement has the desired revision, and keeps it throughout this pass
+	leavingDNS      bool     // the module is no longer desired, but its removal waits for DNS
+	unplaced        int      // placements that are waiting to be created
+	refused         bool     // a node that the module selects cannot take it
+	unremoved       int      // placements that are waiting to be removed
+	removing        int      // placements that are being removed, or -1 until counted
+	deferred        []string // IDs of disconnected, drained or faulty nodes that get the module later
+	probes          int      // nodes whose change waits for them to answer a probe
+	peakUpdateSlots int      // see probeLimit
+	replaced        int      // old replicas whose replacement is verified, and that have not begun to leave
 }
 
-// Values of moduleState.moved that are not the index of a node.
+// Values of moduleState.changedNode that are not the index of a node.
 const (
-	nowhere = -1
-	several = -2
+	noNode       = -1
+	severalNodes = -2
 )
 
 // markChanged records that a placement of the module has started or stopped on the node with the
 // given index. Member lists in templates may then have changed.
-func (k *moduleState) markChanged(node int) {
-	if k.moved == nowhere {
-		k.moved = node
-	} else if k.moved != node {
-		k.moved = several
+func (mod *moduleState) markChanged(node int) {
+	if mod.changedNode == noNode {
+		mod.changedNode = node
+	} else if mod.changedNode != node {
+		mod.changedNode = severalNodes
 	}
 }
 
 // A placementRef locates a placement by the index of its node in plan.nodes, and its index among
 // that node's placements.
-type ref struct{ node, at int }
+type placementRef struct{ node, at int }
 
 // resolve returns the placement that r locates, and its node. Use editPlacement to modify the placement.
-func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
+func (p *plan) resolve(r placementRef) (*node, *api.BlueprintPlacement) {
 	n := &p.nodes[r.node]
-	return n, &n.now.Placements[r.at]
+	return n, &n.planned.Placements[r.at]
 }
 
-// versionsOf indexes the module versions of b, which may be nil.
-func versionsOf(b *api.Blueprint) map[key]*module.Module {
-	all := map[key]*module.Module{}
+// indexVersions indexes the module versions of b, which may be nil.
+func indexVersions(b *api.Blueprint) map[versionKey]*module.Module {
+	all := map[versionKey]*module.Module{}
 	if b == nil {
 		return all
 	}
 	for i := range b.Modules {
-		all[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
+		all[versionKey{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
 	}
 	return all
 }
 
 // loadModules loads the desired modules and rejects invalid ones.
 func (p *plan) loadModules() {
-	for _, m := range p.defs {
+	for _, m := range p.versions {
 		if m.IsExclusive() {
 			p.wasExclusive[m.Name] = true
 		}
 	}
-	wanted := slices.Clone(p.in.Modules)
+	wanted := slices.Clone(p.input.Modules)
 	slices.SortStableFunc(wanted, func(a, b module.Module) int { return strings.Compare(a.Name, b.Name) })
 	for i := range wanted {
 		m := &wanted[i]
@@ -206,13 +206,15 @@ func (p *plan) loadModules() {
 			}
 			continue
 		}
-		v := key{m.Name, m.Version}
-		if p.defs[v] == nil {
-			p.defs[v] = m
+		v := versionKey{m.Name, m.Version}
+		if p.versions[v] == nil {
+			p.versions[v] = m
 		}
-		p.moduleState(m.Name).desired = p.defs[v]
+		p.moduleState(m.Name).desired = p.versions[v]
 		if p.invalid.modules[m.Name] {
-			p.reportRefusal(subject{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
+			p.reportRefusal(subject{module: m.Name},
+				"module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out",
+				m.Name, m.Version)
 		}
 	}
 	p.keepDependencies()
@@ -230,12 +232,12 @@ func (p *plan) currentVersion(name string) *module.Module {
 	if r.State == api.RolloutRolledBack {
 		version = r.From.Version
 	}
-	return cmp.Or(p.defs[key{name, version}], p.newestVersion(name))
+	return cmp.Or(p.versions[versionKey{name, version}], p.newestVersion(name))
 }
 
 // newestVersion returns the newest known version of a module, or nil.
 func (p *plan) newestVersion(name string) (newest *module.Module) {
-	for v, other := range p.defs {
+	for v, other := range p.versions {
 		if v.name == name && (newest == nil || other.Version > newest.Version) {
 			newest = other
 		}
@@ -248,7 +250,7 @@ func (p *plan) validateModule(m *module.Module) string {
 	if p.moduleStates[m.Name] != nil {
 		return "it is listed twice"
 	}
-	if known := p.defs[key{m.Name, m.Version}]; known != nil {
+	if known := p.versions[versionKey{m.Name, m.Version}]; known != nil {
 		if !known.Equal(m) {
 			return "the blueprint has this version with different content; use a new version number"
 		}
@@ -290,18 +292,20 @@ func describePlacement(m *module.Module) string {
 // loadNodes fills p.nodes by merging the parent blueprint's nodes with those of the input. Both
 // lists are in the order of their IDs.
 func (p *plan) loadNodes() {
-	inputs := p.in.Nodes
+	inputs := p.input.Nodes
 	// Sort the input only if necessary. This loop avoids slices.IsSortedFunc, which would copy each
 	// large Node.
 	for i := 1; i < len(inputs); i++ {
 		if inputs[i-1].ID > inputs[i].ID {
-			inputs = slices.SortedStableFunc(slices.Values(inputs), func(a, b Node) int { return strings.Compare(a.ID, b.ID) })
+			inputs = slices.SortedStableFunc(slices.Values(inputs), func(a, b Node) int {
+				return strings.Compare(a.ID, b.ID)
+			})
 			break
 		}
 	}
 	var parents []api.BlueprintNode
-	if p.in.Parent != nil {
-		parents = p.in.Parent.Nodes
+	if p.input.Parent != nil {
+		parents = p.input.Parent.Nodes
 	}
 	const spare = 8 // for a few nodes that are in only one of the lists
 	p.nodes = make([]node, 0, max(len(parents), len(inputs))+spare)
@@ -309,7 +313,8 @@ func (p *plan) loadNodes() {
 	for i, j := 0, 0; i < len(parents) || j < len(inputs); {
 		switch {
 		case j > 0 && j < len(inputs) && inputs[j].ID == inputs[j-1].ID:
-			p.reportRefusal(subject{node: inputs[j].ID}, "node %s appears twice in the database; ignoring the second", inputs[j].ID)
+			p.reportRefusal(subject{node: inputs[j].ID},
+				"node %s appears twice in the database; ignoring the second", inputs[j].ID)
 			j++
 		case j == len(inputs) || i < len(parents) && parents[i].ID < inputs[j].ID:
 			p.loadMissingNode(&parents[i])
@@ -329,12 +334,14 @@ func (p *plan) loadNodes() {
 // Its absence is not a request to remove it.
 func (p *plan) loadMissingNode(parent *api.BlueprintNode) {
 	if parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
-		p.dropped = true
-		p.reportDone(subject{node: parent.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(parent.ID, parent.Hostname, ""))
+		p.droppedNode = true
+		p.reportDone(subject{node: parent.ID},
+			"node %s is decommissioned and dropped from the blueprint", api.NodeTitle(parent.ID, parent.Hostname, ""))
 		return
 	}
-	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *parent, stopped: p.stopped})
-	p.reportNote(subject{node: parent.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(parent.ID, parent.Hostname, ""))
+	p.nodes = append(p.nodes, node{index: len(p.nodes), planned: *parent, stoppedGuests: p.stoppedGuests})
+	p.reportNote(subject{node: parent.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged",
+		api.NodeTitle(parent.ID, parent.Hostname, ""))
 }
 
 // needsCleanup reports whether the node has a placement that is not cleaned up yet.
@@ -348,9 +355,9 @@ func (p *plan) addNode(in *Node) *node {
 	i := len(p.nodes)
 	p.nodes = slices.Grow(p.nodes, 1)[:i+1]
 	n := &p.nodes[i]
-	n.index, n.in = i, in
+	n.index, n.input = i, in
 	n.fallback = p.invalid.nodes[in.ID]
-	n.stopped = p.stopped
+	n.stoppedGuests = p.stoppedGuests
 	return n
 }
 
@@ -360,7 +367,7 @@ func (p *plan) loadNewNode(in *Node) {
 		return
 	}
 	n := p.addNode(in)
-	n.now = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}
+	n.planned = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}
 	n.changed, n.added = true, true
 	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
 	p.reportFallback(n)
@@ -370,20 +377,21 @@ func (p *plan) loadNewNode(in *Node) {
 // if both have it as decommissioned, and nothing is left to clean up.
 func (p *plan) loadKnownNode(parent *api.BlueprintNode, in *Node) {
 	if in.State == api.NodeDecommissioned && parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
-		p.dropped = true
-		p.reportDone(subject{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
+		p.droppedNode = true
+		p.reportDone(subject{node: in.ID},
+			"node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
 	n := p.addNode(in)
-	n.now = *parent
+	n.planned = *parent
 	p.reportFallback(n)
 	isLeaving := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if parent.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !isLeaving {
-		n.now.State, n.changed = in.State, true
+		n.planned.State, n.changed = in.State, true
 		p.reportDone(subject{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
 	}
 	if parent.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
-		n.now.State, n.changed = in.State, true
+		n.planned.State, n.changed = in.State, true
 		p.reportDone(subject{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
 	}
 }
@@ -391,45 +399,45 @@ func (p *plan) loadKnownNode(parent *api.BlueprintNode, in *Node) {
 // indexPlacements adds a node's placements to the lists and counts of their modules.
 func (p *plan) indexPlacements(n *node) {
 	hasNewAddress := n.changed && p.addressChanged(n)
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		k := p.moduleState(pl.Module)
-		if len(k.all) == cap(k.all) { // grow faster than append, which would copy a long list many times
-			k.all = slices.Grow(k.all, 3*len(k.all))
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		mod := p.moduleState(pl.Module)
+		if len(mod.placements) == cap(mod.placements) { // grow faster than append, which would copy a long list many times
+			mod.placements = slices.Grow(mod.placements, 3*len(mod.placements))
 		}
-		k.all = append(k.all, ref{n.index, at})
-		k.hasAbandoned = k.hasAbandoned || pl.Abandoned || pl.AbandonedFor != 0
-		k.hasRestarts = k.hasRestarts || pl.RestartRequested
-		k.tasks.active = k.tasks.active || hasTask(pl)
+		mod.placements = append(mod.placements, placementRef{n.index, at})
+		mod.hasAbandoned = mod.hasAbandoned || pl.Abandoned || pl.AbandonedFor != 0
+		mod.hasRestarts = mod.hasRestarts || pl.RestartRequested
+		mod.tasks.active = mod.tasks.active || hasTask(pl)
 		if n.up[at] {
-			k.available++
+			mod.available++
 		}
 		if hasNewAddress {
-			k.markChanged(n.index)
+			mod.markChanged(n.index)
 		}
 	}
 }
 
 // moduleState returns the state of the named module, creating it if needed.
 func (p *plan) moduleState(name string) *moduleState {
-	k := p.moduleStates[name]
-	if k == nil {
-		k = &moduleState{name: name, moved: nowhere, removing: -1, stopped: p.stopped}
-		p.moduleStates[name] = k
+	mod := p.moduleStates[name]
+	if mod == nil {
+		mod = &moduleState{name: name, changedNode: noNode, removing: -1, stoppedGuests: p.stoppedGuests}
+		p.moduleStates[name] = mod
 	}
-	return k
+	return mod
 }
 
 // addressChanged reports whether the node's address or hostname differs from the parent
 // blueprint.
 func (p *plan) addressChanged(n *node) bool {
-	parent := p.parentNode(n.now.ID)
-	return parent != nil && (parent.Address != n.now.Address || parent.Hostname != n.now.Hostname)
+	parent := p.parentNode(n.planned.ID)
+	return parent != nil && (parent.Address != n.planned.Address || parent.Hostname != n.planned.Hostname)
 }
 
 // parentNode returns the node in the parent blueprint, or nil.
 func (p *plan) parentNode(id string) *api.BlueprintNode {
-	return blueprint.FindNode(p.in.Parent, id)
+	return blueprint.FindNode(p.input.Parent, id)
 }
 
 func kindOf(m *module.Module) api.PlacementKind { return blueprint.KindOf(m) }

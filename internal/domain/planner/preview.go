@@ -67,7 +67,7 @@ func (in *Input) namedDiff(before, after *api.Blueprint) api.BlueprintDiff {
 func (in Input) afterApplying(b *api.Blueprint) Input {
 	in.Parent = b
 	in.Nodes = slices.Clone(in.Nodes)
-	in.assumeVerified = true
+	in.previewSkipsWaits = true
 	in.Cleaned = maps.Clone(in.Cleaned)
 	if in.Cleaned == nil {
 		in.Cleaned = map[string]bool{}

@@ -62,7 +62,7 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 	case w.Event == WhatIfUnserve: // nothing happens until the next boot
 		d.Impact.Nodes = c.describeNodes(nil).Nodes
 	case w.Event == lifecycle.Disable:
-		d.Impact = c.describeNodes(append(c.freeze(), QuorumImpacts(before, w.Nodes)...))
+		d.Impact = c.describeNodes(append(c.disableImpacts(), QuorumImpacts(before, w.Nodes)...))
 	default:
 		d = c.simulate()
 	}
@@ -141,7 +141,7 @@ func (c *change) ownReaders() (all []api.NodeImpact) {
 				restarted = append(restarted, n.Own[j].Ref())
 			}
 		}
-		if len(readers) > 0 && !(&node{in: n}).isGone() {
+		if len(readers) > 0 && !(&node{input: n}).hasLeftFleet() {
 			all = append(all, api.NodeImpact{ID: n.ID, Name: n.shortName(), Changed: append(readers, restarted...)})
 		}
 	}
@@ -151,21 +151,21 @@ func (c *change) ownReaders() (all []api.NodeImpact) {
 // stopAll returns the impact of stopping everything that still runs on the nodes.
 func (c *change) stopAll() []api.Impact {
 	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, _ *module.Module) effect {
-		e := stopsAtOnce(c.nodes[n.now.ID])
+		e := stopsAtOnce(c.nodes[n.planned.ID])
 		e.atOnce = e.atOnce && c.Force
 		return e
 	})
 }
 
-// freeze returns the impact of disabling the nodes. Placements that use a grant, which is an account
-// of the node at another service, stop working. The others keep running, but the planner can no
-// longer count on them.
-func (c *change) freeze() []api.Impact {
+// disableImpacts returns the impact of disabling the nodes. Placements that use a grant, which is an
+// account of the node at another service, stop working. The others keep running, but the planner can
+// no longer count on them.
+func (c *change) disableImpacts() []api.Impact {
 	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
-		if c.nodes[n.now.ID] && !usesGrant(m, "") {
+		if c.nodes[n.planned.ID] && !usesGrant(m, "") {
 			return effect{fate: fateUnmanaged}
 		}
-		return stopsAtOnce(c.nodes[n.now.ID])
+		return stopsAtOnce(c.nodes[n.planned.ID])
 	})
 }
 
@@ -316,15 +316,15 @@ func (c *change) addRebootOutlook(p *api.ImpactPreview, impacts []api.Impact) (s
 // it assumes that the first turn has begun.
 func (c *change) checkTurns() (wait string, leftOut []string) {
 	in := c.before
-	b := &reboot{plan: loadPlan(&in, newInvalidDeclarations()), r: new(api.Rollout)}
+	rr := &rebootRollout{plan: loadPlan(&in, newInvalidDeclarations()), rollout: new(api.Rollout)}
 	for i, id := range c.Nodes {
-		n := b.findNode(id)
+		n := rr.findNode(id)
 		if n == nil {
 			continue
 		}
-		reason := b.deferral(n).Describe()
+		reason := rr.deferral(n).Describe()
 		if i == 0 && reason == "" {
-			reason = b.fleetBudgetBlocker(n)
+			reason = rr.fleetBudgetBlocker(n)
 		}
 		switch {
 		case reason == "":
@@ -332,7 +332,7 @@ func (c *change) checkTurns() (wait string, leftOut []string) {
 			wait = "node " + n.title() + " cannot begin its turn yet: " + reason
 		default:
 			leftOut = append(leftOut,
-				n.in.shortName()+" will be left out, unless this changes before the others are done: "+reason)
+				n.input.shortName()+" will be left out, unless this changes before the others are done: "+reason)
 		}
 	}
 	return wait, leftOut
@@ -348,7 +348,9 @@ func (c *change) pairRepinned() {
 		}
 		// onlyIn returns the IDs of the module's placements that are in a but not in b.
 		onlyIn := func(a, b map[string]placed) []string {
-			return slices.DeleteFunc(sortedKeys(a), func(id string) bool { return a[id].Module != m.Name || b[id].node != "" })
+			return slices.DeleteFunc(sortedKeys(a), func(id string) bool {
+				return a[id].Module != m.Name || b[id].node != ""
+			})
 		}
 		ended, started := onlyIn(c.existing, c.outcome), onlyIn(c.outcome, c.existing)
 		for i := range min(len(ended), len(started)) {
@@ -393,7 +395,7 @@ func (c *change) plannedEffects() effectFunc {
 	}
 	disruptiveRequests := []api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}
 	return func(n *node, pl *api.BlueprintPlacement, m *module.Module) (e effect) {
-		if !c.concerns(n.now.ID, pl) {
+		if !c.concerns(n.planned.ID, pl) {
 			return e
 		}
 		final, remains := c.outcome[pl.ID]
@@ -403,7 +405,7 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate, e.to = fateMoves, names[next.node]
 		case !remains:
 			e.fate = fateEnds
-		case c.awaitsTurn(n.now.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]:
+		case c.awaitsTurn(n.planned.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]:
 			// Only the first turn is simulated. Assume that replicas move in later turns if they did in that one.
 			e.fate = fateMoves
 		case c.Reboots(), c.Event == WhatIfReboot && !m.RunsWhileDrained(): // a patch without a reboot only drains
@@ -489,7 +491,7 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 		if !c.nodes[n.ID] || c.Event == "" {
 			continue
 		}
-		isConnected := (&node{in: n}).isAlive()
+		isConnected := (&node{input: n}).isApprovedAndConnected()
 		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: isConnected && c.Event == lifecycle.Expunge}
 		c.addOwnEffects(&entry, n)
 		p.Nodes = append(p.Nodes, entry)

@@ -135,14 +135,14 @@ func (c *change) findFirstTurn() {
 		return
 	}
 	in := c.before
-	b := &reboot{plan: loadPlan(&in, newInvalidDeclarations()), r: new(api.Rollout)}
+	rr := &rebootRollout{plan: loadPlan(&in, newInvalidDeclarations()), rollout: new(api.Rollout)}
 	for _, drained := range []bool{false, true} {
 		for i, id := range c.Nodes {
-			n := b.findNode(id)
-			if n == nil || drained != (n.in.Policy == api.PolicyQuiesce) {
+			n := rr.findNode(id)
+			if n == nil || drained != (n.input.Policy == api.PolicyQuiesce) {
 				continue
 			}
-			if b.deferral(n) == "" && b.fleetBudgetBlocker(n) == "" {
+			if rr.deferral(n) == "" && rr.fleetBudgetBlocker(n) == "" {
 				c.Nodes = slices.Concat(c.Nodes[i:i+1], c.Nodes[:i], c.Nodes[i+1:])
 				return
 			}

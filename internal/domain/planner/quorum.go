@@ -14,22 +14,22 @@ import (
 // true. isDown may be nil. Unlike the fleet's budget, this check also applies if no other node is
 // unavailable, or if n is already drained, because a member may have failed by itself.
 func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
-	q := n.in.Quorum
-	if q == nil || n.isForced() || n.in.Disconnected {
+	q := n.input.Quorum
+	if q == nil || n.isForced() || n.input.Disconnected {
 		return ""
 	}
-	if len(q.Members(func(id string) bool { return id == n.now.ID })) == 0 {
+	if len(q.Members(func(id string) bool { return id == n.planned.ID })) == 0 {
 		return "" // the node is assigned to the quorum, but is not a member yet
 	}
 	check := func(needFresh bool) error {
 		isMissing := func(id string) bool {
 			switch other := p.findNode(id); {
-			case other == nil, other == n, other.isGone():
+			case other == nil, other == n, other.hasLeftFleet():
 				return true
-			case other.unavailable, other.in.State == api.NodeQuiesced, isDown != nil && isDown(other):
+			case other.unavailable, other.input.State == api.NodeQuiesced, isDown != nil && isDown(other):
 				return true
 			default:
-				return needFresh && !other.isFresh()
+				return needFresh && !other.hasFreshProbe()
 			}
 		}
 		return q.Group.CheckDisruption(q.Members(isMissing), q.Reports())
@@ -39,11 +39,11 @@ func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 	}
 	// A member that died a moment ago still counts as connected, so require fresh probes from enough
 	// members.
-	if p.in.assumeVerified || check(true) == nil {
+	if p.input.previewSkipsWaits || check(true) == nil {
 		return ""
 	}
 	for i := range q.Nodes {
-		if other := p.findNode(q.Nodes[i].ID); other != nil && !other.isGone() && other.isReachable() {
+		if other := p.findNode(q.Nodes[i].ID); other != nil && !other.hasLeftFleet() && other.isReachable() {
 			p.requestProbe(other)
 		}
 	}
@@ -53,14 +53,14 @@ func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 // agentRestartBlocker returns why a module that installs the agent itself may not change on node n
 // now, or "". The agent is the node's member of its trust quorum, and a new version of the agent may
 // fail to start. A node whose agent was changed counts as down until it is verified.
-func (p *plan) agentRestartBlocker(k *moduleState, n *node) string {
+func (p *plan) agentRestartBlocker(mod *moduleState, n *node) string {
 	isAgent := func(r resource.Resource) bool { return r.Ref() == resource.AgentPackage }
-	if n.in.Quorum == nil || !slices.ContainsFunc(k.desired.Resources, isAgent) {
+	if n.input.Quorum == nil || !slices.ContainsFunc(mod.desired.Resources, isAgent) {
 		return ""
 	}
 	return p.quorumBlocker(n, func(other *node) bool {
 		return other.anyPlacement(func(pl *api.BlueprintPlacement) bool {
-			return pl.Module == k.name && pl.Declared() && pl.Unverified != nil
+			return pl.Module == mod.name && pl.Declared() && pl.Unverified != nil
 		})
 	})
 }
@@ -69,10 +69,10 @@ func (p *plan) agentRestartBlocker(k *moduleState, n *node) string {
 // join it. It returns "" if there is no such wait. A preview does not simulate changes of
 // membership, and so never waits.
 func (p *plan) quorumWait(n *node, leaving bool) string {
-	if p.in.assumeVerified || leaving != (n.in.Policy == api.PolicyGracefulRemove) {
+	if p.input.previewSkipsWaits || leaving != (n.input.Policy == api.PolicyGracefulRemove) {
 		return ""
 	}
-	return n.in.QuorumWait
+	return n.input.QuorumWait
 }
 
 // quorumImpacts returns the impacts of a change to the selected nodes on their trust quorums. It

@@ -7,8 +7,8 @@ import "fmt"
 // beside it.
 //
 // A wait that is only reported is a plain string, which is empty if there is no wait. No code may
-// depend on its wording.
-// If other code has to recognize a line of the report, give the line an api.PlanReason with subject.because.
+// depend on its wording. If other code has to recognize a line of the report, give the line an
+// api.PlanReason with subject.because.
 
 // A departure is why a replica or a guest must leave its node or disk.
 type departure int

@@ -56,8 +56,10 @@ func (b *Boot) changesImage() bool {
 
 // findNode returns the node with this ID, or nil if it is not in the database.
 func (p *plan) findNode(id string) *node {
-	i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return strings.Compare(n.now.ID, id) })
-	if !found || p.nodes[i].in == nil {
+	i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int {
+		return strings.Compare(n.planned.ID, id)
+	})
+	if !found || p.nodes[i].input == nil {
 		return nil
 	}
 	return &p.nodes[i]
@@ -67,7 +69,7 @@ func (p *plan) findNode(id string) *node {
 // still use the disruption budget as rebooting. It also starts the rollback of each reboot rollout
 // that was undone.
 func (p *plan) markRebooting() {
-	if n := p.findNode(p.in.assumeRebooting); n != nil {
+	if n := p.findNode(p.input.assumeRebooting); n != nil {
 		n.rebooting = true
 	}
 	for _, r := range p.rollouts {
@@ -77,15 +79,15 @@ func (p *plan) markRebooting() {
 	}
 	for i := range p.rollouts {
 		r := &p.rollouts[i]
-		p.reportLeftAlone(r)
+		p.reportSkippedNodes(r)
 		if r.State.Ended() {
 			continue
 		}
-		if !p.in.assumeVerified { // a preview does not simulate reboots
+		if !p.input.previewSkipsWaits { // a preview does not simulate reboots
 			r.Nodes = slices.Clone(r.Nodes)
-			b := &reboot{plan: p, r: r}
-			b.followNodes()
-			p.reboots = append(p.reboots, b)
+			rr := &rebootRollout{plan: p, rollout: r}
+			rr.followNodes()
+			p.reboots = append(p.reboots, rr)
 		}
 		for j := range r.Nodes {
 			if entry := &r.Nodes[j]; entry.Step.InFlight() {
@@ -99,10 +101,10 @@ func (p *plan) markRebooting() {
 
 // advanceReboots gives waiting nodes their turn, and completes or stalls the rollouts.
 func (p *plan) advanceReboots() {
-	for _, b := range p.reboots {
-		b.startNodes()
-		b.wakeAtEndOfWindow()
-		b.recordProgress()
+	for _, rr := range p.reboots {
+		rr.startNodes()
+		rr.wakeAtEndOfWindow()
+		rr.recordProgress()
 	}
 }
 
@@ -114,12 +116,12 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 		return
 	}
 	r := api.Rollout{
-		ID:              deriveID(p.in.Seed, 0, p.in.ID+"/"+undone.ID),
+		ID:              deriveID(p.input.Seed, 0, p.input.ID+"/"+undone.ID),
 		Kind:            api.RolloutReboot,
 		State:           api.RolloutProgressing,
 		RollbackOf:      undone.ID,
-		StartedAt:       p.in.CreatedAt,
-		ProgressAt:      p.in.CreatedAt,
+		StartedAt:       p.input.CreatedAt,
+		ProgressAt:      p.input.CreatedAt,
 		DeadlineSeconds: undone.DeadlineSeconds,
 	}
 	for _, entry := range undone.Nodes {
@@ -131,13 +133,14 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 	r.Total = len(r.Nodes)
 	p.rollouts = append(p.rollouts, r)
 	p.rolloutsChanged = true
-	p.reportDone(subject{}, "%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
+	p.reportDone(subject{},
+		"%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
 }
 
 // A rebootRollout advances one reboot rollout during one pass.
-type reboot struct {
+type rebootRollout struct {
 	*plan
-	r        *api.Rollout
+	rollout  *api.Rollout
 	obstacle string // the first thing that the rollout waits for
 	probes   int    // waiting nodes that have yet to answer a probe
 }
@@ -150,83 +153,84 @@ type turn struct {
 	mayReboot        bool           // the turn can include a reboot
 	unprepared       bool           // the node has yet to select and download its updates
 	firstInstruction api.PatchStage // given when the turn begins, or ""
-	follow           func(*reboot, *api.RolloutNode, *node)
+	follow           func(*rebootRollout, *api.RolloutNode, *node)
 }
 
 // turnOf returns the kind of a node's turn. Even in a patch rollout, a node that gets its updates
 // from a new image is only rebooted.
-func (b *reboot) turnOf(entry *api.RolloutNode) turn {
-	if !b.r.Patches(*entry) {
-		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*reboot).followReboot}
+func (rr *rebootRollout) turnOf(entry *api.RolloutNode) turn {
+	if !rr.rollout.Patches(*entry) {
+		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*rebootRollout).followReboot}
 	}
 	return turn{
 		verb:             "be patched",
 		change:           "its updates",
-		mayReboot:        !b.r.Patch.NoReboot,
+		mayReboot:        !rr.rollout.Patch.NoReboot,
 		unprepared:       entry.Patch.Sources == "",
 		firstInstruction: api.PatchInstall,
-		follow:           (*reboot).followPatch,
+		follow:           (*rebootRollout).followPatch,
 	}
 }
 
 // setStep moves a node to another step of the rollout, clears what belonged to its previous step,
 // and counts that as progress. reason may be "".
-func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
+func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	if !keepsInstruction(entry.Step, step) {
 		entry.Patch.Stage = ""
 	}
-	entry.Step, entry.StepAt = step, b.in.CreatedAt
+	entry.Step, entry.StepAt = step, rr.input.CreatedAt
 	entry.Reason, entry.Deferral = reason, ""
 	entry.HealthyAt, entry.LastStart = time.Time{}, 0
 	entry.Difference = nil
-	b.r.ProgressAt = b.in.CreatedAt
-	b.rolloutsChanged = true
-	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
-	b.transition(b.r, lifecycle.AdvanceRollout, "")
+	rr.rollout.ProgressAt = rr.input.CreatedAt
+	rr.rolloutsChanged = true
+	rr.reportDone(subject{node: entry.ID},
+		"node %s is %s in %s%s", entry.Title, step, describeRollout(rr.rollout), reasonSuffix(reason))
+	rr.transition(rr.rollout, lifecycle.AdvanceRollout, "")
 }
 
 // deferNode returns a node to the pending step, where the rollout skips it for reason d.
-func (b *reboot) deferNode(entry *api.RolloutNode, d api.Deferral) {
-	b.setStep(entry, api.RebootPending, d.Describe())
+func (rr *rebootRollout) deferNode(entry *api.RolloutNode, d api.Deferral) {
+	rr.setStep(entry, api.RebootPending, d.Describe())
 	entry.Deferral = d
 }
 
 // wait reports what a node of the rollout waits for. The text follows the node's name.
-func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
+func (rr *rebootRollout) wait(entry *api.RolloutNode, format string, args ...any) {
 	text := "node " + entry.Title + " " + fmt.Sprintf(format, args...)
-	b.obstacle = cmp.Or(b.obstacle, text)
-	b.reportWait(subject{node: entry.ID}, "%s", text)
+	rr.obstacle = cmp.Or(rr.obstacle, text)
+	rr.reportWait(subject{node: entry.ID}, "%s", text)
 }
 
 // fail marks a node's turn as failed, and halts the rollout unless it is forced.
-func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
-	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
+func (rr *rebootRollout) fail(entry *api.RolloutNode, format string, args ...any) {
+	rr.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
 	// The node's next turn is a repair, which needs no maintenance window, unless only its download has
 	// failed.
-	entry.Repair = !b.turnOf(entry).unprepared
-	if b.r.Forced {
+	entry.Repair = !rr.turnOf(entry).unprepared
+	if rr.rollout.Forced {
 		return
 	}
 	reason := "node " + entry.Title + " failed: " + entry.Reason
 	if entry.ChangedImage() {
 		reason += "; its next boot uses " + entry.Previous.Name + " again"
 	}
-	b.transition(b.r, lifecycle.HaltRollout, reason)
+	rr.transition(rr.rollout, lifecycle.HaltRollout, reason)
 }
 
 // withdrawDrains returns the nodes that are still draining to the pending step, which cancels their
 // reboots. A paused or halted rollout then spreads no further.
-func (b *reboot) withdrawDrains() {
-	for i := range b.r.Nodes {
-		if entry := &b.r.Nodes[i]; entry.Step == api.RebootDraining {
-			b.setStep(entry, api.RebootPending, "")
+func (rr *rebootRollout) withdrawDrains() {
+	for i := range rr.rollout.Nodes {
+		if entry := &rr.rollout.Nodes[i]; entry.Step == api.RebootDraining {
+			rr.setStep(entry, api.RebootPending, "")
 		}
 	}
 }
 
-func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
-	for i := range b.r.Nodes {
-		if match(b.r.Nodes[i].Step) {
+func (rr *rebootRollout) count(match func(api.RebootStep) bool) (n int) {
+	for i := range rr.rollout.Nodes {
+		if match(rr.rollout.Nodes[i].Step) {
 			n++
 		}
 	}
@@ -234,8 +238,8 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 }
 
 // recordProgress records the rollout's progress, and completes or stalls it.
-func (b *reboot) recordProgress() {
-	r := b.r
+func (rr *rebootRollout) recordProgress() {
+	r := rr.rollout
 	left := 0 // nodes that keep the rollout from completing
 	r.Started, r.Verified, r.Deferred = 0, 0, nil
 	for i := range r.Nodes {
@@ -245,10 +249,10 @@ func (b *reboot) recordProgress() {
 			r.Verified++
 		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
-			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
+			rr.obstacle = cmp.Or(rr.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
 		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
 			left++
-		case entry.Step == api.RebootFailed && b.turnOf(entry).unprepared && !r.Forced:
+		case entry.Step == api.RebootFailed && rr.turnOf(entry).unprepared && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			r.Started++
@@ -261,18 +265,18 @@ func (b *reboot) recordProgress() {
 	// for them, because it has already restored their boot images.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
 	// A node at one of these steps fails by its own deadline, so the rollout need not stall for it.
-	hasDeadline := b.count(func(s api.RebootStep) bool {
+	hasDeadline := rr.count(func(s api.RebootStep) bool {
 		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
 	}) > 0
-	timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait()
+	timeout := max(r.Deadline(), minStallTime) + rr.maxDNSWait()
 	switch {
 	case left == 0 && !untried:
-		b.transition(r, lifecycle.CompleteRollout, "")
-	case left == 0 && r.State.Running() && b.stallReason(timeout) != "":
+		rr.transition(r, lifecycle.CompleteRollout, "")
+	case left == 0 && r.State.Running() && rr.stallReason(timeout) != "":
 		// Give up, because nobody would expect a reboot when a node returns much later.
-		b.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+b.obstacle)
-	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
-		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
+		rr.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+rr.obstacle)
+	case r.State == api.RolloutProgressing && !hasDeadline && rr.stallReason(timeout) != "":
+		rr.transition(r, lifecycle.StallRollout, rr.stallReason(timeout)+": "+rr.obstacle)
 	case r.State == api.RolloutHalted:
 		about := subject{rollout: r.ID, reason: api.PlanRolloutHalted}
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
@@ -282,31 +286,32 @@ func (b *reboot) recordProgress() {
 		if r.Patch != nil {
 			advice = "then"
 		}
-		b.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"", describeRollout(r), r.Reason, advice, r.ID)
+		rr.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"",
+			describeRollout(r), r.Reason, advice, r.ID)
 	}
-	b.recordWindowWait()
+	rr.recordWindowWait()
 }
 
 // recordWindowWait sets the rollout's Reason while it waits for a maintenance window, and clears it
 // afterwards. The wait may last for days, during which the rollout is listed as progressing.
-func (b *reboot) recordWindowWait() {
-	r, reason := b.r, ""
+func (rr *rebootRollout) recordWindowWait() {
+	r, reason := rr.rollout, ""
 	isBusy := func(s api.RebootStep) bool { return s == api.RebootPreparing || s.InFlight() }
-	if r.FollowsWindows() && b.in.Window.Closed && b.count(isBusy) == 0 {
-		reason = "the maintenance window is " + b.in.Window.String()
+	if r.FollowsWindows() && rr.input.Window.Closed && rr.count(isBusy) == 0 {
+		reason = "the maintenance window is " + rr.input.Window.String()
 	}
 	if r.State == api.RolloutProgressing && r.Reason != reason {
-		r.Reason, b.rolloutsChanged = reason, true
-		b.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
+		r.Reason, rr.rolloutsChanged = reason, true
+		rr.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
 	}
 }
 
 // stallReason returns why the rollout counts as stalled, or "" if it has made progress within
 // timeout. Time spent waiting for a maintenance window does not count, but a whole window without
 // progress does.
-func (b *reboot) stallReason(timeout time.Duration) string {
-	since, window := b.r.ProgressAt, b.in.Window
-	if b.r.FollowsWindows() && b.count(api.RebootStep.InFlight) == 0 {
+func (rr *rebootRollout) stallReason(timeout time.Duration) string {
+	since, window := rr.rollout.ProgressAt, rr.input.Window
+	if rr.rollout.FollowsWindows() && rr.count(api.RebootStep.InFlight) == 0 {
 		idleSinceOpening := since.Before(window.OpenedAt)
 		switch {
 		case window.Closed && idleSinceOpening:
@@ -317,7 +322,7 @@ func (b *reboot) stallReason(timeout time.Duration) string {
 			since = window.OpenedAt
 		}
 	}
-	if !b.hasMissed(since, timeout) {
+	if !rr.hasMissed(since, timeout) {
 		return ""
 	}
 	return fmt.Sprintf("no progress for %v", timeout)

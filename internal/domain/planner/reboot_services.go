@@ -42,23 +42,23 @@ type Services struct {
 // nothing starts again and that no person has given up. Otherwise it returns "". A recurring patch
 // then skips the node, and any other rollout halts. Even a forced rollout halts, because forcing it
 // does not name those workloads.
-func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
-	if !b.turnOf(entry).mayReboot || b.r.RollbackOf != "" {
+func (rr *rebootRollout) lossBlocker(entry *api.RolloutNode, n *node) string {
+	if !rr.turnOf(entry).mayReboot || rr.rollout.RollbackOf != "" {
 		return ""
 	}
-	losses := limitDifference(withoutGivenUp(n.in.Boot.Services.Losses, entry))
+	losses := limitDifference(withoutGivenUp(n.input.Boot.Services.Losses, entry))
 	if len(losses) == 0 {
 		return ""
 	}
 	reason := describeLosses(losses)
-	if b.r.Recurring && !entry.Repair {
-		b.setStep(entry, api.RebootSkipped, reason)
+	if rr.rollout.Recurring && !entry.Repair {
+		rr.setStep(entry, api.RebootSkipped, reason)
 		entry.Difference = losses
 		return reason
 	}
-	entry.Difference, b.rolloutsChanged = losses, true
-	b.transition(b.r, lifecycle.HaltRollout,
-		"node "+entry.Title+" has not begun its turn: "+reason+b.acceptAdvice(entry))
+	entry.Difference, rr.rolloutsChanged = losses, true
+	rr.transition(rr.rollout, lifecycle.HaltRollout,
+		"node "+entry.Title+" has not begun its turn: "+reason+rr.acceptAdvice(entry))
 	return reason
 }
 
@@ -71,13 +71,13 @@ func withoutGivenUp(names []string, entry *api.RolloutNode) []string {
 }
 
 // acceptAdvice returns the end of a message, with the command that accepts entry.Difference.
-func (b *reboot) acceptAdvice(entry *api.RolloutNode) string {
-	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, b.r.ID, entry.DifferenceCode())
+func (rr *rebootRollout) acceptAdvice(entry *api.RolloutNode) string {
+	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, rr.rollout.ID, entry.DifferenceCode())
 }
 
-// reportLeftAlone adds an item to the fleet status for each node that a recurring patch has skipped
+// reportSkippedNodes adds an item to the fleet status for each node that a recurring patch has skipped
 // to protect its workloads.
-func (p *plan) reportLeftAlone(r *api.Rollout) {
+func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	if !r.Recurring {
 		return
 	}
@@ -91,13 +91,13 @@ func (p *plan) reportLeftAlone(r *api.Rollout) {
 
 // retry gives a failed node another attempt, because its rollout was resumed. If only its services
 // differed, they are checked again without another reboot. n may be nil.
-func (b *reboot) retry(entry *api.RolloutNode, n *node) {
-	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.in.Boot.Running.Digest)
+func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
+	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.input.Boot.Running.Digest)
 	if len(entry.Difference) > 0 && hasItsImage {
-		b.setStep(entry, api.RebootVerifying, "")
+		rr.setStep(entry, api.RebootVerifying, "")
 		return
 	}
-	b.setStep(entry, api.RebootPending, "")
+	rr.setStep(entry, api.RebootPending, "")
 }
 
 // A serviceVerdict is the result of comparing a node's services with those from before its turn.
@@ -112,26 +112,26 @@ type serviceVerdict struct {
 
 // checkServices compares the services of a node that is being verified with those from before its
 // turn. While they differ, it requests a probe, which makes the agent report them again.
-func (b *reboot) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdict) {
-	s := n.in.Boot.Services
+func (rr *rebootRollout) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdict) {
+	s := n.input.Boot.Services
 	if s.Before == nil || s.Before.Unchecked != "" {
 		return v
 	}
-	if !n.isReachable() || n.in.Seen == nil {
+	if !n.isReachable() || n.input.Seen == nil {
 		return v // rebootProblem reports this
 	}
-	readAt := n.probedAt(b.in.CreatedAt)
+	readAt := n.probedAt(rr.input.CreatedAt)
 	switch {
-	case s.Now.BootID != n.in.Boot.ID, entry.HealthyAt.IsZero() && readAt.Before(entry.StepAt):
+	case s.Now.BootID != n.input.Boot.ID, entry.HealthyAt.IsZero() && readAt.Before(entry.StepAt):
 		v.problem = "it has not reported its services"
 	case s.Now.Unchecked != "":
 		v.problem = "its services are unknown: " + s.Now.Unchecked
 	default:
-		v = compareServices(s.Before, s.Now, entry, b.turnOf(entry).mayReboot)
-		v.settled = v.settled && !readAt.Before(entry.StepAt.Add(servicesGrace)) && n.isFresh()
+		v = compareServices(s.Before, s.Now, entry, rr.turnOf(entry).mayReboot)
+		v.settled = v.settled && !readAt.Before(entry.StepAt.Add(servicesGrace)) && n.hasFreshProbe()
 	}
 	if v.problem != "" {
-		b.requestProbe(n)
+		rr.requestProbe(n)
 	}
 	return v
 }
@@ -201,8 +201,8 @@ func isInstalled(s *api.Services, name string) bool {
 // failForServices fails a node whose services still differ after they have had time to come up, if
 // nothing else is wrong with the node. A person can then accept the difference. It reports whether
 // it failed the node. change is turn.change.
-func (b *reboot) failForServices(entry *api.RolloutNode, n *node, v serviceVerdict, change string) bool {
-	if len(v.units) == 0 || !v.settled && !b.isOverdue(entry) {
+func (rr *rebootRollout) failForServices(entry *api.RolloutNode, n *node, v serviceVerdict, change string) bool {
+	if len(v.units) == 0 || !v.settled && !rr.isOverdue(entry) {
 		return false
 	}
 	differing := *entry
@@ -211,11 +211,11 @@ func (b *reboot) failForServices(entry *api.RolloutNode, n *node, v serviceVerdi
 		return false
 	}
 	differing.Difference = limitDifference(v.units)
-	advice := b.acceptAdvice(&differing)
-	if b.r.Forced { // a forced rollout does not halt, so there is nothing to resume
+	advice := rr.acceptAdvice(&differing)
+	if rr.rollout.Forced { // a forced rollout does not halt, so there is nothing to resume
 		advice = ""
 	}
-	b.fail(entry, "after %s, %s%s", change, v.problem, advice)
+	rr.fail(entry, "after %s, %s%s", change, v.problem, advice)
 	entry.Difference = differing.Difference
 	return true
 }
@@ -231,7 +231,7 @@ func (b *Boot) failsOnlyIn(services []string) bool {
 // verifiedReason returns the Reason for a node whose turn is done. It says if the node's services
 // could not be checked, and is otherwise "".
 func verifiedReason(n *node) string {
-	switch before := n.in.Boot.Services.Before; {
+	switch before := n.input.Boot.Services.Before; {
 	case before == nil:
 		return "its services are unchecked: its agent had not reported them"
 	case before.Unchecked != "":

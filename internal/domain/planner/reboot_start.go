@@ -19,9 +19,9 @@ const maxRebootProbes = 8
 const booterRecheck = 5 * time.Second
 
 // startNodes begins the turn of each pending node that the canary and the budget allow.
-func (b *reboot) startNodes() {
-	r := b.r
-	preparing := b.prepareNodes()
+func (rr *rebootRollout) startNodes() {
+	r := rr.rollout
+	preparing := rr.prepareNodes()
 	// Nodes with the same package sources share a canary. canaryPassed is keyed by the sources.
 	canaryPassed := map[string]bool{}
 	for i := range r.Nodes {
@@ -29,7 +29,7 @@ func (b *reboot) startNodes() {
 			canaryPassed[r.Nodes[i].Patch.Sources] = true
 		}
 	}
-	anyInTurn := b.count(api.RebootStep.InFlight) > 0
+	anyInTurn := rr.count(api.RebootStep.InFlight) > 0
 	reportedWait := false
 	for i := range r.Nodes {
 		if !r.State.Running() { // the previous node may have halted the rollout
@@ -39,51 +39,52 @@ func (b *reboot) startNodes() {
 		if entry.Step != api.RebootPending {
 			continue
 		}
-		n := b.findNode(entry.ID)
-		if d := b.deferral(n); d != entry.Deferral {
+		n := rr.findNode(entry.ID)
+		if d := rr.deferral(n); d != entry.Deferral {
 			entry.Deferral, entry.Reason = d, d.Describe()
-			b.rolloutsChanged = true
-			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
+			rr.rolloutsChanged = true
+			rr.reportDone(subject{node: entry.ID},
+				"node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
-		switch boot := &n.in.Boot; {
-		case entry.Deferral != "", b.turnOf(entry).unprepared:
+		switch boot := &n.input.Boot; {
+		case entry.Deferral != "", rr.turnOf(entry).unprepared:
 		case preparing && len(canaryPassed) == 0:
 			// Let all downloads finish first, so that a fault on any node halts the rollout before it disrupts one.
 		case n.rebooting || boot.Queued:
-			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+			rr.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
 		case boot.OtherWork != "" && entry.Patch.Stage == "": // in a retry, that work is the node's own failed installation
-			b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, boot.OtherWork)
+			rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, boot.OtherWork)
 		case alreadyRunsImage(entry, boot):
-			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
+			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
 		default:
-			if w := b.reserveNode(entry, n); w.reason == "" {
-				b.startNode(entry, n)
+			if w := rr.reserveNode(entry, n); w.reason == "" {
+				rr.startNode(entry, n)
 				anyInTurn = true
 			} else if !reportedWait && entry.Step == api.RebootPending { // report only the first of what may be many nodes
-				b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, w.reason)
-				b.report.Waits[len(b.report.Waits)-1].Rollout = w.rollout
+				rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, w.reason)
+				rr.report.Waits[len(rr.report.Waits)-1].Rollout = w.rollout
 				reportedWait = true
 			}
 		}
 	}
 	if !r.State.Running() { // a node may have halted it after others had begun
-		b.withdrawDrains()
+		rr.withdrawDrains()
 	}
 }
 
 // deferral returns why a node is left out of the rollout for now, or "".
-func (b *reboot) deferral(n *node) api.Deferral {
+func (rr *rebootRollout) deferral(n *node) api.Deferral {
 	switch {
-	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasMissed(b.r.StartedAt, b.r.Deadline()):
+	case n.input.Boot.Delivered && rr.rollout.RollbackOf != "" && !rr.hasMissed(rr.rollout.StartedAt, rr.rollout.Deadline()):
 		return "" // it may still return with the image that is being rolled back
-	case n.isFrozen():
+	case n.isUnapproved():
 		return api.DeferredNotApproved
-	case n.in.Disconnected:
+	case n.input.Disconnected:
 		return api.DeferredDisconnected
-	case n.in.Held:
+	case n.input.Held:
 		return api.DeferredHeld
-	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
+	case n.input.State == api.NodeInitializing || n.input.Seen == nil:
 		return api.DeferredNotInService
 	}
 	return ""
@@ -91,64 +92,64 @@ func (b *reboot) deferral(n *node) api.Deferral {
 
 // reserveNode takes the disruption budget for the turn of a reachable node. It returns what the turn
 // waits for, or zero if it can begin.
-func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) stopWait {
+func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 	// Even a forced rollout waits for the booters, because the node would not come back without them. A
 	// node that has the image on its own disk does not need them.
-	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
-	hasLocalCopy := image.Digest != "" && image.Digest == n.in.Boot.OnDisk.Digest
-	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && !hasLocalCopy {
-		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
+	image := cmp.Or(entry.Image, n.input.Boot.Assigned)
+	hasLocalCopy := image.Digest != "" && image.Digest == n.input.Boot.OnDisk.Digest
+	if reason := rr.booterBlocker(&n.input.Boot, image); reason != "" && !hasLocalCopy {
+		rr.retryAt(rr.input.CreatedAt.Add(booterRecheck))
 		return stopWait{reason: reason}
 	}
-	n.forcedReboot = b.r.Forced
+	n.forcedReboot = rr.rollout.Forced
 	// Check the placements that may stop with the node. Guests, and replicas whose minimum forces them
 	// to move first, are checked when they move.
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		k := b.moduleState(pl.Module)
-		if !pl.Declared() || k.desired == nil || pl.Guest != "" {
+		mod := rr.moduleState(pl.Module)
+		if !pl.Declared() || mod.desired == nil || pl.Guest != "" {
 			return false
 		}
-		mustMove := k.desired.Movable() && k.pace().Minimum == k.desired.Place.Replicas
+		mustMove := mod.desired.Movable() && mod.pace().Minimum == mod.desired.Place.Replicas
 		return !mustMove
 	})
 	cause := forReboot
-	if entry.Repair || !b.r.FollowsWindows() {
+	if entry.Repair || !rr.rollout.FollowsWindows() {
 		cause = forUrgentReboot
 	}
 	ready := func() string {
-		if wait := b.aliveWait(n); wait != "" {
+		if wait := rr.responseWait(n); wait != "" {
 			return wait
 		}
-		return b.lossBlocker(entry, n) // the fresh probe has brought the node's current services
+		return rr.lossBlocker(entry, n) // the fresh probe has brought the node's current services
 	}
-	return b.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: b.r.ID, ready: ready})
+	return rr.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: rr.rollout.ID, ready: ready})
 }
 
-// aliveWait returns "" if a node has just answered a probe, or the rollout is forced. Otherwise it
+// responseWait returns "" if a node has just answered a probe, or the rollout is forced. Otherwise it
 // requests a probe, and returns the wait.
-func (b *reboot) aliveWait(n *node) string {
-	if b.r.Forced || n.isFresh() {
+func (rr *rebootRollout) responseWait(n *node) string {
+	if rr.rollout.Forced || n.hasFreshProbe() {
 		return ""
 	}
 	// A node that died a moment ago still counts as connected.
-	b.probes++
-	if b.probes <= maxRebootProbes {
-		b.requestProbe(n)
+	rr.probes++
+	if rr.probes <= maxRebootProbes {
+		rr.requestProbe(n)
 	}
 	return "waiting for its agent to confirm that it is alive"
 }
 
 // booterBlocker returns why a node might not be able to boot image from the network now, or "". Any
 // running booter of the node's networks may answer it, so all of them need the image.
-func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
+func (rr *rebootRollout) booterBlocker(boot *Boot, image api.ImageRef) string {
 	if boot.Unserved && boot.OnDisk.Digest == "" {
 		return "it has no enrolled boot record with an image; see muster status"
 	}
-	if image.Digest == "" || len(b.in.Booters) == 0 {
+	if image.Digest == "" || len(rr.input.Booters) == 0 {
 		return ""
 	}
 	reason := "no booter is running; see muster boot booter ls"
-	for _, booter := range b.in.Booters {
+	for _, booter := range rr.input.Booters {
 		if !booter.mayServe(boot) {
 			continue
 		}
@@ -174,14 +175,14 @@ func (b Booter) mayServe(boot *Boot) bool {
 
 // startNode begins a node's turn with its drain. It records the node's state before the turn, for
 // the verification and for a rollback.
-func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
-	boot := &n.in.Boot
-	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.changesImage() {
+func (rr *rebootRollout) startNode(entry *api.RolloutNode, n *node) {
+	boot := &n.input.Boot
+	if entry.Image.Digest == "" && !rr.rollout.KeepsImages && boot.changesImage() {
 		// An operator has assigned another image with "muster boot set". Verify it and roll it back like an
 		// upgrade.
 		entry.Image = boot.Assigned
 	}
-	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
+	if entry.Image.Digest != "" && rr.rollout.RollbackOf == "" {
 		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
 	}
 	// Record what was already broken. A retry after a failure keeps the first record, so that it does
@@ -189,18 +190,18 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	// is made again.
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			isDown := !pl.Gone() && !n.isServing(at) && pl.Unverified == nil
-			isStoppedForDrain := pl.IsSuspended() && n.in.Policy == api.PolicyQuiesce
+			isStoppedForDrain := pl.IsSuspended() && n.input.Policy == api.PolicyQuiesce
 			if isDown && !isStoppedForDrain {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
-	b.setStep(entry, api.RebootDraining, "")
-	if stage := b.turnOf(entry).firstInstruction; stage != "" {
-		b.instruct(entry, stage)
+	rr.setStep(entry, api.RebootDraining, "")
+	if stage := rr.turnOf(entry).firstInstruction; stage != "" {
+		rr.instruct(entry, stage)
 	}
 }

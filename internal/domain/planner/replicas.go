@@ -11,18 +11,18 @@ import (
 // placeReplicas keeps each replicated module at its desired count and moves replicas
 // off nodes and disks they must leave.
 func (p *plan) placeReplicas() {
-	for _, k := range p.order {
-		if k.desired == nil || k.desired.Place.Replicas == 0 {
+	for _, mod := range p.order {
+		if mod.desired == nil || mod.desired.Place.Replicas == 0 {
 			continue
 		}
-		if k.desired.Guest() != nil {
-			p.placeGuests(k)
+		if mod.desired.Guest() != nil {
+			p.placeGuests(mod)
 			continue
 		}
-		if !k.settled {
-			p.cancelAbandoned(k)
+		if !mod.settled {
+			p.cancelObsoleteReplacements(mod)
 		}
-		s := p.classifyReplicas(k)
+		s := p.classifyReplicas(mod)
 		s.addMissing()
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
 		s.unlinkCanceled()
@@ -31,32 +31,33 @@ func (p *plan) placeReplicas() {
 	}
 }
 
-// cancelAbandoned removes each replacement that never came up, has a revision that is neither the
-// desired nor the stable one, and cannot be updated in place. It would otherwise occupy its node
-// forever.
-func (p *plan) cancelAbandoned(k *moduleState) {
-	s := &service{p: p, k: k}
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		isObsolete := pl.Declared() && !k.isUpdated(pl) && !k.isStable(pl)
-		if !isObsolete || n.keepsPlacements() || !s.isArriving(r) {
+// cancelObsoleteReplacements removes each replacement that never came up, has a revision that is
+// neither the desired nor the stable one, and cannot be updated in place. It would otherwise occupy
+// its node forever.
+func (p *plan) cancelObsoleteReplacements(mod *moduleState) {
+	s := &replicaSet{p: p, mod: mod}
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		isObsolete := pl.Declared() && !mod.isUpdated(pl) && !mod.isStable(pl)
+		if !isObsolete || n.mustKeepPlacements() || !s.isArriving(r) {
 			continue
 		}
-		if reason := p.updateBlocker(n, pl, k.desired); reason != nil {
-			why := fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason)
+		if reason := p.updateBlocker(n, pl, mod.desired); reason != nil {
+			why := fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s",
+				mod.desired.Version, reason)
 			p.stopPlacement(forDiscard, r, why)
 		}
 	}
 }
 
 // A replicaSet is the working state of one module's replicas.
-type service struct {
+type replicaSet struct {
 	p            *plan
-	k            *moduleState
-	staying      []ref // replicas that keep their nodes, including replacements
+	mod          *moduleState
+	staying      []placementRef // replicas that keep their nodes, including replacements
 	departing    []departingReplica
-	replacements map[string]ref // replacement of each departing replica, by the departing replica's ID
-	byID         map[string]ref // built on first use
+	replacements map[string]placementRef // replacement of each departing replica, by the departing replica's ID
+	byID         map[string]placementRef // built on first use
 	// stoppedDataNode names a node with a stopped replica, if the module holds data and no replica is up
 	// to copy it from. A new replica must not start then: it would start empty, and be mistaken for a
 	// valid replacement.
@@ -67,22 +68,22 @@ type service struct {
 
 // A departingReplica is a replica that must move or be replaced.
 type departingReplica struct {
-	ref
+	placementRef
 	reason departure
 }
 
 // classifyReplicas divides a module's replicas into those that stay and those that must leave their
 // node. It cancels the moves that have lost their reason.
-func (p *plan) classifyReplicas(k *moduleState) *service {
-	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), replacements: map[string]ref{}}
-	s.findStopped()
-	var moving []ref // replicas that have begun to move, although nothing forces them off their node
-	for _, r := range k.all {
-		n, pl := p.at(r)
+func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
+	s := &replicaSet{p: p, mod: mod, staying: make([]placementRef, 0, len(mod.placements)), replacements: map[string]placementRef{}}
+	s.findStoppedData()
+	var moving []placementRef // replicas that have begun to move, although nothing forces them off their node
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		if pl.HasEnded() {
 			continue
 		}
-		switch reason := p.departureReason(n, pl, k.desired); {
+		switch reason := p.departureReason(n, pl, mod.desired); {
 		case reason != noDeparture:
 			s.departing = append(s.departing, departingReplica{r, reason})
 		case pl.State == api.PlacementMoving:
@@ -96,18 +97,18 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	}
 	s.unlinkDeparting()
 	for _, r := range s.staying {
-		if _, pl := p.at(r); pl.Replaces != "" {
+		if _, pl := p.resolve(r); pl.Replaces != "" {
 			s.replacements[pl.Replaces] = r
 		}
 	}
 	for _, r := range moving {
-		n, pl := p.at(r)
+		n, pl := p.resolve(r)
 		_, hasReplacement := s.replacements[pl.ID]
-		if hasReplacement && p.updatesBySurge(k, pl) {
+		if hasReplacement && p.updatesBySurge(mod, pl) {
 			s.departing = append(s.departing, departingReplica{r, oldVersion})
 			continue
 		}
-		if hasReplacement && n.keepsPlacements() {
+		if hasReplacement && n.mustKeepPlacements() {
 			s.departing = append(s.departing, departingReplica{r, moveStarted})
 			continue
 		}
@@ -117,14 +118,14 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	return s
 }
 
-// findStopped sets s.stoppedDataNode.
-func (s *service) findStopped() {
+// findStoppedData sets s.stoppedDataNode.
+func (s *replicaSet) findStoppedData() {
 	s.stoppedDataNode = ""
-	if s.k.available > 0 || !s.k.desired.HoldsData() {
+	if s.mod.available > 0 || !s.mod.desired.HoldsData() {
 		return
 	}
-	for _, r := range s.k.all {
-		if n, pl := s.p.at(r); pl.IsSuspendedAfterStart() {
+	for _, r := range s.mod.placements {
+		if n, pl := s.p.resolve(r); pl.IsSuspendedAfterStart() {
 			s.stoppedDataNode = n.title()
 		}
 	}
@@ -132,25 +133,25 @@ func (s *service) findStopped() {
 
 // unlinkDeparting clears Replaces on each replacement replica that must itself leave its
 // node before the move has finished.
-func (s *service) unlinkDeparting() {
+func (s *replicaSet) unlinkDeparting() {
 	for _, d := range s.departing {
-		if _, pl := s.p.at(d.ref); s.isActiveReplacement(pl) {
-			s.unlink(d.ref, d.reason.String())
+		if _, pl := s.p.resolve(d.placementRef); s.isActiveReplacement(pl) {
+			s.unlink(d.placementRef, d.reason.String())
 		}
 	}
 }
 
 // unlinkCanceled clears Replaces on each replacement whose original replica stays after all, because
 // a scale-down has removed a third replica instead.
-func (s *service) unlinkCanceled() {
-	if len(s.staying) > s.k.desired.Place.Replicas {
+func (s *replicaSet) unlinkCanceled() {
+	if len(s.staying) > s.mod.desired.Place.Replicas {
 		return
 	}
-	var replacements map[string]ref
+	var replacements map[string]placementRef
 	for _, r := range s.staying {
-		if n, pl := s.p.at(r); pl.Replaces != "" && !n.keepsPlacements() {
+		if n, pl := s.p.resolve(r); pl.Replaces != "" && !n.mustKeepPlacements() {
 			if replacements == nil {
-				replacements = map[string]ref{}
+				replacements = map[string]placementRef{}
 			}
 			replacements[pl.Replaces] = r
 		}
@@ -159,7 +160,7 @@ func (s *service) unlinkCanceled() {
 		return
 	}
 	for _, r := range s.staying {
-		_, pl := s.p.at(r)
+		_, pl := s.p.resolve(r)
 		if replacement, has := replacements[pl.ID]; has {
 			s.unlink(replacement, pl.Name+" stays")
 		}
@@ -167,7 +168,7 @@ func (s *service) unlinkCanceled() {
 }
 
 // unlink makes replica r an ordinary replica instead of a replacement. reason is for the report.
-func (s *service) unlink(r ref, reason string) {
+func (s *replicaSet) unlink(r placementRef, reason string) {
 	n := &s.p.nodes[r.node]
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
@@ -178,8 +179,8 @@ func (s *service) unlink(r ref, reason string) {
 }
 
 // cancelMove cancels an unfinished move.
-func (s *service) cancelMove(r ref) {
-	n, pl := s.p.at(r)
+func (s *replicaSet) cancelMove(r placementRef) {
+	n, pl := s.p.resolve(r)
 	if pl.State != api.PlacementMoving {
 		return
 	}
@@ -194,7 +195,7 @@ func (s *service) cancelMove(r ref) {
 }
 
 // hasMoveResources reports whether the replica's version declares other resources during a live move.
-func (s *service) hasMoveResources(pl *api.BlueprintPlacement) bool {
+func (s *replicaSet) hasMoveResources(pl *api.BlueprintPlacement) bool {
 	return s.p.versionOf(pl).HasMoveResources()
 }
 
@@ -205,17 +206,17 @@ func movesOnDrain(pl *api.BlueprintPlacement, m *module.Module) bool {
 
 // departureReason returns why a replica must leave its node or disk, or noDeparture if it can stay.
 func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) departure {
-	if n.keepsPlacements() {
+	if n.mustKeepPlacements() {
 		return noDeparture
 	}
 	switch {
-	case n.in.Policy == api.PolicyGracefulRemove:
+	case n.input.Policy == api.PolicyGracefulRemove:
 		return nodeRemoved
-	case n.in.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
+	case n.input.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
 		return nodeDrained
-	case !module.Selects(m.Place.Where, n.in.Labels):
+	case !module.Selects(m.Place.Where, n.input.Labels):
 		return labelsLost
-	case m.Place.ControlPlane && !n.in.KeyHolder:
+	case m.Place.ControlPlane && !n.input.KeyHolder:
 		return masterKeyLost
 	case pl.MoveRequested:
 		return moveRequested
@@ -233,49 +234,51 @@ func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Mo
 
 // addMissing creates replacements for departing replicas, and then the replicas that are still
 // missing. A new replica that must wait for a lost one to stop is only reserved.
-func (s *service) addMissing() {
-	p, k := s.p, s.k
-	missing := k.desired.Place.Replicas - len(s.staying)
-	if missing <= 0 || p.invalid.modules[k.name] {
+func (s *replicaSet) addMissing() {
+	p, mod := s.p, s.mod
+	missing := mod.desired.Place.Replicas - len(s.staying)
+	if missing <= 0 || p.invalid.modules[mod.name] {
 		return
 	}
-	what := fmt.Sprintf("%d of %s of %s", missing, api.Count(k.desired.Place.Replicas, "replica"), k.name)
-	if p.blockedByDependency(k.desired, subject{module: k.name}, what) {
+	what := fmt.Sprintf("%d of %s of %s", missing, api.Count(mod.desired.Place.Replicas, "replica"), mod.name)
+	if p.blockedByDependency(mod.desired, subject{module: mod.name}, what) {
 		return
 	}
 	p.report.Done = slices.Grow(p.report.Done, missing)
-	k.all = slices.Grow(k.all, missing)
+	mod.placements = slices.Grow(mod.placements, missing)
 	for i := range s.departing {
 		d := &s.departing[i]
-		n, pl := p.at(d.ref)
+		n, pl := p.resolve(d.placementRef)
 		if _, hasReplacement := s.replacements[pl.ID]; hasReplacement || missing == 0 {
 			continue
 		}
 		switch {
-		case p.lacksEvidence(k, pl): // a replacement would start empty, and must not serve beside it
-			p.needRelease(n, pl, d.reason.String()+", but "+noEvidence)
-			s.cancelMove(d.ref)
-		case s.waitsOutReboot(d):
-			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
+		case p.lacksEvidence(mod, pl): // a replacement would start empty, and must not serve beside it
+			p.reportReleaseNeeded(n, pl, d.reason.String()+", but "+noEvidence)
+			s.cancelMove(d.placementRef)
+		case s.stopsInPlaceForReboot(d):
+			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s",
+				pl.Name, n.title(), mod.desired.Place.Spread)
 			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s",
-				pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
-			s.cancelMove(d.ref)
+				pl.Name, p.drainPurpose(n), mod.desired.Place.Spread)
+			s.cancelMove(d.placementRef)
 		default:
 			replacement := s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+d.reason.String())
 			if replacement == nil {
 				s.reportUnmoved(d)
-				s.cancelMove(d.ref)
+				s.cancelMove(d.placementRef)
 			}
 		}
 		missing-- // either it has a replacement now, or it still counts itself
 	}
 	for ; missing > 0; missing-- {
 		if s.addReplica(nil, "") == nil {
-			count, below := k.desired.Place.Replicas-missing, ""
-			if minimum := k.pace().Minimum; count < minimum {
+			count, below := mod.desired.Place.Replicas-missing, ""
+			if minimum := mod.pace().Minimum; count < minimum {
 				below = fmt.Sprintf(", below its minimum of %d", minimum)
 			}
-			p.reportRefusal(subject{module: k.name}, "%s has %d/%d replicas%s; %s", k.name, count, k.desired.Place.Replicas, below, s.chooser.explainShortage())
+			p.reportRefusal(subject{module: mod.name}, "%s has %d/%d replicas%s; %s",
+				mod.name, count, mod.desired.Place.Replicas, below, s.chooser.explainShortage())
 			return
 		}
 	}
@@ -283,46 +286,47 @@ func (s *service) addMissing() {
 
 // reportUnmoved reports a departing replica for which no other node has room. That is only a note if
 // its node is being drained and the replica can stop in place instead. Otherwise it is a refusal.
-func (s *service) reportUnmoved(d *departingReplica) {
-	n, pl := s.p.at(d.ref)
+func (s *replicaSet) reportUnmoved(d *departingReplica) {
+	n, pl := s.p.resolve(d.placementRef)
 	shortage := s.chooser.explainShortage()
-	stopsInPlace := pl.IsSuspended() || s.k.pace().Minimum < s.k.desired.Place.Replicas
+	stopsInPlace := pl.IsSuspended() || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
 	if d.reason == nodeDrained && stopsInPlace {
 		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace),
 			"%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
 		return
 	}
-	s.p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), d.reason, shortage)
+	s.p.reportRefusal(n.subjectOf(pl),
+		"%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), d.reason, shortage)
 }
 
-// waitsOutReboot reports whether a replica on a rebooting node should stop in place instead of
+// stopsInPlaceForReboot reports whether a replica on a rebooting node should stop in place instead of
 // moving. It should if the module's minimum allows that, and the move would go to a more crowded
 // group, such as a rack. Only an operator rebalances replicas, so that imbalance would outlast the
 // reboot.
-func (s *service) waitsOutReboot(d *departingReplica) bool {
+func (s *replicaSet) stopsInPlaceForReboot(d *departingReplica) bool {
 	n := &s.p.nodes[d.node]
 	if !n.rebooting || d.reason != nodeDrained {
 		return false
 	}
-	canSpareOne := s.k.pace().Minimum < s.k.desired.Place.Replicas
+	canSpareOne := s.mod.pace().Minimum < s.mod.desired.Place.Replicas
 	return canSpareOne && s.nodeChooser().crowdsGroup(n)
 }
 
 // nodeChooser returns the chooser for new replicas, creating it on first use.
-func (s *service) nodeChooser() *chooser {
+func (s *replicaSet) nodeChooser() *chooser {
 	if s.chooser == nil && s.updating {
-		s.chooser = s.p.newChooser(s.k, s.k.desired, s.staying, true, nil)
+		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, nil)
 	} else if s.chooser == nil {
-		s.chooser = s.p.newChooser(s.k, s.k.starts, s.staying, false, nil)
+		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, false, nil)
 	}
 	return s.chooser
 }
 
 // addReplica creates a replica, which replaces old unless that is nil. reason is for the report, and
 // may be "". It returns nil if no node fits.
-func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
-	p, k := s.p, s.k
+func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
+	p, mod := s.p, s.mod
 	i, ok := s.nodeChooser().next()
 	if !ok {
 		return nil
@@ -334,13 +338,13 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if old != nil {
 		template.Replaces = old.ID
 	}
-	created := p.createPlacement(i, k, s.chooser.m, template)
+	created := p.createPlacement(i, mod, s.chooser.m, template)
 	s.chooser.commitChoice()
-	r := k.all[len(k.all)-1]
+	r := mod.placements[len(mod.placements)-1]
 	s.staying = append(s.staying, r)
 	n := &p.nodes[i]
 	if reason == "" {
-		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
+		reason = "one of " + api.Count(mod.desired.Place.Replicas, "replica")
 	}
 	reason += n.encryptionNote(created)
 	if created.IsSuspended() {
@@ -356,28 +360,29 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 
 // finishMoves removes each departing replica whose replacement is verified. For a module that must
 // not run twice, it is enough that the replacement is reserved.
-func (s *service) finishMoves() {
+func (s *replicaSet) finishMoves() {
 	p := s.p
-	s.k.replaced = s.countReplaced()
+	s.mod.replaced = s.countReplaced()
 	for _, d := range s.departing {
-		n, pl := p.at(d.ref)
+		n, pl := p.resolve(d.placementRef)
 		r, hasReplacement := s.replacements[pl.ID]
 		if !hasReplacement {
-			s.cancelMove(d.ref)
+			s.cancelMove(d.placementRef)
 			s.removeUnreplaced(d)
 			continue
 		}
-		destination, replacement := p.at(r)
-		if n.keepsPlacements() {
+		destination, replacement := p.resolve(r)
+		if n.mustKeepPlacements() {
 			continue // the plan report already gives the reason
 		}
 		if reason := s.replacementWait(d, r); reason != "" {
-			s.markMoving(d.ref)
-			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, destination.title(), reason)
+			s.markMoving(d.placementRef)
+			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s",
+				pl.Name, n.title(), replacement.Name, destination.title(), reason)
 			continue
 		}
 		if reason := s.removeDeparting(d, replacement.Name+" on "+destination.title()+" replaces it"); reason != "" {
-			s.markMoving(d.ref)
+			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 		}
 	}
@@ -385,9 +390,9 @@ func (s *service) finishMoves() {
 
 // countReplaced returns how many replicas of an old version have a verified replacement, and have
 // not begun to leave.
-func (s *service) countReplaced() (count int) {
+func (s *replicaSet) countReplaced() (count int) {
 	for _, d := range s.departing {
-		_, pl := s.p.at(d.ref)
+		_, pl := s.p.resolve(d.placementRef)
 		r, hasReplacement := s.replacements[pl.ID]
 		if !hasReplacement || d.reason != oldVersion {
 			continue
@@ -401,36 +406,36 @@ func (s *service) countReplaced() (count int) {
 
 // replacementWait returns why replacement r cannot take over from a departing replica
 // yet, or "".
-func (s *service) replacementWait(d departingReplica, r ref) string {
-	n, pl := s.p.at(r)
+func (s *replicaSet) replacementWait(d departingReplica, r placementRef) string {
+	n, pl := s.p.resolve(r)
 	switch {
-	case !s.k.desired.StartsFirst():
+	case !s.mod.desired.StartsFirst():
 		return ""
 	case !n.up[r.at]:
 		return n.unavailableReason(pl, r.at)
 	case !n.isVerified(r.at):
 		return "it is not verified yet"
 	case d.reason == oldVersion:
-		return s.k.holdReason()
+		return s.mod.holdReason()
 	}
 	return ""
 }
 
 // removeDeparting removes a departing replica, or returns what its removal waits for. detail tells
 // the report why the replica is no longer needed.
-func (s *service) removeDeparting(d departingReplica, detail string) string {
+func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
 	cause := forDeparture
 	if d.reason == oldVersion {
 		cause = forSurge
 	}
-	return s.p.stopPlacement(cause, d.ref, d.reason.String()+", and "+detail)
+	return s.p.stopPlacement(cause, d.placementRef, d.reason.String()+", and "+detail)
 }
 
 // removeUnreplaced removes a departing replica that needs no replacement because enough
 // others remain.
-func (s *service) removeUnreplaced(d departingReplica) {
-	n, pl := s.p.at(d.ref)
-	if len(s.staying) < s.k.desired.Place.Replicas {
+func (s *replicaSet) removeUnreplaced(d departingReplica) {
+	n, pl := s.p.resolve(d.placementRef)
+	if len(s.staying) < s.mod.desired.Place.Replicas {
 		return // addMissing reported why it has no replacement
 	}
 	if reason := s.removeDeparting(d, "enough replicas remain"); reason != "" {
@@ -439,19 +444,20 @@ func (s *service) removeUnreplaced(d departingReplica) {
 }
 
 // markMoving marks a replica that has a replacement as moving.
-func (s *service) markMoving(r ref) {
-	n, pl := s.p.at(r)
+func (s *replicaSet) markMoving(r placementRef) {
+	n, pl := s.p.resolve(r)
 	if !pl.Declared() || pl.State == api.PlacementMoving {
 		return
 	}
 	isLiveMove := s.hasMoveResources(pl)
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementMoving
-	destination, replacement := s.p.at(s.replacements[pl.ID])
+	destination, replacement := s.p.resolve(s.replacements[pl.ID])
 	// addReplica has already reported a replacement that this pass created.
 	isReplacement := func(other api.BlueprintPlacement) bool { return other.ID == replacement.ID }
-	if parent := s.p.parentNode(destination.now.ID); parent != nil && slices.ContainsFunc(parent.Placements, isReplacement) {
-		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists", pl.Name, n.title(), destination.title(), replacement.Name)
+	if parent := s.p.parentNode(destination.planned.ID); parent != nil && slices.ContainsFunc(parent.Placements, isReplacement) {
+		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists",
+			pl.Name, n.title(), destination.title(), replacement.Name)
 	}
 	if isLiveMove {
 		n.bumpGeneration() // declare the source side of the live move; the replica keeps serving
@@ -461,35 +467,35 @@ func (s *service) markMoving(r ref) {
 // startSuspended starts the replicas that are reserved but not running. Replicas that have run
 // before start first, because they have the data. That includes a departing replica, if it has to
 // run to hand its data over.
-func (s *service) startSuspended() {
-	var suspended []ref
+func (s *replicaSet) startSuspended() {
+	var suspended []placementRef
 	for _, r := range s.staying {
-		if _, pl := s.p.at(r); pl.IsSuspended() {
+		if _, pl := s.p.resolve(r); pl.IsSuspended() {
 			suspended = append(suspended, r)
 		}
 	}
 	s.startStaying(suspended, true)
 	for _, d := range s.departing {
-		_, pl := s.p.at(d.ref)
+		_, pl := s.p.resolve(d.placementRef)
 		if !pl.IsSuspendedAfterStart() {
 			continue
 		}
-		dataIsNeeded := s.stoppedDataNode != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)
-		if dataIsNeeded && s.p.startSuspended(s.k, d.ref) {
+		dataIsNeeded := s.stoppedDataNode != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.mod, pl)
+		if dataIsNeeded && s.p.startSuspended(s.mod, d.placementRef) {
 			if _, hasReplacement := s.replacements[pl.ID]; hasReplacement {
-				s.markMoving(d.ref)
+				s.markMoving(d.placementRef)
 			}
 		}
 	}
-	s.findStopped()
+	s.findStoppedData()
 	s.startStaying(suspended, false)
 }
 
 // startStaying starts those of the suspended replicas that have run before if hasRun is true, and
 // otherwise those that never have.
-func (s *service) startStaying(suspended []ref, hasRun bool) {
+func (s *replicaSet) startStaying(suspended []placementRef, hasRun bool) {
 	for _, r := range suspended {
-		n, pl := s.p.at(r)
+		n, pl := s.p.resolve(r)
 		switch {
 		case !pl.IsSuspended() || pl.IsSuspendedAfterStart() != hasRun:
 		case !hasRun && s.stoppedDataNode != "":
@@ -497,26 +503,26 @@ func (s *service) startStaying(suspended []ref, hasRun bool) {
 				"%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first",
 				pl.Name, n.title(), s.stoppedDataNode)
 		default:
-			s.p.startSuspended(s.k, r)
+			s.p.startSuspended(s.mod, r)
 		}
 	}
 }
 
 // isActiveReplacement reports whether pl replaces a replica that has not ended yet.
-func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
+func (s *replicaSet) isActiveReplacement(pl *api.BlueprintPlacement) bool {
 	old := s.replacedBy(pl)
 	return old != nil && !old.HasEnded()
 }
 
 // replacedBy returns the replica that pl replaces, or nil.
-func (s *service) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacement {
+func (s *replicaSet) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacement {
 	if pl.Replaces == "" {
 		return nil
 	}
 	if s.byID == nil {
-		s.byID = make(map[string]ref, len(s.k.all))
-		for _, r := range s.k.all {
-			_, other := s.p.at(r)
+		s.byID = make(map[string]placementRef, len(s.mod.placements))
+		for _, r := range s.mod.placements {
+			_, other := s.p.resolve(r)
 			s.byID[other.ID] = r
 		}
 	}
@@ -524,53 +530,58 @@ func (s *service) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacement
 	if !found {
 		return nil
 	}
-	_, old := s.p.at(r)
+	_, old := s.p.resolve(r)
 	return old
 }
 
 // surgeUpdate creates replacements with the desired version for as many of the old replicas as the
 // rollout allows. The replacements go to the nodes with the fewest replicas that are not being
 // replaced.
-func (s *service) surgeUpdate(old []ref) {
-	p, k := s.p, s.k
+func (s *replicaSet) surgeUpdate(old []placementRef) {
+	p, mod := s.p, s.mod
 	s.updating = true
 
 	// Choose the replicas first, so that the chooser does not count them as staying.
-	replaced := map[ref]bool{}
+	replaced := map[placementRef]bool{}
 	for _, r := range old {
-		n, pl := p.at(r)
+		n, pl := p.resolve(r)
 		switch {
-		case n.keepsPlacements(): // the plan report already gives the reason
-		case n.isFrozen():
-			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.departureReason(n, pl, k.desired) != noDeparture: // the plan report already gives the reason
-		case len(s.staying) > k.desired.Place.Replicas:
-			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
+		case n.mustKeepPlacements(): // the plan report already gives the reason
+		case n.isUnapproved():
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
+		case p.departureReason(n, pl, mod.desired) != noDeparture: // the plan report already gives the reason
+		case len(s.staying) > mod.desired.Place.Replicas:
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)):
 			// Its version may be at fault, and it may occupy the only spare node, so do not wait for a replacement.
-			p.updateInPlace(k, r)
+			p.updateInPlace(mod, r)
 		case s.isActiveReplacement(pl) && !n.isServing(r.at):
 			// This replacement failed after its verification, so the move that it belongs to cannot finish.
-			p.updateInPlace(k, r)
+			p.updateInPlace(mod, r)
 		case s.isActiveReplacement(pl):
 			// Replacing it too would leave the replica that it replaces without a replacement.
-			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
-		case k.room() <= 0, k.evidence != nil && k.evidence.postponed:
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
+		case mod.updateSlots() <= 0, mod.evidence != nil && mod.evidence.postponed:
 			// The batch is full, or the replaced replicas of the previous batch still take up capacity.
-			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, k.paceReason())
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, mod.paceReason())
 		default:
-			k.countChange()
+			mod.countChange()
 			replaced[r] = true
 		}
 	}
-	s.staying = slices.DeleteFunc(s.staying, func(r ref) bool { return replaced[r] })
+	s.staying = slices.DeleteFunc(s.staying, func(r placementRef) bool { return replaced[r] })
 	for _, r := range old {
-		n, pl := p.at(r)
+		n, pl := p.resolve(r)
 		if !replaced[r] {
 			continue
 		}
 		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.reportRefusal(n.subjectOf(pl), "%s on %s stays at version %d: cannot place its replacement; %s", pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
+			p.reportRefusal(n.subjectOf(pl), "%s on %s stays at version %d: cannot place its replacement; %s",
+				pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
 			continue
 		}
 		s.markMoving(r)

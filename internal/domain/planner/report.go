@@ -86,5 +86,5 @@ func forecast(lines []api.PlanLine, format string, args ...any) {
 
 // subjectOf returns the report subject for a placement.
 func (n *node) subjectOf(pl *api.BlueprintPlacement) subject {
-	return subject{node: n.now.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
+	return subject{node: n.planned.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
 }

@@ -51,15 +51,15 @@ func (s *stoppedGuests) minimumOf(m *module.Module) int {
 	return max(m.Minimum()-s.count(m.Name), 0)
 }
 
-// keepsStopped reports whether a placement does not run because an operator has stopped its guest.
-func (n *node) keepsStopped(pl *api.BlueprintPlacement) bool {
-	return pl.IsSuspended() && n.stopped != nil && n.stopped.ids[pl.Guest]
+// isStoppedByOperator reports whether a placement does not run because an operator has stopped its guest.
+func (n *node) isStoppedByOperator(pl *api.BlueprintPlacement) bool {
+	return pl.IsSuspended() && n.stoppedGuests != nil && n.stoppedGuests.ids[pl.Guest]
 }
 
 // isStoppedForDrain reports whether a placement has run and is now suspended, for another reason
 // than an operator's stop of its guest. On a draining node, that reason is the drain.
 func (n *node) isStoppedForDrain(pl *api.BlueprintPlacement) bool {
-	return pl.IsSuspendedAfterStart() && !n.keepsStopped(pl)
+	return pl.IsSuspendedAfterStart() && !n.isStoppedByOperator(pl)
 }
 
 const stoppedByOperator = "an operator has stopped it"
@@ -69,7 +69,7 @@ func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 	switch {
 	case n.mustKeepModule(pl.Module):
 		return "its node's declaration cannot be changed"
-	case n.isFrozen():
+	case n.isUnapproved():
 		return "its node's registration is not approved"
 	}
 	return ""
@@ -79,7 +79,7 @@ func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 // not wait for a disconnected node, so that the node does not boot the guest when it returns. Nor
 // does it wait for a held node: if restoring the database has lost a stop, the operator must be able
 // to repeat it before the node is released and boots the guest.
-func (p *plan) stopGuest(owner site) {
+func (p *plan) stopGuest(owner nodePlacement) {
 	n, pl := owner.n, owner.placement()
 	reason := n.requestObstacle(pl)
 	if reason == "" {
@@ -95,27 +95,28 @@ func (p *plan) stopGuest(owner site) {
 // Otherwise a module without a minimum would restart everywhere at once, even if its placements do
 // not come back.
 func (p *plan) restartRequested() {
-	for _, k := range p.order {
-		if !k.hasRestarts || k.desired == nil {
+	for _, mod := range p.order {
+		if !mod.hasRestarts || mod.desired == nil {
 			continue
 		}
-		slots := k.pace().Batch.Of(len(k.all))
-		for _, r := range k.all {
+		slots := mod.pace().Batch.Of(len(mod.placements))
+		for _, r := range mod.placements {
 			if p.isInRequestedRestart(r) {
 				slots--
 			}
 		}
-		for _, r := range k.all {
-			if _, pl := p.at(r); pl.RestartRequested && !pl.HasEnded() {
+		for _, r := range mod.placements {
+			if _, pl := p.resolve(r); pl.RestartRequested && !pl.HasEnded() {
 				p.restartOnRequest(r, &slots)
 			}
 		}
 	}
 }
 
-// isInRequestedRestart reports whether a placement was serving, has begun a requested restart, and is not verified yet.
-func (p *plan) isInRequestedRestart(r ref) bool {
-	n, pl := p.at(r)
+// isInRequestedRestart reports whether a placement was serving, has begun a requested restart, and
+// is not verified yet.
+func (p *plan) isInRequestedRestart(r placementRef) bool {
+	n, pl := p.resolve(r)
 	if !n.isReachable() || !pl.Declared() {
 		return false
 	}
@@ -127,8 +128,8 @@ func (p *plan) isInRequestedRestart(r ref) bool {
 
 // restartOnRequest restarts placement r, or reports what the restart waits for. *slots is how many
 // more placements of its module may restart in this batch, and is decremented if r takes one.
-func (p *plan) restartOnRequest(r ref, slots *int) {
-	n, pl := p.at(r)
+func (p *plan) restartOnRequest(r placementRef, slots *int) {
+	n, pl := p.resolve(r)
 	if pl.IsSuspended() {
 		n.editPlacement(r.at).RestartRequested = false
 		p.reportDone(n.subjectOf(pl), "%s on %s needs no restart: it has been stopped", pl.Name, n.title())
@@ -138,9 +139,9 @@ func (p *plan) restartOnRequest(r ref, slots *int) {
 	needsSlot := n.needsBudget(r.at) && !p.isInRequestedRestart(r)
 	switch {
 	case reason != "":
-	case n.in.Held:
+	case n.input.Held:
 		reason = heldReason
-	case n.in.Disconnected: // it would restart when it returns, and the budget may not allow that then
+	case n.input.Disconnected: // it would restart when it returns, and the budget may not allow that then
 		reason = "its node is disconnected"
 	case pl.State == api.PlacementMoving || pl.InMigration():
 		reason = "it is moving"

@@ -37,9 +37,9 @@ func (n *node) wasReverted(pl *api.BlueprintPlacement) bool {
 	return r != nil && !r.Retrying
 }
 
-// lacksStart reports whether the agent has reverted the latest start or restart of a placement. The
+// isStartReverted reports whether the agent has reverted the latest start or restart of a placement. The
 // agent's reports are then about the placement as it was before.
-func (n *node) lacksStart(pl *api.BlueprintPlacement) bool {
+func (n *node) isStartReverted(pl *api.BlueprintPlacement) bool {
 	return pl.Unverified != nil && pl.Since > 0 && n.revertOf(pl) != nil
 }
 
@@ -55,8 +55,8 @@ func describeRevert(r *resource.Revert) string {
 // any of its changes may be the one that cut it off.
 func (p *plan) revertTimeout(n *node) time.Duration {
 	var period time.Duration
-	for i := range n.now.Placements {
-		pl := &n.now.Placements[i]
+	for i := range n.planned.Placements {
+		pl := &n.planned.Placements[i]
 		if m := p.versionOf(pl); m != nil && m.Confirm != "" && pl.InDeclaration() {
 			period = max(period, (&resource.Declaration{Confirm: m.Confirm}).ConfirmTimeout())
 		}
@@ -76,7 +76,7 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 		return p.isRemovingNetwork(n, pl)
 	}
 	if r := p.moduleRollouts[pl.Module]; r != nil && !r.State.Ended() {
-		if from := p.defs[key{pl.Module, r.From.Version}]; from != nil && from.HasNetwork() {
+		if from := p.versions[versionKey{pl.Module, r.From.Version}]; from != nil && from.HasNetwork() {
 			return true
 		}
 	}
@@ -86,15 +86,15 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 // restoreReverted updates the blueprint for the placements whose node has reverted the module's
 // rollout, once that rollout is paused or halted. Such a placement returns to the previous revision.
 // If there is none, it is removed, but only if it has never worked and is not a replica.
-func (p *plan) restoreReverted(k *moduleState) {
-	if !k.isRollingOut() || !k.isOnHold() {
+func (p *plan) restoreReverted(mod *moduleState) {
+	if !mod.isRollingOut() || !mod.isOnHold() {
 		return
 	}
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		switch from := k.rollout.From; {
-		case !k.isUpdateReverted(n, pl):
-		case from.Version != 0 && !from.Equal(k.target):
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		switch from := mod.rollout.From; {
+		case !mod.isUpdateReverted(n, pl):
+		case from.Version != 0 && !from.Equal(mod.target):
 			p.stopPlacement(forCatchUp, r, "")
 			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
@@ -103,7 +103,7 @@ func (p *plan) restoreReverted(k *moduleState) {
 		case pl.State != api.PlacementReserved || pl.Unverified.Restarted:
 			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it has worked there",
 				pl.Name, n.title())
-		case k.desired.Place.Replicas == 0:
+		case mod.desired.Place.Replicas == 0:
 			p.stopPlacement(forDiscard, r, "its node reverted the change")
 		}
 	}
@@ -111,46 +111,48 @@ func (p *plan) restoreReverted(k *moduleState) {
 
 // isUpdateReverted reports whether pl was started with the desired revision, its node n has reverted
 // that, and this pass may change the node's placements.
-func (k *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
-	if pl.Unverified == nil || !pl.Declared() || !k.isUpdated(pl) {
+func (mod *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
+	if pl.Unverified == nil || !pl.Declared() || !mod.isUpdated(pl) {
 		return false
 	}
-	return n.wasReverted(pl) && !n.keepsPlacements()
+	return n.wasReverted(pl) && !n.mustKeepPlacements()
 }
 
 // retryReverted handles the placements that got the desired revision after its rollout had
 // completed, and whose node reverted it. An unrelated outage can cause such a revert, but only a
 // person can tell. So it asks for a person, and tries again once the rollout is resumed.
-func (p *plan) retryReverted(k *moduleState) {
-	if k.rollout == nil || k.rollout.State != api.RolloutCompleted {
+func (p *plan) retryReverted(mod *moduleState) {
+	if mod.rollout == nil || mod.rollout.State != api.RolloutCompleted {
 		return
 	}
-	for _, r := range k.all {
-		switch n, pl := p.at(r); {
-		case !k.isUpdateReverted(n, pl) || !n.isReachable():
-		case pl.Unverified.StartedAt.Before(k.rollout.ResumedAt):
-			p.retryPlacement(k.rollout, r)
+	for _, r := range mod.placements {
+		switch n, pl := p.resolve(r); {
+		case !mod.isUpdateReverted(n, pl) || !n.isReachable():
+		case pl.Unverified.StartedAt.Before(mod.rollout.ResumedAt):
+			p.retryPlacement(mod.rollout, r)
 		case !n.revertOf(pl).Requested:
-			p.reportNeed(n.subjectOf(pl).because(api.PlanChangeReverted), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID),
-				"%s on %s lacks version %d: %s; to try again", pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
+			about := n.subjectOf(pl).because(api.PlanChangeReverted)
+			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
+				"%s on %s lacks version %d: %s; to try again",
+				pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
 		}
 	}
 }
 
 // retryRequested restarts the placements whose agent asks to try a reverted change again. A node
 // gets one attempt at a time, so that its agent can tell which change cuts it off.
-func (p *plan) retryRequested(k *moduleState) {
-	for _, r := range k.all {
-		n, pl := p.at(r)
+func (p *plan) retryRequested(mod *moduleState) {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		revert := n.revertOf(pl)
 		if revert == nil || !revert.Requested || !pl.Declared() {
 			continue
 		}
-		if n.keepsPlacements() || !n.isReachable() {
+		if n.mustKeepPlacements() || !n.isReachable() {
 			continue
 		}
 		var reason string
-		if latest := max(n.now.Generation, n.newGeneration); n.seen().Reconciled < latest {
+		if latest := max(n.planned.Generation, n.newGeneration); n.seen().Reconciled < latest {
 			reason = n.lagReason(latest)
 		} else {
 			reason = p.stopPlacement(forRetry, r, "")
@@ -168,20 +170,20 @@ func (p *plan) retryRequested(k *moduleState) {
 // undoneAfter returns api.Rollout.Undone for the rollout that is about to follow the module's latest
 // one. If the new rollout goes back to an older version, the result records the SSH keys that must
 // stay revoked. It is nil if no version was ever undone.
-func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
-	last := k.rollout
+func (p *plan) undoneAfter(mod *moduleState) *api.UndoneVersion {
+	last := mod.rollout
 	if last == nil {
 		return nil
 	}
 	earlier := last.Undone
-	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != k.target.Version {
+	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != mod.target.Version {
 		earlier = earlier.Accepted() // an operator has chosen a version since
 	}
-	undone := p.defs[key{k.name, last.To.Version}]
-	if undone == nil || undone.Version <= k.target.Version {
+	undone := p.versions[versionKey{mod.name, last.To.Version}]
+	if undone == nil || undone.Version <= mod.target.Version {
 		return earlier
 	}
-	u := blueprint.Undo(earlier, undone, blueprint.Keys(k.desired))
+	u := blueprint.Undo(earlier, undone, blueprint.Keys(mod.desired))
 	if u.Version == undone.Version && last.State == api.RolloutRolledBack {
 		u.Unaccepted, u.Reason = true, last.Reason
 	}
@@ -190,17 +192,17 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 
 // redeclareRevoked gives a new declaration to each node whose SSH keys change because the module's
 // undone version changes from before to after. That restarts nothing, so it needs no budget.
-func (p *plan) redeclareRevoked(k *moduleState, before, after *api.UndoneVersion) {
+func (p *plan) redeclareRevoked(mod *moduleState, before, after *api.UndoneVersion) {
 	if before == after {
 		return
 	}
 	differs := map[int64]bool{} // by version
-	for _, r := range k.all {
-		n, pl := p.at(r)
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		if _, known := differs[pl.Version]; !known {
 			differs[pl.Version] = blueprint.RevokesDifferently(before, after, p.versionOf(pl))
 		}
-		if differs[pl.Version] && pl.InDeclaration() && !n.isGone() {
+		if differs[pl.Version] && pl.InDeclaration() && !n.hasLeftFleet() {
 			n.bumpGeneration()
 			p.reportDone(n.subjectOf(pl), "%s on %s is left without the SSH keys that version %d removed",
 				pl.Name, n.title(), after.Version)

@@ -20,10 +20,10 @@ const minStallTime = 3 * MaxEvidenceAge
 // loadRollouts copies the parent blueprint's rollouts.
 func (p *plan) loadRollouts() {
 	p.moduleRollouts = map[string]*api.Rollout{}
-	if p.in.Parent == nil {
+	if p.input.Parent == nil {
 		return
 	}
-	for _, r := range p.in.Parent.Rollouts {
+	for _, r := range p.input.Parent.Rollouts {
 		if r.Kind == api.RolloutModule {
 			p.moduleRollouts[r.Module] = &r
 		} else {
@@ -50,9 +50,10 @@ func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
 		return
 	}
 	r.State, r.Reason = next, reason
-	r.ProgressAt = p.in.CreatedAt
+	r.ProgressAt = p.input.CreatedAt
 	p.rolloutsChanged = true
-	p.reportDone(subject{module: r.Module}, "%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
+	p.reportDone(subject{module: r.Module},
+		"%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
 }
 
 func describeRollout(r *api.Rollout) string { return "the " + r.Title() }
@@ -62,24 +63,24 @@ func revisionOf(pl *api.BlueprintPlacement) api.Revision {
 }
 
 // isUpdated reports whether a placement has its module's desired revision.
-func (k *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
-	hasSecrets := len(pl.Secrets)+len(k.target.Secrets) > 0
-	return pl.Version == k.target.Version && (!hasSecrets || revisionOf(pl).Equal(k.target))
+func (mod *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
+	hasSecrets := len(pl.Secrets)+len(mod.target.Secrets) > 0
+	return pl.Version == mod.target.Version && (!hasSecrets || revisionOf(pl).Equal(mod.target))
 }
 
 // isStable reports whether a placement has the revision that its module's latest
 // rollout started from.
-func (k *moduleState) isStable(pl *api.BlueprintPlacement) bool {
-	return k.rollout != nil && revisionOf(pl).Equal(k.rollout.From)
+func (mod *moduleState) isStable(pl *api.BlueprintPlacement) bool {
+	return mod.rollout != nil && revisionOf(pl).Equal(mod.rollout.From)
 }
 
 // isRollingOut reports whether the module has a rollout that has not ended.
-func (k *moduleState) isRollingOut() bool { return k.rollout != nil && !k.rollout.State.Ended() }
+func (mod *moduleState) isRollingOut() bool { return mod.rollout != nil && !mod.rollout.State.Ended() }
 
 // isCatchingUp reports whether the module's rollout has completed without some placements, such as
 // those on disconnected nodes. Its counts are still updated as they follow.
-func (k *moduleState) isCatchingUp() bool {
-	r := k.rollout
+func (mod *moduleState) isCatchingUp() bool {
+	r := mod.rollout
 	if r == nil || r.State != api.RolloutCompleted {
 		return false
 	}
@@ -88,19 +89,19 @@ func (k *moduleState) isCatchingUp() bool {
 
 // isForced reports whether the module has an unfinished rollout that an operator has exempted from
 // the budget.
-func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
+func (mod *moduleState) isForced() bool { return mod.isRollingOut() && mod.rollout.Forced }
 
 // isOnHold reports whether the module's rollout allows no change now, because it is paused, halted
 // or just rolled back.
-func (k *moduleState) isOnHold() bool {
-	r := k.rollout
+func (mod *moduleState) isOnHold() bool {
+	r := mod.rollout
 	return r != nil && !r.State.Running() && r.State != api.RolloutCompleted
 }
 
 // holdReason names the state that keeps the module's rollout on hold, or returns "" if it is not on hold.
-func (k *moduleState) holdReason() string {
-	if k.isOnHold() {
-		return "its rollout is " + strings.ReplaceAll(string(k.rollout.State), "_", " ")
+func (mod *moduleState) holdReason() string {
+	if mod.isOnHold() {
+		return "its rollout is " + strings.ReplaceAll(string(mod.rollout.State), "_", " ")
 	}
 	return ""
 }
@@ -109,34 +110,34 @@ func (k *moduleState) holdReason() string {
 // those that failed, and chooses the revision for new placements.
 func (p *plan) beginRollouts() {
 	for _, name := range sortedKeys(p.moduleRollouts) {
-		if k := p.moduleStates[name]; k == nil || k.desired == nil && !k.leavingDNS {
+		if mod := p.moduleStates[name]; mod == nil || mod.desired == nil && !mod.leavingDNS {
 			delete(p.moduleRollouts, name)
 			p.rolloutsChanged = true
 			p.reportDone(subject{module: name}, "module %s is no longer desired", name)
 		}
 	}
-	for _, k := range p.order {
-		if k.desired == nil {
+	for _, mod := range p.order {
+		if mod.desired == nil {
 			continue
 		}
-		k.rollout, k.target = p.moduleRollouts[k.name], p.desiredRevision(k.desired)
-		if p.needsRollout(k) {
-			p.startRollout(k)
+		mod.rollout, mod.target = p.moduleRollouts[mod.name], p.desiredRevision(mod.desired)
+		if p.needsRollout(mod) {
+			p.startRollout(mod)
 		}
-		k.progress = p.measureProgress(k)
-		mayAdopt := k.progress.mixed && !k.isOnHold() && !p.invalid.modules[k.name]
-		if mayAdopt && p.adoptVersion(k) {
-			k.progress = p.measureProgress(k)
+		mod.progress = p.measureProgress(mod)
+		mayAdopt := mod.progress.mixed && !mod.isOnHold() && !p.invalid.modules[mod.name]
+		if mayAdopt && p.adoptVersion(mod) {
+			mod.progress = p.measureProgress(mod)
 		}
-		if k.isRollingOut() {
-			p.detectFailures(k)
-			k.progress = p.measureProgress(k)
+		if mod.isRollingOut() {
+			p.detectFailures(mod)
+			mod.progress = p.measureProgress(mod)
 		}
-		p.chooseStartRevision(k)
-		p.restoreReverted(k)
-		p.retryReverted(k)
-		p.retryRequested(k)
-		k.settled = !k.progress.mixed && !k.isRollingOut() && k.starts == k.desired
+		p.chooseStartRevision(mod)
+		p.restoreReverted(mod)
+		p.retryReverted(mod)
+		p.retryRequested(mod)
+		mod.settled = !mod.progress.mixed && !mod.isRollingOut() && mod.startVersion == mod.desired
 	}
 }
 
@@ -144,7 +145,7 @@ func (p *plan) beginRollouts() {
 func (p *plan) desiredRevision(m *module.Module) api.Revision {
 	r := api.Revision{Version: m.Version}
 	for _, name := range p.inputsOf(m).secrets {
-		if version := p.in.Secrets[name]; version > 0 {
+		if version := p.input.Secrets[name]; version > 0 {
 			if r.Secrets == nil {
 				r.Secrets = map[string]int64{}
 			}
@@ -154,10 +155,10 @@ func (p *plan) desiredRevision(m *module.Module) api.Revision {
 	return r
 }
 
-// needsRollout reports whether the module needs a new rollout to reach revision k.target.
-func (p *plan) needsRollout(k *moduleState) bool {
-	if last := k.rollout; last != nil {
-		if !last.To.Equal(k.target) {
+// needsRollout reports whether the module needs a new rollout to reach revision mod.target.
+func (p *plan) needsRollout(mod *moduleState) bool {
+	if last := mod.rollout; last != nil {
+		if !last.To.Equal(mod.target) {
 			return true
 		}
 		if last.State != api.RolloutRolledBack {
@@ -170,10 +171,10 @@ func (p *plan) needsRollout(k *moduleState) bool {
 	// The module is new, or was removed and has returned to its old placements. In the second case it
 	// needs a rollout only if they have another version.
 	hasPlacements := false
-	for _, r := range k.all {
-		if _, pl := p.at(r); !pl.HasEnded() {
+	for _, r := range mod.placements {
+		if _, pl := p.resolve(r); !pl.HasEnded() {
 			hasPlacements = true
-			if pl.Version != k.target.Version {
+			if pl.Version != mod.target.Version {
 				return true
 			}
 		}
@@ -182,16 +183,16 @@ func (p *plan) needsRollout(k *moduleState) bool {
 }
 
 // startRollout replaces the module's latest rollout with a new one, from its stable revision to
-// k.target.
-func (p *plan) startRollout(k *moduleState) {
-	now, last := p.in.CreatedAt, k.rollout
+// mod.target.
+func (p *plan) startRollout(mod *moduleState) {
+	now, last := p.input.CreatedAt, mod.rollout
 	r := &api.Rollout{
-		ID:         deriveID(p.in.Seed, 0, p.in.ID+"/"+k.name),
+		ID:         deriveID(p.input.Seed, 0, p.input.ID+"/"+mod.name),
 		Kind:       api.RolloutModule,
 		State:      api.RolloutProgressing,
-		Module:     k.name,
-		From:       p.stableRevision(k),
-		To:         k.target,
+		Module:     mod.name,
+		From:       p.stableRevision(mod),
+		To:         mod.target,
 		StartedAt:  now,
 		ProgressAt: now,
 	}
@@ -201,68 +202,68 @@ func (p *plan) startRollout(k *moduleState) {
 			r.From = r.To
 		}
 	}
-	if p.keepsHold(k) {
+	if p.inheritsHold(mod) {
 		r.State, r.Reason = last.State, last.Reason
 	}
-	r.Undone = p.undoneAfter(k)
+	r.Undone = p.undoneAfter(mod)
 	if last != nil {
-		p.redeclareRevoked(k, last.Undone, r.Undone)
+		p.redeclareRevoked(mod, last.Undone, r.Undone)
 	}
-	k.rollout = r
-	p.moduleRollouts[k.name] = r
+	mod.rollout = r
+	p.moduleRollouts[mod.name] = r
 	p.rolloutsChanged = true
 	switch {
 	case r.RollbackOf != "":
-		p.reportDone(subject{module: k.name}, "%s is rolling back to version %d", k.name, r.To.Version)
+		p.reportDone(subject{module: mod.name}, "%s is rolling back to version %d", mod.name, r.To.Version)
 	case !r.State.Running():
-		p.reportDone(subject{module: k.name}, "%s is %s, like the rollout that it supersedes", describeRollout(r), r.State)
+		p.reportDone(subject{module: mod.name}, "%s is %s, like the rollout that it supersedes", describeRollout(r), r.State)
 	case last != nil && last.To.Version == r.To.Version && !last.To.Equal(r.To):
-		p.reportDone(subject{module: k.name}, "%s starts: a secret changed", describeRollout(r))
+		p.reportDone(subject{module: mod.name}, "%s starts: a secret changed", describeRollout(r))
 	default:
-		p.reportDone(subject{module: k.name}, "%s starts", describeRollout(r))
+		p.reportDone(subject{module: mod.name}, "%s starts", describeRollout(r))
 	}
 }
 
-// keepsHold reports whether a module's next rollout inherits the paused or halted state of its
+// inheritsHold reports whether a module's next rollout inherits the paused or halted state of its
 // latest one. It does if the new version differs only in its replicas or minimum, because scaling
 // corrects no failure. A new secret may correct a failure, and so ends the hold, unless an operator
 // has paused a new version.
-func (p *plan) keepsHold(k *moduleState) bool {
-	last := k.rollout
-	if !k.isRollingOut() || last.State.Running() || last.From.Version == 0 {
+func (p *plan) inheritsHold(mod *moduleState) bool {
+	last := mod.rollout
+	if !mod.isRollingOut() || last.State.Running() || last.From.Version == 0 {
 		return false
 	}
-	onHold := p.defs[key{k.name, last.To.Version}]
-	if onHold == nil || last.From.Version == k.target.Version {
+	onHold := p.versions[versionKey{mod.name, last.To.Version}]
+	if onHold == nil || last.From.Version == mod.target.Version {
 		return false
 	}
 	scaled := *onHold
-	scaled.Version = k.desired.Version
-	scaled.Place.Replicas, scaled.Place.Minimum = k.desired.Place.Replicas, k.desired.Place.Minimum
-	if !scaled.Equal(k.desired) || !p.changesWorkload(k) {
+	scaled.Version = mod.desired.Version
+	scaled.Place.Replicas, scaled.Place.Minimum = mod.desired.Place.Replicas, mod.desired.Place.Minimum
+	if !scaled.Equal(mod.desired) || !p.changesWorkload(mod) {
 		return false
 	}
 	pausedNewVersion := last.State == api.RolloutPaused && last.From.Version != last.To.Version
-	return pausedNewVersion || sameSecrets(last.To, k.target)
+	return pausedNewVersion || sameSecrets(last.To, mod.target)
 }
 
 // stableRevision returns the last revision of a module that is known to work, or the
 // zero revision if there is none.
-func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
-	switch last := k.rollout; {
+func (p *plan) stableRevision(mod *moduleState) (stable api.Revision) {
+	switch last := mod.rollout; {
 	case last == nil: // take the oldest version that is running
-		for _, r := range k.all {
-			if _, pl := p.at(r); pl.Declared() && (stable.Version == 0 || pl.Version < stable.Version) {
+		for _, r := range mod.placements {
+			if _, pl := p.resolve(r); pl.Declared() && (stable.Version == 0 || pl.Version < stable.Version) {
 				stable = revisionOf(pl)
 			}
 		}
 	case last.State == api.RolloutCompleted,
-		(last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(k, last.To):
+		(last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(mod, last.To):
 		stable = last.To
 	default:
 		stable = last.From
 	}
-	if p.defs[key{k.name, stable.Version}] == nil {
+	if p.versions[versionKey{mod.name, stable.Version}] == nil {
 		return api.Revision{}
 	}
 	return stable
@@ -271,10 +272,10 @@ func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
 // isMostlyVerified reports whether more than half of a module's running placements are verified with
 // the given revision. The revision then counts as working, although a few bad nodes keep its rollout
 // from completing.
-func (p *plan) isMostlyVerified(k *moduleState, revision api.Revision) bool {
+func (p *plan) isMostlyVerified(mod *moduleState, revision api.Revision) bool {
 	verified, total := 0, 0
-	for _, r := range k.all {
-		if n, pl := p.at(r); pl.Declared() {
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); pl.Declared() {
 			total++
 			if n.isVerified(r.at) && revisionOf(pl).Equal(revision) {
 				verified++
@@ -286,10 +287,10 @@ func (p *plan) isMostlyVerified(k *moduleState, revision api.Revision) bool {
 
 // changesWorkload reports whether the module's rollout changes what its placements run, and so can
 // be the cause of a failure. A change of only the number of replicas, for example, does not.
-func (p *plan) changesWorkload(k *moduleState) bool {
-	from := k.rollout.From
-	old := p.defs[key{k.name, from.Version}]
-	return old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(from, k.target)
+func (p *plan) changesWorkload(mod *moduleState) bool {
+	from := mod.rollout.From
+	old := p.versions[versionKey{mod.name, from.Version}]
+	return old == nil || !p.sameWorkload(old, mod.desired) || !sameSecrets(from, mod.target)
 }
 
 // sameSecrets reports whether two revisions have the same versions of their secrets.
@@ -300,19 +301,19 @@ func sameSecrets(a, b api.Revision) bool {
 
 // detectFailures halts or rolls back a rollout if a placement that it changed has
 // failed. After a resume, it first gives the failed placements another attempt.
-func (p *plan) detectFailures(k *moduleState) {
-	rollout := k.rollout
+func (p *plan) detectFailures(mod *moduleState) {
+	rollout := mod.rollout
 	// While the revision can still reach more placements, a verified one that becomes unhealthy also
 	// fails it.
-	canSpread := rollout.State == api.RolloutProgressing || rollout.State == api.RolloutStalled && k.progress.outdated > 0
-	watchVerified := canSpread && !rollout.Forced && p.changesWorkload(k)
+	canSpread := rollout.State == api.RolloutProgressing || rollout.State == api.RolloutStalled && mod.progress.outdated > 0
+	watchVerified := canSpread && !rollout.Forced && p.changesWorkload(mod)
 	// A failure on a node that was already failing is excused only if another node can prove the revision.
-	excusesFailingNodes := k.progress.expected > 0 && (k.canaryPassed() || p.hasSoundNode(k))
+	excusesFailingNodes := mod.progress.expectedFailures > 0 && (mod.canaryPassed() || p.hasWorkingNode(mod))
 
 	failure := "" // the first failure that counts against the rollout
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		if !pl.Declared() || !mod.isUpdated(pl) || n.mustKeepPlacements() {
 			continue
 		}
 		if n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
@@ -322,23 +323,25 @@ func (p *plan) detectFailures(k *moduleState) {
 		switch v := pl.Unverified; {
 		case v == nil:
 			if watchVerified && n.isUnhealthy(r.at) && !n.isLocked(r.at) {
-				reason = "it became unhealthy" + reasonSuffix(n.currentState(r.at).Reason)
+				reason = "it became unhealthy" + reasonSuffix(n.currentReport(r.at).Reason)
 				n.editPlacement(r.at).Unverified = p.newVerification(n, true)
 			}
 		case startedBeforeResume(v, rollout) && (!n.up[r.at] || v.Interruptions > 0):
 			if p.retryPlacement(rollout, r) {
-				rollout.ProgressAt = p.in.CreatedAt // the rollout must not stall before this attempt's deadline
+				rollout.ProgressAt = p.input.CreatedAt // the rollout must not stall before this attempt's deadline
 				p.rolloutsChanged = true
 			}
 		default:
-			reason = p.verificationFailure(k.desired, n, r.at)
+			reason = p.verificationFailure(mod.desired, n, r.at)
 		}
 		switch {
 		case reason == "":
-		case excusesFailingNodes && p.failedAsExpected(k, n, r.at):
-			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but its node was failing before: %s", pl.Name, n.title(), reason)
-		case k.wasNotWorking(n, pl) && k.canaryPassed() && !n.wasReverted(pl):
-			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
+		case excusesFailingNodes && p.failedAsExpected(mod, n, r.at):
+			p.reportRefusal(n.subjectOf(pl),
+				"%s on %s failed, but its node was failing before: %s", pl.Name, n.title(), reason)
+		case mod.wasNotWorking(n, pl) && mod.canaryPassed() && !n.wasReverted(pl):
+			p.reportRefusal(n.subjectOf(pl),
+				"%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
 		case failure == "":
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
 		}
@@ -348,7 +351,7 @@ func (p *plan) detectFailures(k *moduleState) {
 	}
 
 	hasEarlierVersion := rollout.From.Version != 0 && rollout.From.Version != rollout.To.Version
-	canRollBack := hasEarlierVersion && k.desired.RollsBack() && p.changesWorkload(k)
+	canRollBack := hasEarlierVersion && mod.desired.RollsBack() && p.changesWorkload(mod)
 	if rollout.State == api.RolloutProgressing && canRollBack {
 		p.transition(rollout, lifecycle.UndoRollout, failure)
 	} else {
@@ -363,8 +366,8 @@ func startedBeforeResume(v *api.Verification, rollout *api.Rollout) bool {
 
 // retryPlacement restarts the unverified placement r for another attempt, because its rollout was
 // resumed. It returns false if the restart has to wait.
-func (p *plan) retryPlacement(rollout *api.Rollout, r ref) bool {
-	n, pl := p.at(r)
+func (p *plan) retryPlacement(rollout *api.Rollout, r placementRef) bool {
+	n, pl := p.resolve(r)
 	restarted := pl.Unverified.Restarted
 	if reason := p.stopPlacement(forRetry, r, ""); reason != "" {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
@@ -373,7 +376,7 @@ func (p *plan) retryPlacement(rollout *api.Rollout, r ref) bool {
 	pl = n.editPlacement(r.at)
 	// The resume may be dated by another musterd replica whose clock is ahead. The attempt must not seem
 	// to precede it, or it would be repeated.
-	if n.isReachable() && p.in.CreatedAt.Before(rollout.ResumedAt) {
+	if n.isReachable() && p.input.CreatedAt.Before(rollout.ResumedAt) {
 		pl.Unverified = &api.Verification{StartedAt: rollout.ResumedAt, Restarted: restarted}
 	}
 	n.noteFailingNode(pl)
@@ -385,8 +388,8 @@ func (p *plan) retryPlacement(rollout *api.Rollout, r ref) bool {
 // revision, and has not been up since. Its node is then a likelier cause than a revision that works
 // elsewhere, so the placement neither slows nor fails the rollout. It only keeps the rollout from
 // completing. This does not apply to a module's first rollout, or to the replacement of a replica.
-func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
-	if k.rollout == nil || k.rollout.From.Version == 0 {
+func (mod *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
+	if mod.rollout == nil || mod.rollout.From.Version == 0 {
 		return false
 	}
 	v := pl.Unverified
@@ -398,27 +401,27 @@ func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
 // progress counts a module's placements by how far the rollout of its desired revision has come. A
 // placement is updated if it has that revision, and outdated if it has another.
 type progress struct {
-	total    int      // placements that run or should run
-	serving  int      // placements of any revision that may have clients
-	outdated int      // placements that have yet to be updated or started, and whose node is not deferred
-	failed   int      // outdated placements that have not been serving since their last change
-	updated  int      // updated placements whose node was reachable to start them
-	verified int      // updated placements that are verified
-	inFlight int      // updated placements that are not verified yet
-	down     int      // placements in flight that take no slot in the batch, as they were not working before
-	expected int      // placements in flight that have failed on a node that was already failing
-	reverted int      // updated placements whose node has reverted the update
-	lost     int      // placements in flight whose node has disconnected since
-	stopped  int      // guests that an operator has stopped; a rollout does not wait for them
-	stopping int      // updated placements that are being stopped for a drain
-	deferred []string // IDs of the nodes whose placements cannot be updated now
-	mixed    bool     // some placement has another revision, even if its node is deferred
+	total            int      // placements that run or should run
+	serving          int      // placements of any revision that may have clients
+	outdated         int      // placements that have yet to be updated or started, and whose node is not deferred
+	failed           int      // outdated placements that have not been serving since their last change
+	updated          int      // updated placements whose node was reachable to start them
+	verified         int      // updated placements that are verified
+	inFlight         int      // updated placements that are not verified yet
+	down             int      // placements in flight that take no slot in the batch, as they were not working before
+	expectedFailures int      // placements in flight that have failed on a node that was already failing
+	reverted         int      // updated placements whose node has reverted the update
+	lost             int      // placements in flight whose node has disconnected since
+	stopped          int      // guests that an operator has stopped; a rollout does not wait for them
+	stopping         int      // updated placements that are being stopped for a drain
+	deferred         []string // IDs of the nodes whose placements cannot be updated now
+	mixed            bool     // some placement has another revision, even if its node is deferred
 }
 
-// measureProgress counts the module's placements by their progress toward revision k.target.
-func (p *plan) measureProgress(k *moduleState) (c progress) {
-	for _, r := range k.all {
-		n, pl := p.at(r)
+// measureProgress counts the module's placements by their progress toward revision mod.target.
+func (p *plan) measureProgress(mod *moduleState) (c progress) {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		if pl.HasEnded() {
 			continue
 		}
@@ -431,20 +434,20 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		if n.needsBudget(r.at) {
 			c.serving++
 		}
-		updated := k.isUpdated(pl)
+		updated := mod.isUpdated(pl)
 		c.mixed = c.mixed || !updated
 		switch v := pl.Unverified; {
-		case n.keepsStopped(pl):
+		case n.isStoppedByOperator(pl):
 			c.stopped++
 		case updated && v == nil && !pl.IsSuspended():
 			c.updated++
 			c.verified++
 		case updated && !pl.IsSuspended() && hasBegunVerification(n, v):
-			p.countUnverified(&c, k, r)
+			p.countUnverified(&c, mod, r)
 		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "": // it has yet to start
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			c.deferred = append(c.deferred, n.now.ID)
+			c.deferred = append(c.deferred, n.planned.ID)
 			if updated && pl.IsStopping() && n.isReachable() {
 				c.stopping++
 			}
@@ -461,29 +464,29 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 // hasBegunVerification reports whether the time of verification v is running for a placement on node
 // n. It is not if the node has been unreachable since the change, or is no longer approved.
 func hasBegunVerification(n *node, v *api.Verification) bool {
-	return !v.StartedAt.IsZero() && !n.isFrozen()
+	return !v.StartedAt.IsZero() && !n.isUnapproved()
 }
 
 // countUnverified adds placement r to c. It has the desired revision, and is being verified.
-func (p *plan) countUnverified(c *progress, k *moduleState, r ref) {
-	n, pl := p.at(r)
+func (p *plan) countUnverified(c *progress, mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
 	c.updated++
 	// Once the rollout has ended, a placement holds up the others only if muster took it down.
-	if k.isRollingOut() || pl.Unverified.Restarted && n.isReachable() {
+	if mod.isRollingOut() || pl.Unverified.Restarted && n.isReachable() {
 		c.inFlight++
-		if p.failedAsExpected(k, n, r.at) {
-			c.expected++
-			if n.wasReverted(pl) || !p.isRestarting(k, n, r.at) {
+		if p.failedAsExpected(mod, n, r.at) {
+			c.expectedFailures++
+			if n.wasReverted(pl) || !p.isRestarting(mod, n, r.at) {
 				c.down++
 			}
-		} else if k.wasNotWorking(n, pl) {
+		} else if mod.wasNotWorking(n, pl) {
 			c.down++
 		}
 	}
-	if n.lacksStart(pl) {
+	if n.isStartReverted(pl) {
 		c.reverted++
 	}
-	if k.isRollingOut() && n.in.Disconnected {
+	if mod.isRollingOut() && n.input.Disconnected {
 		c.lost++
 	}
 }
@@ -491,74 +494,74 @@ func (p *plan) countUnverified(c *progress, k *moduleState, r ref) {
 // deferReason returns why a placement is left out of rollouts for now, or "".
 func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 	switch {
-	case n.keepsPlacements():
+	case n.mustKeepPlacements():
 		return "its node's declaration cannot be changed"
-	case n.isFrozen():
+	case n.isUnapproved():
 		return "its node's registration is not approved"
 	// On a node that is being removed, a placement that must be evacuated is still updated, because the
 	// update may repair a stalled evacuation. A replica is replaced instead.
-	case n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl),
-		n.in.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl)):
-		return "its node is " + describePolicy(n.in.Policy)
-	case n.in.Disconnected:
+	case n.input.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl),
+		n.input.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl)):
+		return "its node is " + describePolicy(n.input.Policy)
+	case n.input.Disconnected:
 		return "its node is disconnected"
 	}
 	return ""
 }
 
 // canaryPassed reports whether the desired revision may go beyond the canary.
-func (k *moduleState) canaryPassed() bool {
-	if !k.isRollingOut() || k.rollout.Forced {
+func (mod *moduleState) canaryPassed() bool {
+	if !mod.isRollingOut() || mod.rollout.Forced {
 		return true
 	}
-	if k.rollout.RollbackOf != "" && k.rollout.From.Equal(k.target) {
+	if mod.rollout.RollbackOf != "" && mod.rollout.From.Equal(mod.target) {
 		return true // a rollback to the stable revision needs no canary
 	}
-	c := &k.progress
-	if c.verified >= k.desired.Rollout.CanarySize() {
+	c := &mod.progress
+	if c.verified >= mod.desired.Rollout.CanarySize() {
 		return true
 	}
 	// An update may have fewer placements to change than the canary's size. All of them are verified then.
-	isUpdate := k.rollout.From.Version != 0
+	isUpdate := mod.rollout.From.Version != 0
 	return isUpdate && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
 // while the rollout is paused or halted, that is the stable revision, so that a failed version does
 // not spread through new nodes or replacements.
-func (p *plan) chooseStartRevision(k *moduleState) {
-	k.starts, k.startRevision = k.desired, k.target
-	if k.rollout == nil {
+func (p *plan) chooseStartRevision(mod *moduleState) {
+	mod.startVersion, mod.startRevision = mod.desired, mod.target
+	if mod.rollout == nil {
 		return
 	}
 	// If the module has no placements, its stable revision may not fit any node, so use the desired one.
-	neverRan := k.progress.total == 0 && k.rollout.Started == 0
-	if !k.isOnHold() && (k.canaryPassed() || neverRan) {
+	neverRan := mod.progress.total == 0 && mod.rollout.Started == 0
+	if !mod.isOnHold() && (mod.canaryPassed() || neverRan) {
 		return
 	}
-	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {
+	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(mod) {
 		stable := *old
-		stable.Place, stable.After = k.desired.Place, k.desired.After
-		k.starts, k.startRevision = &stable, k.rollout.From
+		stable.Place, stable.After = mod.desired.Place, mod.desired.After
+		mod.startVersion, mod.startRevision = &stable, mod.rollout.From
 	}
 }
 
 // finishRollouts records each rollout's progress, and completes or stalls it.
 func (p *plan) finishRollouts() {
-	for _, k := range p.order {
-		if k.desired != nil && (k.isRollingOut() || k.isCatchingUp()) {
-			p.finishRollout(k)
+	for _, mod := range p.order {
+		if mod.desired != nil && (mod.isRollingOut() || mod.isCatchingUp()) {
+			p.finishRollout(mod)
 		}
 	}
 }
 
 // finishRollout stores the counts of the module's rollout, and completes, advances or stalls it.
-func (p *plan) finishRollout(k *moduleState) {
-	r, c := k.rollout, p.measureProgress(k)
-	missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
+func (p *plan) finishRollout(mod *moduleState) {
+	r, c := mod.rollout, p.measureProgress(mod)
+	missing := max(mod.desired.Place.Replicas-c.total, 0) + mod.unplaced
 	total := c.total - c.stopped + missing
 	started := c.updated - c.reverted
-	deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
+	deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, mod.deferred...))))
 
 	advanced := started > r.Started || c.verified > r.Verified
 	countsChanged := total != r.Total || started != r.Started || c.verified != r.Verified
@@ -570,42 +573,42 @@ func (p *plan) finishRollout(k *moduleState) {
 		r.Deferred = deferred
 		p.rolloutsChanged = true
 		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-			p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
+			p.reportDone(subject{module: mod.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
 		}
 	}
 
 	// A revision that no placement has verified must not become the stable one just because no node
 	// could take it.
-	wasPrevented := len(deferred) > 0 || k.refused || r.State == api.RolloutHalted
+	wasPrevented := len(deferred) > 0 || mod.refused || r.State == api.RolloutHalted
 	untested := c.verified == 0 && wasPrevented
-	remaining := c.outdated + c.inFlight + missing + k.unremoved
-	timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()
+	remaining := c.outdated + c.inFlight + missing + mod.unremoved
+	timeout := max(mod.desired.Rollout.DeadlineTime()+p.minHealthy(mod.desired), minStallTime) + p.maxDNSWait()
 	switch {
-	case remaining == 0 && !untested && !p.invalid.modules[k.name]:
+	case remaining == 0 && !untested && !p.invalid.modules[mod.name]:
 		p.transition(r, lifecycle.CompleteRollout, "")
 	case advanced && r.State.Running():
-		r.ProgressAt = p.in.CreatedAt
+		r.ProgressAt = p.input.CreatedAt
 		p.transition(r, lifecycle.AdvanceRollout, "")
 		p.retryAt(r.ProgressAt.Add(timeout))
 	case r.State == api.RolloutProgressing && p.hasMissed(r.ProgressAt, timeout):
-		p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
+		p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(mod)))
 	}
 	if r.State == api.RolloutHalted {
 		undo := "rollout undo"
 		if r.From.Version == 0 { // there is no version to return to
 			undo = "module rm"
 		}
-		p.reportRefusal(subject{module: k.name, rollout: r.ID, reason: api.PlanRolloutHalted},
+		p.reportRefusal(subject{module: mod.name, rollout: r.ID, reason: api.PlanRolloutHalted},
 			"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
-			describeRollout(r), r.Reason, k.name, undo)
+			describeRollout(r), r.Reason, mod.name, undo)
 	}
 }
 
 // firstObstacle returns the first refusal or wait that concerns a module.
-func (p *plan) firstObstacle(k *moduleState) string {
+func (p *plan) firstObstacle(mod *moduleState) string {
 	text := ""
 	for _, lines := range [][]api.PlanLine{p.report.Refused, p.report.Waits} {
-		if i := slices.IndexFunc(lines, func(l api.PlanLine) bool { return l.Module == k.name }); i >= 0 {
+		if i := slices.IndexFunc(lines, func(l api.PlanLine) bool { return l.Module == mod.name }); i >= 0 {
 			text = cmp.Or(text, lines[i].Text)
 		}
 	}

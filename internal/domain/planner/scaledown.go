@@ -9,29 +9,31 @@ import (
 
 // removeSurplus removes replicas beyond the desired count, starting with unavailable
 // ones and then the most crowded nodes.
-func (s *service) removeSurplus() {
-	extra := len(s.staying) - s.k.desired.Place.Replicas
+func (s *replicaSet) removeSurplus() {
+	extra := len(s.staying) - s.mod.desired.Place.Replicas
 	if extra <= 0 {
 		return
 	}
 	p := s.p
 	for _, r := range s.removalOrder()[:extra] {
-		n, pl := p.at(r)
-		if n.keepsPlacements() {
-			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
+		n, pl := p.resolve(r)
+		if n.mustKeepPlacements() {
+			p.reportWait(n.subjectOf(pl),
+				"%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed",
+				pl.Name, n.title())
 			continue
 		}
 		cause := forDeparture
 		if s.isArriving(r) {
 			cause = forDiscard
 		}
-		why := "scaling down to " + api.Count(s.k.desired.Place.Replicas, "replica")
+		why := "scaling down to " + api.Count(s.mod.desired.Place.Replicas, "replica")
 		if reason := p.stopPlacement(cause, r, why); reason != "" {
-			s.k.unremoved++
+			s.mod.unremoved++
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
+		s.staying = slices.DeleteFunc(s.staying, func(other placementRef) bool { return other == r })
 		if s.replacements[pl.Replaces] == r && s.dropReplacement(pl.Replaces) {
 			s.removeSurplus() // the replica that r was to replace stays after all, so count and rank again
 			return
@@ -42,12 +44,12 @@ func (s *service) removeSurplus() {
 // dropReplacement records that the replica with the given ID has lost its replacement. If that
 // replica was departing only because of its old version, it counts as staying again, and
 // dropReplacement returns true.
-func (s *service) dropReplacement(id string) (stays bool) {
+func (s *replicaSet) dropReplacement(id string) (stays bool) {
 	delete(s.replacements, id)
 	for i, d := range s.departing {
-		if _, pl := s.p.at(d.ref); pl.ID == id && d.reason == oldVersion {
-			s.cancelMove(d.ref)
-			s.staying = append(s.staying, d.ref)
+		if _, pl := s.p.resolve(d.placementRef); pl.ID == id && d.reason == oldVersion {
+			s.cancelMove(d.placementRef)
+			s.staying = append(s.staying, d.placementRef)
 			s.departing = slices.Delete(s.departing, i, i+1)
 			return true
 		}
@@ -58,21 +60,21 @@ func (s *service) dropReplacement(id string) (stays bool) {
 // isArriving reports whether a replica is a replacement that is not up yet, and so has no data of
 // its own. It is false if the replica may have data all the same, and only an evacuation or an
 // operator could allow its removal.
-func (s *service) isArriving(r ref) bool {
-	n, pl := s.p.at(r)
+func (s *replicaSet) isArriving(r placementRef) bool {
+	n, pl := s.p.resolve(r)
 	if pl.State != api.PlacementReserved || n.up[r.at] || !s.isActiveReplacement(pl) {
 		return false
 	}
-	guardsData := s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)
+	guardsData := s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.mod, pl)
 	return !guardsData || !s.p.mayHoldData(pl)
 }
 
 // replacesUpdated reports whether pl replaces a replica that has the desired revision and
 // stays.
-func (s *service) replacesUpdated(pl *api.BlueprintPlacement) bool {
-	return pl.Replaces != "" && slices.ContainsFunc(s.staying, func(r ref) bool {
-		_, old := s.p.at(r)
-		return old.ID == pl.Replaces && s.k.isUpdated(old)
+func (s *replicaSet) replacesUpdated(pl *api.BlueprintPlacement) bool {
+	return pl.Replaces != "" && slices.ContainsFunc(s.staying, func(r placementRef) bool {
+		_, old := s.p.resolve(r)
+		return old.ID == pl.Replaces && s.mod.isUpdated(old)
 	})
 }
 
@@ -89,8 +91,8 @@ const (
 )
 
 // worthOf returns the worth of replica r.
-func (s *service) worthOf(r ref) int {
-	n, pl := s.p.at(r)
+func (s *replicaSet) worthOf(r placementRef) int {
+	n, pl := s.p.resolve(r)
 	isServing, isWithdrawn := n.isServing(r.at), s.p.isWithdrawn(pl, api.WithdrawForRemoval)
 	switch {
 	case pl.Abandoned:
@@ -101,7 +103,7 @@ func (s *service) worthOf(r ref) int {
 		return worthWithdrawnDown
 	case isWithdrawn:
 		return worthWithdrawn
-	case isServing && !s.k.isUpdated(pl) && s.replacesUpdated(pl):
+	case isServing && !s.mod.isUpdated(pl) && s.replacesUpdated(pl):
 		return worthServing // it was created for an update that was undone, so it goes before the original
 	case n.isVerified(r.at):
 		return worthVerified
@@ -116,9 +118,9 @@ func (s *service) worthOf(r ref) int {
 // removalOrder returns the staying replicas in the order in which a scale-down removes them: first
 // those of the lowest worth, then those in the most crowded group of the spread label (such as a
 // rack), then those on the most crowded node.
-func (s *service) removalOrder() []ref {
+func (s *replicaSet) removalOrder() []placementRef {
 	type rank struct {
-		ref
+		placementRef
 		worth int
 		// The replica's position among those on its node and in its group. Position 1 is the one to keep
 		// longest.
@@ -126,7 +128,7 @@ func (s *service) removalOrder() []ref {
 	}
 	all := make([]rank, len(s.staying))
 	for i, r := range s.staying {
-		all[i] = rank{ref: r, worth: s.worthOf(r)}
+		all[i] = rank{placementRef: r, worth: s.worthOf(r)}
 	}
 
 	// Number the replicas on each node, from the highest worth down.
@@ -143,8 +145,8 @@ func (s *service) removalOrder() []ref {
 	perGroup := map[string]int{}
 	for i := range all {
 		label := ""
-		if n := &s.p.nodes[all[i].node]; s.k.desired.Place.Spread != "" && n.in != nil {
-			label = n.in.Labels[s.k.desired.Place.Spread]
+		if n := &s.p.nodes[all[i].node]; s.mod.desired.Place.Spread != "" && n.input != nil {
+			label = n.input.Labels[s.mod.desired.Place.Spread]
 		}
 		perGroup[label]++
 		all[i].inGroup = perGroup[label]
@@ -159,9 +161,9 @@ func (s *service) removalOrder() []ref {
 			byPlace(b, a),
 		)
 	})
-	out := make([]ref, len(all))
+	out := make([]placementRef, len(all))
 	for i := range all {
-		out[i] = all[i].ref
+		out[i] = all[i].placementRef
 	}
 	return out
 }

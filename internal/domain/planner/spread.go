@@ -22,22 +22,22 @@ type spreadOptions struct {
 // reportLostSpread reports each module whose replicas are more crowded than the fleet requires.
 func (p *plan) reportLostSpread() {
 	cache := map[string]*spreadOptions{}
-	for _, k := range p.order {
-		if m := k.desired; m != nil && m.Place.Spread != "" && m.Place.Replicas > 1 {
-			if staying := p.settledReplicas(k); len(staying) == m.Place.Replicas {
-				p.checkSpread(k, staying, cache)
+	for _, mod := range p.order {
+		if m := mod.desired; m != nil && m.Place.Spread != "" && m.Place.Replicas > 1 {
+			if staying := p.settledReplicas(mod); len(staying) == m.Place.Replicas {
+				p.checkSpread(mod, staying, cache)
 			}
 		}
 	}
 }
 
 // settledReplicas returns the replicas of a module, or nil while one of them is being moved or removed.
-func (p *plan) settledReplicas(k *moduleState) []ref {
-	all := make([]ref, 0, len(k.all))
-	for _, r := range k.all {
-		switch n, pl := p.at(r); {
+func (p *plan) settledReplicas(mod *moduleState) []placementRef {
+	all := make([]placementRef, 0, len(mod.placements))
+	for _, r := range mod.placements {
+		switch n, pl := p.resolve(r); {
 		case pl.Gone():
-		case n.in == nil, pl.HasEnded(), pl.State == api.PlacementMoving, p.departureReason(n, pl, k.desired) != noDeparture:
+		case n.input == nil, pl.HasEnded(), pl.State == api.PlacementMoving, p.departureReason(n, pl, mod.desired) != noDeparture:
 			return nil
 		default:
 			all = append(all, r)
@@ -56,13 +56,13 @@ func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions
 	options, values := new(spreadOptions), map[string]bool{}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in == nil || n.isGone() || n.in.Policy == api.PolicyGracefulRemove {
+		if n.input == nil || n.hasLeftFleet() || n.input.Policy == api.PolicyGracefulRemove {
 			continue
 		}
-		if m.Place.ControlPlane && !n.in.KeyHolder {
+		if m.Place.ControlPlane && !n.input.KeyHolder {
 			continue
 		}
-		if value := n.in.Labels[m.Place.Spread]; value != "" && module.Selects(m.Place.Where, n.in.Labels) {
+		if value := n.input.Labels[m.Place.Spread]; value != "" && module.Selects(m.Place.Where, n.input.Labels) {
 			values[value] = true
 			options.nodes++
 		}
@@ -75,9 +75,9 @@ func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions
 // checkSpread reports a module if one value of its spread label has at least two replicas more than
 // another, or if replicas share a node although there are unused nodes. It names the replica to
 // move, if a move would help.
-func (p *plan) checkSpread(k *moduleState, staying []ref, cache map[string]*spreadOptions) {
-	label := k.desired.Place.Spread
-	valueOf := func(r ref) string { return p.nodes[r.node].in.Labels[label] }
+func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[string]*spreadOptions) {
+	label := mod.desired.Place.Spread
+	valueOf := func(r placementRef) string { return p.nodes[r.node].input.Labels[label] }
 	inGroup := map[string]int{}
 	for _, r := range staying {
 		inGroup[valueOf(r)]++
@@ -94,22 +94,22 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, cache map[string]*spre
 	}
 	// mostBy returns the replica that is most crowded by primary, then by secondary, and then has the
 	// highest number.
-	mostBy := func(primary, secondary func(ref) int) ref {
-		return slices.MaxFunc(staying, func(a, b ref) int {
-			_, first := p.at(a)
-			_, second := p.at(b)
+	mostBy := func(primary, secondary func(placementRef) int) placementRef {
+		return slices.MaxFunc(staying, func(a, b placementRef) int {
+			_, first := p.resolve(a)
+			_, second := p.resolve(b)
 			return cmp.Or(primary(a)-primary(b), secondary(a)-secondary(b), first.Number-second.Number)
 		})
 	}
-	byGroup := func(r ref) int { return inGroup[valueOf(r)] }
-	byNode := func(r ref) int { return onNode[r.node] }
-	options := p.spreadOptionsOf(k.desired, cache)
+	byGroup := func(r placementRef) int { return inGroup[valueOf(r)] }
+	byNode := func(r placementRef) int { return onNode[r.node] }
+	options := p.spreadOptionsOf(mod.desired, cache)
 	if len(options.values) == 0 {
 		return
 	}
 
 	// Finding the most crowded replica is costly, so the counts alone decide whether the spread is lost.
-	var crowded ref
+	var crowded placementRef
 	var text string
 	emptiest := slices.MinFunc(options.values, func(a, b string) int { return inGroup[a] - inGroup[b] })
 	if most := slices.Max(slices.Collect(maps.Values(inGroup))); inGroup[emptiest] < most-1 {
@@ -124,14 +124,15 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, cache map[string]*spre
 	}
 
 	hasUnused := slices.ContainsFunc(options.values, func(v string) bool { return inGroup[v] == 0 })
-	n, pl := p.at(crowded)
-	others := slices.DeleteFunc(slices.Clone(staying), func(r ref) bool { return r == crowded })
-	if p.newChooser(k, k.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
+	n, pl := p.resolve(crowded)
+	others := slices.DeleteFunc(slices.Clone(staying), func(r placementRef) bool { return r == crowded })
+	if p.newChooser(mod, mod.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
 		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "module move "+pl.Name,
-			"%s has lost its spread: %s; to move one within the disruption budget", k.name, text)
+			"%s has lost its spread: %s; to move one within the disruption budget", mod.name, text)
 	} else if hasUnused { // if every group has a replica, the groups may just differ in size
-		p.reportAdvice(subject{module: k.name}, api.AttentionSpreadLost, "machine ls",
-			"%s has lost its spread: %s, where no node can take one now; to find one that is drained, faulty or full", k.name, text)
+		p.reportAdvice(subject{module: mod.name}, api.AttentionSpreadLost, "machine ls",
+			"%s has lost its spread: %s, where no node can take one now; to find one that is drained, faulty or full",
+			mod.name, text)
 	}
 }
 

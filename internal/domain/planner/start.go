@@ -28,17 +28,17 @@ func (w startWait) String() string {
 
 // startBlocker returns why pl, a new or suspended placement on node n, may not start because another
 // copy may be running. The result is zero if pl may start.
-func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
-	m := k.desired
-	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[k.name] {
+func (p *plan) startBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
+	m := mod.desired
+	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[mod.name] {
 		return startWait{}
 	}
 	if m.IsExclusive() {
-		if id := p.strays.Blocker(&n.now, pl, m); id != "" {
+		if id := p.strays.Blocker(&n.planned, pl, m); id != "" {
 			return p.strayWait(id)
 		}
 	}
-	if other, blocks := p.otherCopy(k, pl); blocks {
+	if other, blocks := p.otherCopy(mod, pl); blocks {
 		return p.copyWait(other)
 	}
 	return startWait{}
@@ -46,13 +46,13 @@ func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement)
 
 // otherCopy reports whether starting pl would exceed the number of copies that its module, or its
 // guest, may run. If so, it also returns the placement that best explains the wait.
-func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref, blocks bool) {
-	m := k.desired
+func (p *plan) otherCopy(mod *moduleState, pl *api.BlueprintPlacement) (worst placementRef, blocks bool) {
+	m := mod.desired
 	limit := m.Copies()
 	if pl.Guest != "" {
 		limit = 1
 	}
-	all := p.placementsOfGuest(k, pl.Guest)
+	all := p.placementsOfGuest(mod, pl.Guest)
 	if len(all) < limit && pl.Replaces == "" {
 		return worst, false
 	}
@@ -62,7 +62,7 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 	sources := map[string]bool{} // IDs of the placements that a running replacement may overlap with
 	if m.StartsFirst() {
 		for _, r := range all {
-			n, other := p.at(r)
+			n, other := p.resolve(r)
 			if other.ID == pl.Replaces && other.Declared() {
 				return r, !n.isReachable() && p.isExclusive(other)
 			}
@@ -72,15 +72,15 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 
 	copies, worstConcern := 0, noConcern
 	for _, r := range all {
-		n, other := p.at(r)
+		n, other := p.resolve(r)
 		if other.ID == pl.ID || other.Declared() && sources[other.Replaces] {
 			continue
 		}
-		if !blueprint.MayRun(other) && !p.keepsPlace(k, n, other, pl) {
+		if !blueprint.MayRun(other) && !p.stillCountsAsCopy(mod, n, other, pl) {
 			continue
 		}
 		copies++
-		if c := p.concernAbout(k, n, other, pl); c > worstConcern {
+		if c := p.concernAbout(mod, n, other, pl); c > worstConcern {
 			worst, worstConcern = r, c
 		}
 	}
@@ -89,29 +89,29 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 
 // placementsOfGuest returns the module's placements that belong to the guest with the given ID. If
 // that is "", it returns those without a guest.
-func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
-	if k.byGuest == nil {
-		k.byGuest = map[string][]ref{}
+func (p *plan) placementsOfGuest(mod *moduleState, guest string) []placementRef {
+	if mod.byGuest == nil {
+		mod.byGuest = map[string][]placementRef{}
 	}
 	// Placements are only ever appended, so index just those that are new since the last call.
-	for ; k.indexedByGuest < len(k.all); k.indexedByGuest++ {
-		r := k.all[k.indexedByGuest]
-		_, pl := p.at(r)
-		k.byGuest[pl.Guest] = append(k.byGuest[pl.Guest], r)
+	for ; mod.indexedByGuest < len(mod.placements); mod.indexedByGuest++ {
+		r := mod.placements[mod.indexedByGuest]
+		_, pl := p.resolve(r)
+		mod.byGuest[pl.Guest] = append(mod.byGuest[pl.Guest], r)
 	}
-	return k.byGuest[guest]
+	return mod.byGuest[guest]
 }
 
-// keepsPlace reports whether other, a stopped placement on node n, still counts as a copy against
+// stillCountsAsCopy reports whether other, a stopped placement on node n, still counts as a copy against
 // the first start of pl. It normally does, because it is going to run again.
-func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
+func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
 	case !other.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
-	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
+	case other.ID == pl.Replaces, len(mod.desired.Place.Pinned) > 0 && !isPinnedTo(mod.desired, n):
 		// other is going to be removed. A module that stops first still waits for it in two cases: it must
 		// run again to be evacuated, or its agent can confirm its removal.
-		if k.desired.StartsFirst() {
+		if mod.desired.StartsFirst() {
 			return false
 		}
 		return p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable()
@@ -132,7 +132,7 @@ const (
 )
 
 // concernAbout ranks other, a placement on node n, as a reason for pl not to start.
-func (p *plan) concernAbout(k *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
+func (p *plan) concernAbout(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
 	switch runs := blueprint.MayRun(other); {
 	case !p.isExclusive(other):
 		return noConcern
@@ -142,7 +142,7 @@ func (p *plan) concernAbout(k *moduleState, n *node, other, pl *api.BlueprintPla
 		return copyIsStopping
 	case runs && !n.isReachable():
 		return copyIsUnreachable
-	case k.desired.IsExclusive():
+	case mod.desired.IsExclusive():
 		return copyStays
 	}
 	return noConcern
@@ -150,21 +150,21 @@ func (p *plan) concernAbout(k *moduleState, n *node, other, pl *api.BlueprintPla
 
 // copyWait describes the wait of a start that placement r blocks, and gives the command that ends
 // it, if there is one.
-func (p *plan) copyWait(r ref) startWait {
-	n, pl := p.at(r)
+func (p *plan) copyWait(r placementRef) startWait {
+	n, pl := p.resolve(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
-	w, id := startWait{node: n.now.ID}, n.now.ID
+	w, id := startWait{node: n.planned.ID}, n.planned.ID
 	switch {
 	case !blueprint.MayRun(pl):
 		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", pl.Name, n.title())
-	case n.isGone():
+	case n.hasLeftFleet():
 		w.reason = text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off"
-		w.command = api.FenceCommand(n.now.ID)
+		w.command = api.FenceCommand(n.planned.ID)
 	case n.isReachable() && pl.Declared():
 		w.reason = fmt.Sprintf("%s must not run twice, and has not been stopped on %s yet", pl.Name, n.title())
 	case n.isReachable():
 		w.reason = text + "; waiting for its agent to confirm that it stopped"
-	case !n.isFrozen() && n.in.Held:
+	case !n.isUnapproved() && n.input.Held:
 		w.reason, w.command = text+", which is held; to release it", "admin recovery accept "+id
 		w.code = api.PlanAwaitsAcceptance
 	default:
@@ -183,17 +183,17 @@ func (p *plan) strayWait(nodeID string) startWait {
 	}
 	w := startWait{node: nodeID}
 	w.reason = "it must not run twice, and since the database was restored, " + title + " may be running it"
-	switch lost := p.in.Lost[nodeID]; {
-	case n == nil || n.in == nil || n.isGone():
+	switch lost := p.input.Lost[nodeID]; {
+	case n == nil || n.input == nil || n.hasLeftFleet():
 		w.reason += "; if you know that it is off"
 		w.command = api.FenceCommand(nodeID)
-	case n.in.Held && !lost.Accepted:
+	case n.input.Held && !lost.Accepted:
 		w.reason += "; check muster admin recovery show, and then"
 		w.command = "admin recovery accept " + nodeID
 		w.code = api.PlanAwaitsAcceptance
-	case lost.Accepted && !n.in.Disconnected:
+	case lost.Accepted && !n.input.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
-	case !n.in.Disconnected:
+	case !n.input.Disconnected:
 		w.reason += "; waiting for its agent to report"
 	default:
 		w.reason += "; waiting for its agent to reconnect; if the machine is off for good"
@@ -226,17 +226,17 @@ func (p *plan) holdBackAccepted() {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if lost := p.in.Lost[n.now.ID]; !lost.Accepted || lost.Released || n.keepsPlacements() {
+		if lost := p.input.Lost[n.planned.ID]; !lost.Accepted || lost.Released || n.mustKeepPlacements() {
 			continue
 		}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			m := p.moduleState(pl.Module).desired
 			if !pl.Declared() || pl.InMigration() || !m.IsExclusive() {
 				continue
 			}
-			if p.strays.Blocker(&n.now, pl, m) != "" {
-				p.stopPlacement(forStray, ref{i, at}, "another node may be running it")
+			if p.strays.Blocker(&n.planned, pl, m) != "" {
+				p.stopPlacement(forStray, placementRef{i, at}, "another node may be running it")
 			}
 		}
 	}

@@ -128,7 +128,7 @@ func (w stopWait) describe() string {
 
 // stopPlacement calls requestStop for the single placement r. It returns what the stop waits for, or
 // "" if it has happened. why is the reason that the report gives for a removal.
-func (p *plan) stopPlacement(cause stopCause, r ref, why string) string {
+func (p *plan) stopPlacement(cause stopCause, r placementRef, why string) string {
 	return p.requestStop(stop{cause: cause, n: &p.nodes[r.node], indexes: []int{r.at}, why: why}).reason
 }
 
@@ -142,7 +142,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	}
 	cause, n := s.cause, s.n
 	checksData := cause.effect == remove && !cause.skipData
-	isRolloutForced := cause.inRollout && p.moduleState(n.now.Placements[s.indexes[0]].Module).isForced()
+	isRolloutForced := cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
 	checksBudget := !cause.skipBudget && !n.isForced() && !isRolloutForced
 
 	// Evacuations come first, because they may take hours and need no budget.
@@ -153,8 +153,8 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		w = p.nodeBlocker(s)
 	}
 	if w.reason == "" && checksBudget {
-		w = p.checkModules(s, func(k *moduleState, n *node, indexes ...int) string {
-			return p.disruptionBlocker(k, n, cause, indexes...)
+		w = p.checkModules(s, func(mod *moduleState, n *node, indexes ...int) string {
+			return p.disruptionBlocker(mod, n, cause, indexes...)
 		})
 	}
 	if w.reason == "" && checksData {
@@ -175,9 +175,9 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 
 // nodeBlocker returns why the fleet cannot spare the node of a stop now. It is zero if the fleet can.
 func (p *plan) nodeBlocker(s stop) stopWait {
-	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
-		p.retryAt(p.in.Window.OpensAt)
-		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.in.Window.String() +
+	if s.cause.effect == reserve && !s.cause.skipWindow && p.input.Window.Closed {
+		p.retryAt(p.input.Window.OpensAt)
+		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.input.Window.String() +
 			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
 	}
 	reason := p.fleetBudgetBlocker(s.n)
@@ -194,7 +194,7 @@ func (p *plan) nodeBlocker(s stop) stopWait {
 // that module's placements. It returns the first objection. It still asks the remaining modules, so
 // that all their probes and commands are requested at once.
 func (p *plan) checkModules(s stop, check func(*moduleState, *node, ...int) string) (first stopWait) {
-	placements := s.n.now.Placements
+	placements := s.n.planned.Placements
 	for i, at := range s.indexes {
 		name := placements[at].Module
 		sameModule := func(other int) bool { return placements[other].Module == name }
@@ -221,7 +221,7 @@ func (s stop) leavingDNS() []int {
 // carryOut makes the change of a stop that has passed its checks.
 func (p *plan) carryOut(s stop) {
 	if s.cause.effect == reserve {
-		p.takeNode(s.n.index)
+		p.reserveForReboot(s.n.index)
 	}
 	if s.cause.effect == pause && len(s.indexes) > 0 {
 		p.markDrained(s.n)
@@ -233,10 +233,11 @@ func (p *plan) carryOut(s stop) {
 		case pause:
 			p.pausePlacement(s.n, at)
 		case halt:
-			pl := p.holdPlacement(s.n, at)
-			p.reportDone(s.n.subjectOf(pl), "%s on %s is stopped: an operator asked for it; its capacity stays reserved", pl.Name, s.n.title())
+			pl := p.suspendPlacement(s.n, at)
+			p.reportDone(s.n.subjectOf(pl),
+				"%s on %s is stopped: an operator asked for it; its capacity stays reserved", pl.Name, s.n.title())
 		case withhold:
-			pl := p.holdPlacement(s.n, at)
+			pl := p.suspendPlacement(s.n, at)
 			p.reportDone(s.n.subjectOf(pl), "%s on %s is held back: %s", pl.Name, s.n.title(), s.why)
 		case remove:
 			p.removePlacement(s.n, at, s.why)
@@ -248,9 +249,9 @@ func (p *plan) carryOut(s stop) {
 // toward a module's minimum any longer, even if it keeps running or has yet to move, because the
 // node may be switched off next.
 func (p *plan) markDrained(n *node) {
-	for at := range n.now.Placements {
-		if k := p.moduleState(n.now.Placements[at].Module); k.evidence != nil {
-			p.discount(k.evidence, k, n, at)
+	for at := range n.planned.Placements {
+		if mod := p.moduleState(n.planned.Placements[at].Module); mod.evidence != nil {
+			p.excludeFromEvidence(mod.evidence, mod, n, at)
 		}
 	}
 	n.drained = true
@@ -258,18 +259,18 @@ func (p *plan) markDrained(n *node) {
 
 // pausePlacement declares a placement as stopped for its node's drain, unless it keeps running.
 func (p *plan) pausePlacement(n *node, at int) {
-	if pl := &n.now.Placements[at]; p.runsWhileDrained(pl) {
+	if pl := &n.planned.Placements[at]; p.runsWhileDrained(pl) {
 		p.moduleState(pl.Module).tasks.disrupted = true
 		return
 	}
-	pl := p.holdPlacement(n, at)
+	pl := p.suspendPlacement(n, at)
 	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the drain; its capacity stays reserved", pl.Name, n.title())
 	p.markUnavailable(n)
 }
 
-// holdPlacement declares a running placement as stopped. It keeps its capacity. holdPlacement
+// suspendPlacement declares a running placement as stopped. It keeps its capacity. suspendPlacement
 // returns the writable placement.
-func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
+func (p *plan) suspendPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
 	pl.State = api.PlacementReserved
@@ -282,20 +283,20 @@ func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 
 // removePlacement ends a placement deliberately and reports the reason.
 func (p *plan) removePlacement(n *node, at int, reason string) {
-	pl := &n.now.Placements[at]
-	k := p.moduleState(pl.Module)
+	pl := &n.planned.Placements[at]
+	mod := p.moduleState(pl.Module)
 	counted := p.isWithdrawn(pl, api.WithdrawForRemoval) // its withdrawal has already counted the removal
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
-	if !counted && !n.now.Placements[at].Gone() {
-		k.countRemoval(n)
+	if !counted && !n.planned.Placements[at].Gone() {
+		mod.countRemoval(n)
 	}
 }
 
 // countRemoval counts a placement on node n that begins to leave toward the module's batch of
 // removals. It does nothing before countRemovals has run, which finds such placements by itself.
-func (k *moduleState) countRemoval(n *node) {
-	if k.removing >= 0 && n.isReachable() {
-		k.removing++
+func (mod *moduleState) countRemoval(n *node) {
+	if mod.removing >= 0 && n.isReachable() {
+		mod.removing++
 	}
 }

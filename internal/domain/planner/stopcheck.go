@@ -31,23 +31,23 @@ const (
 // placement at the given index stops. A placement that is known to be down, or has never been up, is
 // not asked, because its repair could then never begin.
 func (p *plan) needsStopCheck(n *node, at int) bool {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	if !pl.Declared() || p.versionOf(pl).Commands().OKToStop == nil {
 		return false
 	}
 	isDown := n.isUnhealthy(at) && !n.isDoubtful(at)
-	neverStarted := isInFirstStart(pl) && n.currentState(at) == nil
+	neverStarted := isInFirstStart(pl) && n.currentReport(at) == nil
 	return !isDown && !neverStarted
 }
 
 // stopCheckBlocker asks the module's ok_to_stop command whether its placements at the given indexes
 // of node n may stop together. It returns why they may not stop yet, or "". asked is false if none
 // of them needs to be asked.
-func (p *plan) stopCheckBlocker(k *moduleState, n *node, indexes []int, effect stopEffect) (reason string, asked bool) {
+func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect stopEffect) (reason string, asked bool) {
 	var group []int  // indexes of the placements that run the command
 	var ids []string // all running placements that would stop; the application may count on one that is not asked
 	for _, at := range indexes {
-		if pl := &n.now.Placements[at]; pl.Declared() {
+		if pl := &n.planned.Placements[at]; pl.Declared() {
 			ids = append(ids, pl.ID)
 		}
 		if p.needsStopCheck(n, at) {
@@ -57,34 +57,34 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, indexes []int, effect s
 	if len(group) == 0 {
 		return "", false
 	}
-	if obstacle := n.taskObstacle(&n.now.Placements[group[0]]); obstacle != "" {
-		return k.name + " cannot be asked whether it may stop: " + obstacle, true
+	if obstacle := n.taskObstacle(&n.planned.Placements[group[0]]); obstacle != "" {
+		return mod.name + " cannot be asked whether it may stop: " + obstacle, true
 	}
 
 	// Register the question for updateTasks, unless other placements are asked first.
-	previous, leaving := n.now.Placements[group[0]].StopCheck, effect == remove
-	stalled := previous != nil && !k.tasks.disrupted && p.hasMissed(previous.AskedAt, api.StallTime)
-	isFirst := k.tasks.stopping == nil
-	awaitsHeadStart := effect == reserve && k.tasks.headStart && previous == nil
-	if awaitsHeadStart || !k.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
-		return "other placements of " + k.name + " are asked first whether they may stop", true
+	previous, leaving := n.planned.Placements[group[0]].StopCheck, effect == remove
+	stalled := previous != nil && !mod.tasks.disrupted && p.hasMissed(previous.AskedAt, api.StallTime)
+	isFirst := mod.tasks.stopping == nil
+	awaitsHeadStart := effect == reserve && mod.tasks.headStart && previous == nil
+	if awaitsHeadStart || !mod.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
+		return "other placements of " + mod.name + " are asked first whether they may stop", true
 	}
-	if reason := p.disruptionInProgress(k, n, ids); reason != "" {
+	if reason := p.disruptionInProgress(mod, n, ids); reason != "" {
 		return reason, true
 	}
 	if isFirst && effect == reserve {
-		k.tasks.headStart = previous == nil || !p.hasMissed(previous.AskedAt, stopCheckHeadStart)
+		mod.tasks.headStart = previous == nil || !p.hasMissed(previous.AskedAt, stopCheckHeadStart)
 	}
 
 	// Read the answers to the questions in the parent blueprint.
 	for _, at := range group {
-		pl := &n.now.Placements[at]
+		pl := &n.planned.Placements[at]
 		c := pl.StopCheck
-		if !k.hasValidStopCheck(pl) || !coversStop(c, ids, leaving) {
+		if !mod.hasValidStopCheck(pl) || !coversStop(c, ids, leaving) {
 			c = &api.StopCheck{} // matches no answer
 		}
 		if result := p.pollTask(n, pl, blueprint.StopTask(c)); !result.OK {
-			reason = cmp.Or(reason, k.name+" has not agreed that "+pl.Name+" may stop"+reasonSuffix(result.Output))
+			reason = cmp.Or(reason, mod.name+" has not agreed that "+pl.Name+" may stop"+reasonSuffix(result.Output))
 		}
 	}
 	return reason, true
@@ -93,8 +93,8 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, indexes []int, effect s
 // hasValidStopCheck reports whether pl has been asked whether it may stop, and the answer would
 // still count. It would not if pl has restarted since, or this pass has stopped a placement of the
 // module.
-func (k *moduleState) hasValidStopCheck(pl *api.BlueprintPlacement) bool {
-	return pl.StopCheck != nil && !k.tasks.disrupted && pl.StopCheck.Request >= pl.Since
+func (mod *moduleState) hasValidStopCheck(pl *api.BlueprintPlacement) bool {
+	return pl.StopCheck != nil && !mod.tasks.disrupted && pl.StopCheck.Request >= pl.Since
 }
 
 // coversStop reports whether the question c includes the stop of the placements with the given IDs.
@@ -112,16 +112,16 @@ func coversStop(c *api.StopCheck, ids []string, leaving bool) bool {
 // stands.
 func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck, stalled bool) bool {
 	if t.stopping == nil {
-		t.stopping = map[ref]api.StopCheck{}
+		t.stopping = map[placementRef]api.StopCheck{}
 	}
-	if t.stopping[ref{n.index, group[0]}].Together == nil && !stalled {
+	if t.stopping[placementRef{n.index, group[0]}].Together == nil && !stalled {
 		if t.stopGroups == maxStopGroups {
 			return false
 		}
 		t.stopGroups++
 	}
 	for _, at := range group {
-		if r := (ref{n.index, at}); t.stopping[r].Together == nil {
+		if r := (placementRef{n.index, at}); t.stopping[r].Together == nil {
 			t.stopping[r] = question
 		}
 	}
@@ -133,11 +133,11 @@ func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck
 // which the application may not have noticed yet, or "". An ok_to_stop answer means nothing until
 // that is over. It ignores the placements with the given IDs on node asking, which are the subject
 // of the question.
-func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) string {
-	for _, r := range k.all {
-		n, pl := p.at(r)
+func (p *plan) disruptionInProgress(mod *moduleState, asking *node, ids []string) string {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
 		switch {
-		case n.isGone(), pl.StopConfirmed(), n == asking && slices.Contains(ids, pl.ID):
+		case n.hasLeftFleet(), pl.StopConfirmed(), n == asking && slices.Contains(ids, pl.ID):
 		case n.rebooting && !asking.rebooting:
 			return "waiting for " + n.title() + " to finish its reboot"
 		case !pl.Declared():
@@ -148,7 +148,7 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 		case n != asking && n.isDrained() && n.needsBudget(r.at): // the application still counts on it
 			return pl.Name + " keeps running on " + n.title() +
 				", which is drained and may be switched off; uncordon that node, or set on_drain: stop"
-		case n.isReachable() && p.isRestarting(k, n, r.at):
+		case n.isReachable() && p.isRestarting(mod, n, r.at):
 			return "waiting for " + pl.Name + " on " + n.title() + " to be verified after its restart"
 		}
 	}
@@ -157,11 +157,11 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 
 // updateStopCheck starts, renews or withdraws the ok_to_stop question of placement r, according to
 // what the steps of this pass have asked for.
-func (p *plan) updateStopCheck(k *moduleState, r ref) {
-	n, pl := p.at(r)
-	previous, isValid := pl.StopCheck, k.hasValidStopCheck(pl)
+func (p *plan) updateStopCheck(mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
+	previous, isValid := pl.StopCheck, mod.hasValidStopCheck(pl)
 	// ids are the placements to ask about, or nil if there is no question.
-	ids, leaving := k.tasks.stopping[r].Together, k.tasks.stopping[r].Leaving
+	ids, leaving := mod.tasks.stopping[r].Together, mod.tasks.stopping[r].Leaving
 
 	// Keep an unneeded question for a while. Keep it throughout an evacuation, or each change of the
 	// evacuation's result would create a blueprint.
@@ -173,7 +173,7 @@ func (p *plan) updateStopCheck(k *moduleState, r ref) {
 	// Do not ask while the answer could not count.
 	if ids != nil {
 		isStartingOrStopped := !pl.Declared() || pl.Since == n.newGeneration
-		if k.desired == nil || isStartingOrStopped || p.disruptionInProgress(k, n, ids) != "" {
+		if mod.desired == nil || isStartingOrStopped || p.disruptionInProgress(mod, n, ids) != "" {
 			ids = nil
 		}
 	}
@@ -184,7 +184,7 @@ func (p *plan) updateStopCheck(k *moduleState, r ref) {
 		n.editPlacement(r.at).StopCheck = nil
 		p.reportDone(n.subjectOf(pl), "%s on %s is no longer asked whether it may stop", pl.Name, n.title())
 	default:
-		check := &api.StopCheck{AskedAt: p.in.CreatedAt, Request: n.bumpGeneration(), Together: ids, Leaving: leaving}
+		check := &api.StopCheck{AskedAt: p.input.CreatedAt, Request: n.bumpGeneration(), Together: ids, Leaving: leaving}
 		n.editPlacement(r.at).StopCheck = check
 		p.reportDone(n.subjectOf(pl), "%s on %s is asked whether it may stop", pl.Name, n.title())
 	}

@@ -17,18 +17,18 @@ import (
 
 // moduleTasks is what one pass has found out about a module's tasks.
 type moduleTasks struct {
-	active     bool                  // a placement has a task, or needs one
-	leaving    map[ref]bool          // placements that a step wants to remove, and that must be evacuated
-	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the question to ask
-	stopGroups int                   // number of the groups in stopping that have not stalled
-	headStart  bool                  // only the first group is asked for now; see stopCheckHeadStart
-	shrunk     bool                  // a placement has ended in this pass
-	disrupted  bool                  // a placement was stopped or restarted in this pass
+	active         bool                           // a placement has a task, or needs one
+	leaving        map[placementRef]bool          // placements that a step wants to remove, and that must be evacuated
+	stopping       map[placementRef]api.StopCheck // placements that a step wants to stop, with the question to ask
+	stopGroups     int                            // number of the groups in stopping that have not stalled
+	headStart      bool                           // only the first group is asked for now; see stopCheckHeadStart
+	placementEnded bool                           // a placement has ended in this pass
+	disrupted      bool                           // a placement was stopped or restarted in this pass
 }
 
 // versionOf returns the module version that a placement runs, or nil.
 func (p *plan) versionOf(pl *api.BlueprintPlacement) *module.Module {
-	return p.defs[key{pl.Module, pl.Version}]
+	return p.versions[versionKey{pl.Module, pl.Version}]
 }
 
 func hasTask(pl *api.BlueprintPlacement) bool {
@@ -37,9 +37,9 @@ func hasTask(pl *api.BlueprintPlacement) bool {
 
 // modulesWithTasks returns the modules that have or need tasks, sorted by name.
 func (p *plan) modulesWithTasks() (all []*moduleState) {
-	for _, k := range p.moduleStates {
-		if k.tasks.active {
-			all = append(all, k)
+	for _, mod := range p.moduleStates {
+		if mod.tasks.active {
+			all = append(all, mod)
 		}
 	}
 	slices.SortFunc(all, func(a, b *moduleState) int { return strings.Compare(a.name, b.name) })
@@ -48,13 +48,13 @@ func (p *plan) modulesWithTasks() (all []*moduleState) {
 
 // updateTasks starts, renews and withdraws tasks. It runs after every step that stops placements.
 func (p *plan) updateTasks() {
-	for _, k := range p.modulesWithTasks() {
-		p.updateForgets(k)
-		otherDeparting := p.departureInProgress(k) != ""
-		for _, r := range k.all {
-			if n, pl := p.at(r); n.in != nil && !pl.HasEnded() {
-				p.updateEvacuation(k, r, otherDeparting)
-				p.updateStopCheck(k, r)
+	for _, mod := range p.modulesWithTasks() {
+		p.updateForgets(mod)
+		otherDeparting := p.departureInProgress(mod) != ""
+		for _, r := range mod.placements {
+			if n, pl := p.resolve(r); n.input != nil && !pl.HasEnded() {
+				p.updateEvacuation(mod, r, otherDeparting)
+				p.updateStopCheck(mod, r)
 			}
 		}
 	}
@@ -73,14 +73,14 @@ func (n *node) findResult(placementID string, id resource.TaskID) *api.TaskResul
 // taskObstacle returns why the node's agent cannot run a command for a placement, or "".
 func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 	switch {
-	case n.isFrozen():
+	case n.isUnapproved():
 		return "its node's registration is not approved"
-	case n.in.Disconnected:
+	case n.input.Disconnected:
 		return "its node is disconnected"
-	case n.in.Held:
+	case n.input.Held:
 		return heldReason
-	case pl.IsSuspended() && n.in.Policy == api.PolicyQuiesce:
-		return "it is stopped; start it with: muster machine uncordon " + n.now.ID
+	case pl.IsSuspended() && n.input.Policy == api.PolicyQuiesce:
+		return "it is stopped; start it with: muster machine uncordon " + n.planned.ID
 	case pl.IsSuspended():
 		return "it is stopped"
 	}
@@ -110,7 +110,7 @@ func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.Tas
 // result is missing. In a preview, every requested task succeeds.
 func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
 	if id.Request != 0 && n.awaitsResult(pl, id) {
-		if p.in.assumeVerified {
+		if p.input.previewSkipsWaits {
 			return api.TaskResult{OK: true}
 		}
 		// An agent that has restarted runs no task until its long poll returns and confirms its declaration.
@@ -125,7 +125,7 @@ func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID)
 // confirmAnswers returns "" if the node's agent has just answered a probe, so that its task results
 // are current. Otherwise it requests a probe, and returns the wait.
 func (p *plan) confirmAnswers(n *node) string {
-	if n.isFresh() {
+	if n.hasFreshProbe() {
 		return ""
 	}
 	p.requestProbe(n)

@@ -51,14 +51,14 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 // missingVariable returns what the module's templates need and the node has no value for, or nil.
 func (inputs *moduleInputs) missingVariable(n *node) rejection {
 	for _, label := range inputs.requiredLabels {
-		if n.in.Labels[label] == "" {
+		if n.input.Labels[label] == "" {
 			return labelMissing.with(label)
 		}
 	}
 	switch {
-	case inputs.usesHostname && n.now.Hostname == "":
+	case inputs.usesHostname && n.planned.Hostname == "":
 		return valueMissing.with("node.hostname")
-	case inputs.usesAddress && n.now.Address == "" && n.in.Loopback == "": // a simulated node has only a loopback address
+	case inputs.usesAddress && n.planned.Address == "" && n.input.Loopback == "": // a simulated node has only a loopback address
 		return valueMissing.with("node.address")
 	}
 	return nil
@@ -68,23 +68,23 @@ func (inputs *moduleInputs) missingVariable(n *node) rejection {
 // the blueprint. A change that restarts nothing is delivered at once.
 func (p *plan) updateVariables() {
 	used := false
-	for _, m := range p.defs {
+	for _, m := range p.versions {
 		used = used || len(p.inputsOf(m).nodeVariables) > 0
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		hasVariables := used || n.now.Variables != nil
-		if !hasVariables || n.keepsPlacements() || n.isGone() {
+		hasVariables := used || n.planned.Variables != nil
+		if !hasVariables || n.mustKeepPlacements() || n.hasLeftFleet() {
 			continue
 		}
 		variables, redeclare := p.nodeVariables(n)
-		if maps.Equal(variables, n.now.Variables) {
+		if maps.Equal(variables, n.planned.Variables) {
 			continue
 		}
 		if !n.changed {
-			p.reportDone(subject{node: n.now.ID}, "node %s has new labels or values", n.title())
+			p.reportDone(subject{node: n.planned.ID}, "node %s has new labels or values", n.title())
 		}
-		n.now.Variables = variables
+		n.planned.Variables = variables
 		n.changed = true
 		if redeclare {
 			n.bumpGeneration()
@@ -98,34 +98,36 @@ func (p *plan) updateVariables() {
 // keeps its last value until that placement is gone.
 func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bool) {
 	required := map[string]bool{} // by variable name
-	for at := range n.now.Placements {
-		inputs := p.inputsInUse(&n.now.Placements[at])
+	for at := range n.planned.Placements {
+		inputs := p.inputsInUse(&n.planned.Placements[at])
 		if inputs == nil {
 			continue
 		}
 		for _, name := range inputs.nodeVariables {
-			if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel && slices.Contains(inputs.requiredLabels, label) {
+			label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
+			if isLabel && slices.Contains(inputs.requiredLabels, label) {
 				required[name] = true
 			}
 		}
 	}
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
 		inputs := p.inputsInUse(pl)
 		if inputs == nil {
 			continue
 		}
 		for _, name := range inputs.nodeVariables {
-			value := n.in.Values[strings.TrimPrefix(name, module.ValuePrefix)]
+			value := n.input.Values[strings.TrimPrefix(name, module.ValuePrefix)]
 			label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
 			if isLabel {
-				value = n.in.Labels[label]
+				value = n.input.Labels[label]
 			}
 			if value == "" && required[name] {
-				value = n.now.Variables[name]
-				p.reportNote(n.subjectOf(pl), "%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
+				value = n.planned.Variables[name]
+				p.reportNote(n.subjectOf(pl),
+					"%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
 			}
-			if value != n.now.Variables[name] && pl.InDeclaration() && !slices.Contains(inputs.pinned, name) {
+			if value != n.planned.Variables[name] && pl.InDeclaration() && !slices.Contains(inputs.pinned, name) {
 				redeclare = true
 			}
 			if value != "" {
@@ -154,30 +156,30 @@ func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
 // It runs last, when the member lists are final.
 func (p *plan) refreshInputs() {
 	pinning := map[string]bool{}
-	for v, m := range p.defs {
+	for v, m := range p.versions {
 		pinning[v.name] = pinning[v.name] || len(p.inputsOf(m).pinned) > 0
 	}
 	for _, name := range sortedKeys(pinning) {
-		k := p.moduleStates[name]
-		if !pinning[name] || k == nil {
+		mod := p.moduleStates[name]
+		if !pinning[name] || mod == nil {
 			continue
 		}
 		restarting := 0
-		for _, r := range k.all {
-			n, pl := p.at(r)
+		for _, r := range mod.placements {
+			n, pl := p.resolve(r)
 			isRestarting := isUnverifiedRestart(pl) || p.isWithdrawn(pl, api.WithdrawForRestart)
 			if !pl.Declared() || !isRestarting {
 				continue
 			}
 			// A restart on a disconnected node still counts if it may be the cause, as with a wrong gateway.
-			mayDisconnect := k.desired != nil && k.desired.IsConfirmed()
-			isDisconnected := !n.isFrozen() && n.in.Disconnected
+			mayDisconnect := mod.desired != nil && mod.desired.IsConfirmed()
+			isDisconnected := !n.isUnapproved() && n.input.Disconnected
 			if n.isReachable() || isDisconnected && mayDisconnect {
 				restarting++
 			}
 		}
-		for _, r := range k.all {
-			p.refreshPlacement(k, r, &restarting)
+		for _, r := range mod.placements {
+			p.refreshPlacement(mod, r, &restarting)
 		}
 	}
 }
@@ -185,8 +187,8 @@ func (p *plan) refreshInputs() {
 // refreshPlacement brings the pinned variables of placement r up to date, or reports what its
 // restart waits for. *restarting counts the module's placements in the current batch, and is
 // incremented if r joins them.
-func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
-	n, pl := p.at(r)
+func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *int) {
+	n, pl := p.resolve(r)
 	m := p.versionOf(pl)
 	if m == nil || !pl.InDeclaration() {
 		return
@@ -199,11 +201,11 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.keepsPlacements():
+	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.mustKeepPlacements():
 		// Nothing restarts, and the placement may have just received a version that pins other variables.
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.DeclaredStopped(), n.keepsPlacements(), k.desired == nil, pl.InMigration():
+	case pl.DeclaredStopped(), n.mustKeepPlacements(), mod.desired == nil, pl.InMigration():
 		return
 	}
 	changed := ""
@@ -216,11 +218,11 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	cause, w := forUpdate, stopWait{}
 	switch {
-	case n.in.Held:
+	case n.input.Held:
 		cause = forRepair
 	case !n.isReachable():
 		w.reason = "its node is unreachable"
-	case !k.isForced() && needsSlot && *restarting >= k.batchSize():
+	case !mod.isForced() && needsSlot && *restarting >= mod.batchSize():
 		w.reason = "waiting for restarted placements to be verified"
 	}
 	if w.reason == "" {
@@ -252,14 +254,14 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	inputs := make(map[string]string, len(pinned))
 	for _, name := range pinned {
 		switch {
-		case name == "node.address" && n.now.Address == "" && m.HasNetwork(): // a simulated node
-			inputs[name] = n.in.Loopback
+		case name == "node.address" && n.planned.Address == "" && m.HasNetwork(): // a simulated node
+			inputs[name] = n.input.Loopback
 		case name == "node.address":
-			inputs[name] = n.now.Address
+			inputs[name] = n.planned.Address
 		case name == "node.hostname":
-			inputs[name] = n.now.Hostname
+			inputs[name] = n.planned.Hostname
 		case module.IsNodeVariable(name):
-			inputs[name] = n.now.Variables[name]
+			inputs[name] = n.planned.Variables[name]
 		case name == module.Peers:
 			inputs[name] = p.groupDigest(m.Name)
 		case name == module.Admitted:
@@ -296,7 +298,7 @@ func (p *plan) admittedDigest(name string) string {
 
 // admitted returns the group module.Admitted of the named module among the given nodes.
 func (p *plan) admitted(name string, nodes []api.BlueprintNode) []api.GroupMember {
-	find := func(name string, version int64) *module.Module { return p.defs[key{name, version}] }
+	find := func(name string, version int64) *module.Module { return p.versions[versionKey{name, version}] }
 	return blueprint.Admitted(name, nodes, find)
 }
 

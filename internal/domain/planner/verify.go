@@ -20,12 +20,12 @@ const reconnectTimeout = 2 * time.Minute
 
 // minHealthy returns how long a placement of m must stay healthy to be verified.
 func (p *plan) minHealthy(m *module.Module) time.Duration {
-	return m.Rollout.MinHealthyTime(time.Duration(p.in.Budget.MinHealthySeconds) * time.Second)
+	return m.Rollout.MinHealthyTime(time.Duration(p.input.Budget.MinHealthySeconds) * time.Second)
 }
 
 // isVerified reports whether the node's placement at the given index is up, and has stayed healthy
 // for the minimum time since it was last started.
-func (n *node) isVerified(at int) bool { return n.up[at] && n.now.Placements[at].Unverified == nil }
+func (n *node) isVerified(at int) bool { return n.up[at] && n.planned.Placements[at].Unverified == nil }
 
 // isUnverifiedRestart reports whether pl was restarted after it had been up, and is not verified yet.
 func isUnverifiedRestart(pl *api.BlueprintPlacement) bool {
@@ -39,11 +39,11 @@ func isInFirstStart(pl *api.BlueprintPlacement) bool {
 
 // isReachable reports whether the node can receive a declaration now: it is approved, connected and
 // not held.
-func (n *node) isReachable() bool { return n.isAlive() && !n.in.Held }
+func (n *node) isReachable() bool { return n.isApprovedAndConnected() && !n.input.Held }
 
-// isAlive reports whether the node's registration is approved and its agent is connected. The node
-// may still have died unnoticed; see isFresh.
-func (n *node) isAlive() bool { return !n.isFrozen() && !n.in.Disconnected }
+// isApprovedAndConnected reports whether the node's registration is approved and its agent is
+// connected. The node may still have died unnoticed; see hasFreshProbe.
+func (n *node) isApprovedAndConnected() bool { return !n.isUnapproved() && !n.input.Disconnected }
 
 // newVerification returns the verification of a placement that starts now. restarted means that the
 // placement was up before. If the node is unreachable, StartedAt stays zero, so that no deadline
@@ -53,9 +53,9 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 	case !n.isReachable():
 		return &api.Verification{Restarted: restarted}
 	case restarted:
-		return &api.Verification{StartedAt: p.in.CreatedAt, Restarted: true}
+		return &api.Verification{StartedAt: p.input.CreatedAt, Restarted: true}
 	case p.firstStart == nil:
-		p.firstStart = &api.Verification{StartedAt: p.in.CreatedAt}
+		p.firstStart = &api.Verification{StartedAt: p.input.CreatedAt}
 	}
 	return p.firstStart
 }
@@ -63,7 +63,7 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 // restartPlacement makes the node's next declaration start or restart its placement at the given
 // index, which then has to be verified. It returns the writable placement.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || isUnverifiedRestart(pl)
 	// markDown must run before the withdrawal ends. Otherwise it would subtract the placement from the
 	// module's evidence a second time.
@@ -82,11 +82,11 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 // declared as running. The placement is verified once a probe shows that it has been healthy for the
 // minimum time without interruption.
 func (p *plan) verifyPlacement(n *node, at int) {
-	pl := &n.now.Placements[at]
+	pl := &n.planned.Placements[at]
 	m := p.versionOf(pl)
 	// A held node cannot apply the change. Stop its deadline, which would otherwise fail the rollout and
 	// roll back the other nodes.
-	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() {
+	if !n.isUnapproved() && n.input.Held && !pl.Unverified.StartedAt.IsZero() {
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
 		p.countFlap(n, at)
 		p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its node is held", pl.Name, n.title())
@@ -103,15 +103,15 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		return
 	}
 	p.clearAlreadyFailing(m, n, at)
-	pl = &n.now.Placements[at]
+	pl = &n.planned.Placements[at]
 
 	// The verification resumes when the node has become reachable, or a new healthy period has begun.
 	// For a flapping placement, that is delayed. With no minimum time, one that is up is verified at
 	// once.
 	v := *pl.Unverified
-	now, period := p.in.CreatedAt, p.minHealthy(m)
+	now, period := p.input.CreatedAt, p.minHealthy(m)
 	needsTime := !n.up[at] || period > 0
-	resumes := v.StartedAt.IsZero() || n.up[at] && isNewHealthyPeriod(&v, n.in.Seen.findPlacement(pl.ID, at))
+	resumes := v.StartedAt.IsZero() || n.up[at] && isNewHealthyPeriod(&v, n.input.Seen.findPlacement(pl.ID, at))
 	if resumes && needsTime && p.isDamped(pl) {
 		p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
 		return
@@ -124,14 +124,14 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if !n.up[at] {
 		return
 	}
-	seen := n.in.Seen.findPlacement(pl.ID, at)
+	seen := n.input.Seen.findPlacement(pl.ID, at)
 	due := v.HealthyAt.Add(period)
 	switch {
-	case period == 0 || p.in.assumeVerified:
+	case period == 0 || p.input.previewSkipsWaits:
 		n.editPlacement(at).Unverified = nil
 		if pl.State != api.PlacementReserved { // markPlaced reports a reserved placement
 			p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
-		} else if n.keepsPlacements() {
+		} else if n.mustKeepPlacements() {
 			p.reportDone(n.subjectOf(pl), "%s on %s is verified", pl.Name, n.title())
 		}
 		return
@@ -157,7 +157,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	} else {
 		p.requestProbe(n)
 	}
-	if n.stopped != nil && n.stopped.ids[pl.Guest] { // an operator is stopping the guest, which does not wait for this
+	if n.stoppedGuests != nil && n.stoppedGuests.ids[pl.Guest] { // an operator is stopping the guest, which does not wait for this
 		return
 	}
 	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
@@ -169,14 +169,14 @@ func isNewHealthyPeriod(v *api.Verification, seen *SeenPlacement) bool {
 	return v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since)
 }
 
-// currentState returns the agent's report on the node's placement at the given index. It returns nil
+// currentReport returns the agent's report on the node's placement at the given index. It returns nil
 // if the node is unreachable, or has not reported on the placement's current revision.
-func (n *node) currentState(at int) *SeenPlacement {
-	pl, s := &n.now.Placements[at], n.seen()
+func (n *node) currentReport(at int) *SeenPlacement {
+	pl, s := &n.planned.Placements[at], n.seen()
 	if s == nil || !n.isReachable() {
 		return nil
 	}
-	if s.Reconciled < pl.Since || n.lacksStart(pl) {
+	if s.Reconciled < pl.Since || n.isStartReverted(pl) {
 		return nil
 	}
 	if seen := s.findPlacement(pl.ID, at); seen != nil && !seen.Outdated {
@@ -187,33 +187,33 @@ func (n *node) currentState(at int) *SeenPlacement {
 
 // isRestarting reports whether muster has restarted the node's placement at the given index, and the
 // placement is not back yet but still has time until its deadline.
-func (p *plan) isRestarting(k *moduleState, n *node, at int) bool {
-	pl := &n.now.Placements[at]
-	if !isUnverifiedRestart(pl) || n.answers(at) {
+func (p *plan) isRestarting(mod *moduleState, n *node, at int) bool {
+	pl := &n.planned.Placements[at]
+	if !isUnverifiedRestart(pl) || n.isDoubtfulButPassing(at) {
 		return false
 	}
-	return !p.hasMissed(pl.Unverified.StartedAt, k.desired.Rollout.DeadlineTime())
+	return !p.hasMissed(pl.Unverified.StartedAt, mod.desired.Rollout.DeadlineTime())
 }
 
 // isUnhealthy reports whether a placement's current revision is known to be unhealthy. The placement
 // may still be serving clients: see needsBudget.
 func (n *node) isUnhealthy(at int) bool {
-	seen := n.currentState(at)
+	seen := n.currentReport(at)
 	return seen != nil && !seen.Healthy
 }
 
 // isLocked reports whether a placement is waiting for the key of its encrypted disk. That is no
 // fault of its revision.
 func (n *node) isLocked(at int) bool {
-	seen := n.currentState(at)
+	seen := n.currentReport(at)
 	return seen != nil && seen.Locked && !seen.Failed
 }
 
 // verificationFailure returns why an unverified placement of m has failed, or "" if it
 // may still succeed.
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
-	pl := &n.now.Placements[at]
-	v, seen := pl.Unverified, n.currentState(at)
+	pl := &n.planned.Placements[at]
+	v, seen := pl.Unverified, n.currentReport(at)
 	deadline, revertTimeout := m.Rollout.DeadlineTime(), p.revertTimeout(n)
 	isSinceStart := func(r resource.Revert) bool { return r.Generation >= pl.Since }
 	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, isSinceStart) {
@@ -227,16 +227,16 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	switch {
 	case n.wasReverted(pl):
 		return describeRevert(n.revertOf(pl))
-	case v.StartedAt.IsZero() || n.isFrozen():
+	case v.StartedAt.IsZero() || n.isUnapproved():
 		return ""
-	case n.in.Disconnected && revertTimeout > 0:
-		if p.hasMissed(v.StartedAt, revertTimeout) && p.hasMissed(n.in.LastContact, revertTimeout) {
+	case n.input.Disconnected && revertTimeout > 0:
+		if p.hasMissed(v.StartedAt, revertTimeout) && p.hasMissed(n.input.LastContact, revertTimeout) {
 			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; "+
 				"check its screen", revertTimeout)
 		}
-	case n.in.Disconnected:
+	case n.input.Disconnected:
 		limit := min(deadline, reconnectTimeout)
-		if p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
+		if p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.input.LastContact, limit) {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && (seen.Failed || seen.Kept):
@@ -251,7 +251,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	case seen != nil && v.Interruptions > 0 && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
 		return fmt.Sprintf("it restarted or failed its check %s, and was not verified within %v",
 			api.Times(v.Interruptions), deadline)
-	case seen == nil && !p.hasPassed(p.in.Behind.QueueEnd()):
+	case seen == nil && !p.hasPassed(p.input.Behind.QueueEnd()):
 	// The node is connected, and its report may still be queued at an overloaded control plane.
 	case seen == nil && !v.HealthyAt.IsZero():
 	// It has been healthy, and only lacks a current report.
@@ -264,7 +264,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 // hasPassed reports whether t has passed. If not, it also asks for another plan at t, so that the
 // caller's wait ends on time.
 func (p *plan) hasPassed(t time.Time) bool {
-	if p.in.CreatedAt.Before(t) {
+	if p.input.CreatedAt.Before(t) {
 		p.retryAt(t)
 		return false
 	}
@@ -275,7 +275,7 @@ func (p *plan) hasPassed(t time.Time) bool {
 // another plan when it does. It is for limits that a node must meet. Time in which the control plane
 // was overloaded does not count, because the node may have been waiting for it.
 func (p *plan) hasMissed(start time.Time, limit time.Duration) bool {
-	return p.hasPassed(p.in.Behind.Deadline(start, limit))
+	return p.hasPassed(p.input.Behind.Deadline(start, limit))
 }
 
 // retryAt asks for another plan at t.
@@ -289,6 +289,6 @@ func (p *plan) retryAt(t time.Time) {
 func (p *plan) requestProbe(n *node) {
 	if !n.probed {
 		n.probed = true
-		p.report.Probes = append(p.report.Probes, n.now.ID)
+		p.report.Probes = append(p.report.Probes, n.planned.ID)
 	}
 }

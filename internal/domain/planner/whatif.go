@@ -310,7 +310,8 @@ func (in *Input) assumeNode(n *Node, w WhatIf) error {
 	case policy == "":
 		return nil
 	case n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged:
-		return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(n.ID, n.Hostname, n.Serial), n.State, n.Policy)
+		return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s",
+			api.NodeTitle(n.ID, n.Hostname, n.Serial), n.State, n.Policy)
 	}
 	n.Forced = w.Force || n.Forced && n.Policy == policy
 	n.Policy = policy
@@ -342,7 +343,9 @@ func (n *Node) assumeDisk(index int, w WhatIf) error {
 		return api.Invalid("event", "cannot preview %.64q for a disk; use expunge or graceful_remove", w.Event)
 	}
 	if reason := n.poolNeeds(d); reason != "" {
-		return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
+		return api.Problemf(api.CodeConflict,
+			"cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)",
+			d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
 	}
 	d.Policy = policy
 	// If the node's own declaration mounts the disk, assume that the agent unmounts it. simulateApply
