@@ -134,6 +134,7 @@ func UsedModules(b *api.Blueprint, sources ...[]module.Module) []module.Module {
 	return all
 }
 
+// usedVersions returns the keys of the module versions that UsedModules returns.
 func usedVersions(b *api.Blueprint) map[key]bool {
 	used := map[key]bool{}
 	var last key // saves a map write when consecutive placements have the same version

@@ -16,6 +16,8 @@ func Lint(b *api.Blueprint) []string { return lint(b, true) }
 // cost, and the planner has already rendered and validated each declaration that it changed.
 func LintPlanned(b *api.Blueprint) []string { return lint(b, false) }
 
+// lint returns the inconsistencies of b, sorted. If render is true, it also renders each node's
+// declaration.
 func lint(b *api.Blueprint, render bool) []string {
 	l := &linter{
 		b:          b,

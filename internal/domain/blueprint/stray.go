@@ -134,7 +134,7 @@ func (s *Strays) runs(n *api.BlueprintNode, p *api.BlueprintPlacement, m *module
 	known := s.r.templateValues(n, p)
 	value := func(name string) (string, bool) {
 		if s.r.modules[key{p.Module, p.Version}] == nil && !strings.HasPrefix(name, "placement.") {
-			return "", false // the renderer needs the module for these
+			return "", false // the renderer can fill other variables only for a version that the blueprint has
 		}
 		return known(name)
 	}

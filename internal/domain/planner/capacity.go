@@ -287,7 +287,8 @@ func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	// Every variable becomes "?", so a name that depends on the placement matches nothing here.
 	// findInvalid checks such names once the declaration is rendered.
 	for _, list := range m.ResourceLists() {
-		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true }) // validated by Parse
+		// The error can be ignored, because the module's templates were validated when it was parsed.
+		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true })
 		if c := blueprint.FindConflict(n.input.Own, m.Name, filled); c != nil {
 			return ownResourceConflict.with(c.Own)
 		}

@@ -135,7 +135,8 @@ func (p *plan) readinessOf(mod *moduleState) *readiness {
 	mod.readiness = &readiness{}
 	for _, r := range mod.placements {
 		switch n, pl := p.resolve(r); {
-		case pl.State == api.PlacementPlaced || n.up[r.at]: // a moving placement may never have been up
+		// The state moving does not count by itself, because a placement can be moved before it was ever up.
+		case pl.State == api.PlacementPlaced || n.up[r.at]:
 			mod.readiness.ready = true
 			return mod.readiness
 		case mod.readiness.stopped != nil || n.input == nil:

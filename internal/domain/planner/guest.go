@@ -411,7 +411,7 @@ func (p *plan) guestStartBlocker(mod *moduleState, g *api.Guest) startWait {
 func (p *plan) restartGuest(mod *moduleState, g *api.Guest) {
 	about, owner := subject{module: mod.name}, p.ownerOf(g)
 	if owner.isRetained() || p.invalid.modules[mod.name] {
-		return // the plan report already gives the reason
+		return // restoreRetained or loadModules has reported why
 	}
 	if w := p.guestStartBlocker(mod, g); w.reason != "" {
 		p.reportStartWait(about, w, "%s cannot restart on another node yet", g.Name)

@@ -212,6 +212,7 @@ type migrationAttempt struct {
 	sourceReport, destinationReport resource.GuestStatus
 }
 
+// newAttempt finds both ends of the migration of guest g, and their reports on it.
 func (p *plan) newAttempt(g *api.Guest) *migrationAttempt {
 	m := g.Migration
 	a := &migrationAttempt{
@@ -406,6 +407,7 @@ func (a *migrationAttempt) applyEvent(e api.Event, change func(*api.MigrationAtt
 	a.reportDone(a.subjectOfGuest(a.g), "%s%s", a.describe(&m), reasonSuffix(m.Error))
 }
 
+// describe returns a sentence that gives the state and progress of m, the guest's migration record.
 func (a *migrationAttempt) describe(m *api.MigrationAttempt) string {
 	title := func(s nodePlacement, end api.MigrationEnd) string {
 		if s.n == nil {

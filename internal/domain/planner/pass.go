@@ -202,7 +202,7 @@ func (p *plan) disrupt() {
 	for _, i := range p.inRequestOrder() {
 		p.quiesce(i)
 		p.removeNode(i)
-		p.removeDisks(i) // it has nothing to do on a node that removeNode has decommissioned
+		p.removeDisks(i) // after removeNode, which also releases the disks of a node that it decommissions
 		p.reportExpungedOwn(&p.nodes[i])
 	}
 

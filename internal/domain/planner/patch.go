@@ -22,7 +22,7 @@ const maxPatchNote = 300
 type PatchCommand struct {
 	ID        string
 	Delivered bool
-	Result    *api.PatchResult // without its versions; nil until the agent answers
+	Result    *api.PatchResult // nil until the agent answers; its list of package versions is left out
 }
 
 // instruct gives a node its next instruction.

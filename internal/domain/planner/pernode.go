@@ -406,7 +406,8 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	if pl.IsSuspended() {
 		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), mod.name, describePlacement(m))
 		p.reuseData(n, pl)
-		p.startSuspended(mod, mod.placements[len(mod.placements)-1]) // reports what it waits for
+		// The placement was only reserved because it may not start yet. This call reports why.
+		p.startSuspended(mod, mod.placements[len(mod.placements)-1])
 		return
 	}
 	if m == mod.desired && n.isReachable() {

@@ -59,7 +59,7 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 		d.Impact = c.describeNodes(append(c.stopAll(), QuorumImpacts(before, w.Nodes)...))
 	case w.Event == WhatIfRevoke:
 		d.Impact = c.describeNodes(RevocationImpacts(before, w.Nodes, w.Provider))
-	case w.Event == WhatIfUnserve: // nothing happens until the next boot
+	case w.Event == WhatIfUnserve: // losing its boot records affects a node only at its next boot
 		d.Impact.Nodes = c.describeNodes(nil).Nodes
 	case w.Event == lifecycle.Disable:
 		d.Impact = c.describeNodes(append(c.disableImpacts(), QuorumImpacts(before, w.Nodes)...))

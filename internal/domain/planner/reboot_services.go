@@ -156,7 +156,7 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 		switch {
 		case excused[old.Name]:
 		case old.Manual && rebooted: // nothing starts it at boot, and lossBlocker has allowed that loss
-		case old.For != "" && !slices.Contains(now.Declared, old.For): // its placement has moved or stopped
+		case old.For != "" && !slices.Contains(now.Declared, old.For): // the placement that needed it has moved or stopped
 			excused[old.Name] = true
 		case runs:
 			if current.StartedAt > newest.StartedAt {

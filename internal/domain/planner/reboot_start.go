@@ -68,7 +68,7 @@ func (rr *rebootRollout) startNodes() {
 			}
 		}
 	}
-	if !r.State.Running() { // a node may have halted it after others had begun
+	if !r.State.Running() { // one node has halted the rollout, so cancel the drains that others began in this loop
 		rr.withdrawDrains()
 	}
 }
@@ -77,7 +77,7 @@ func (rr *rebootRollout) startNodes() {
 func (rr *rebootRollout) deferral(n *node) api.Deferral {
 	switch {
 	case n.input.Boot.Delivered && rr.rollout.RollbackOf != "" && !rr.hasMissed(rr.rollout.StartedAt, rr.rollout.Deadline()):
-		return "" // it may still return with the image that is being rolled back
+		return "" // it is still rebooting into the image that is being rolled back, so wait for it to return
 	case n.isUnapproved():
 		return api.DeferredNotApproved
 	case n.input.Disconnected:

@@ -373,7 +373,7 @@ func (s *replicaSet) finishMoves() {
 		}
 		destination, replacement := p.resolve(r)
 		if n.mustKeepPlacements() {
-			continue // the plan report already gives the reason
+			continue // the node is missing or its declaration is invalid, which is already reported
 		}
 		if reason := s.replacementWait(d, r); reason != "" {
 			s.markMoving(d.placementRef)
@@ -546,11 +546,11 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 	for _, r := range old {
 		n, pl := p.resolve(r)
 		switch {
-		case n.mustKeepPlacements(): // the plan report already gives the reason
+		case n.mustKeepPlacements(): // the node is missing or its declaration is invalid, which is already reported
 		case n.isUnapproved():
 			p.reportWait(n.subjectOf(pl),
 				"%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.departureReason(n, pl, mod.desired) != noDeparture: // the plan report already gives the reason
+		case p.departureReason(n, pl, mod.desired) != noDeparture: // placeReplicas is already moving it
 		case len(s.staying) > mod.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl),
 				"%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)

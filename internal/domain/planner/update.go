@@ -232,7 +232,7 @@ func (p *plan) updatesBySurge(mod *moduleState, pl *api.BlueprintPlacement) bool
 func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	if n.mustKeepPlacements() {
-		return // the plan report already gives the reason
+		return // the node is missing or its declaration is invalid, which is already reported
 	}
 	wait := func(reason string) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
@@ -252,7 +252,8 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	}
 	s := stop{cause: cause, n: n, indexes: []int{r.at}}
 	if cause == forUpdate && !mod.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
-		s.ready = func() string { // asked last, so that a blocked rollout probes nobody
+		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
+		s.ready = func() string {
 			if !p.confirmResponsive(mod, n) {
 				return "waiting for its agent to respond"
 			}
@@ -326,7 +327,7 @@ func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string)
 	}
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isUnapproved() && n.input.Disconnected:
-		return forRepair, "" // so that the node does not return to a failed version
+		return forRepair, "" // update it now, so that the node does not reconnect to the failed version
 	case reason != "":
 		return forUpdate, reason
 	case n.input.Held:

@@ -254,7 +254,7 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	inputs := make(map[string]string, len(pinned))
 	for _, name := range pinned {
 		switch {
-		case name == "node.address" && n.planned.Address == "" && m.HasNetwork(): // a simulated node
+		case name == "node.address" && n.planned.Address == "" && m.HasNetwork(): // a simulated node has only a loopback address
 			inputs[name] = n.input.Loopback
 		case name == "node.address":
 			inputs[name] = n.planned.Address

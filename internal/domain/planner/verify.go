@@ -94,7 +94,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if m == nil || !n.isReachable() {
 		return
 	}
-	if n.isLocked(at) { // the deadline starts again when the disk opens
+	if n.isLocked(at) { // stop the deadline, which starts again once the encrypted disk is unlocked
 		if !pl.Unverified.StartedAt.IsZero() {
 			n.editPlacement(at).Unverified = &api.Verification{Restarted: pl.Unverified.Restarted}
 			p.countFlap(n, at)

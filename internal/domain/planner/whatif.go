@@ -22,8 +22,8 @@ type WhatIf struct {
 	// which the control plane resolves before it asks the planner.
 	Nodes, Machines []string
 	Disks           []string
-	Labels          map[string]api.LabelChange // by the ID of each node or disk, instead of Event
-	Hostname        string                     // the new name of the one node, instead of Event
+	Labels          map[string]api.LabelChange // by the ID of each node or disk; excludes Event
+	Hostname        string                     // the new name of the only node in Nodes; excludes Event
 	AddModules      []module.Module
 	RemoveModules   []string
 	Force           bool              // the event overrides the disruption budget
