@@ -11,16 +11,24 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// This file has what a module's page does with all its placements: restart them, explain them, and follow their logs.
+// This file has the parts of a module's page that concern all of its placements: restarting them,
+// explaining them, and following their logs.
 
 var moduleRestartActions = []*action{{
-	ID: "module-restart", Label: "Restart", Operation: api.OpRestartModule, Reason: true, DryRun: true,
+	ID:        "module-restart",
+	Label:     "Restart",
+	Operation: api.OpRestartModule,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
-		d.Text = "Its running placements restart in turn, within the disruption budget. If one does not become healthy again, the rest wait."
+		d.Text = "Its running placements restart in turn, within the disruption budget. " +
+			"If one does not become healthy again, the rest wait."
 		return buildModuleRestart(r, d, api.RestartRequest{}, "Requested")
 	},
 }, {
-	ID: "module-restart-cancel", Label: "Cancel restart", Operation: api.OpRestartModule,
+	ID:        "module-restart-cancel",
+	Label:     "Cancel restart",
+	Operation: api.OpRestartModule,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The placements whose restart has not begun keep running."
 		return buildModuleRestart(r, d, api.RestartRequest{Cancel: true}, "Canceled")
@@ -32,7 +40,8 @@ func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done 
 	if err != nil {
 		return err
 	}
-	d.Subject, d.Done = v.Name, done+" the restart of "+v.Name
+	d.Subject = v.Name
+	d.Done = done + " the restart of " + v.Name
 	d.Command = command("module", "restart", v.Name, toggle("cancel", request.Cancel))
 	d.Run = func(ctx context.Context) error {
 		result, err := r.api.RestartModule(ctx, v.Name, request)
@@ -47,7 +56,8 @@ func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done 
 }
 
 func moduleExplanationTab(r *request, p *page, v api.ModuleVersion) error {
-	p.Static = true // the call plans the whole fleet
+	// The page does not reload by itself, because the API plans the whole fleet for an explanation.
+	p.Static = true
 	x, err := r.api.Explain(r.ctx, api.SubjectModule, v.Name)
 	if err != nil {
 		return err
@@ -61,8 +71,8 @@ func moduleLogsTab(r *request, p *page, v api.ModuleVersion) error {
 	return nil
 }
 
-// followModuleLogs sends the lines of a module's placements until all their logs have ended. One that fails says so
-// in a line, and leaves the others running.
+// followModuleLogs sends the log lines of a module's placements until all their logs have ended. If one
+// placement's log fails, the error is sent as a line, and the other logs continue.
 func followModuleLogs(r *request, module string, q api.LogQuery, send func(...logEvent) error) error {
 	all, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Module: module})
 	switch {
@@ -71,7 +81,8 @@ func followModuleLogs(r *request, module string, q api.LogQuery, send func(...lo
 	case len(all) == 0:
 		return api.Problemf(api.CodeNotFound, "module %s has no placement", module)
 	case len(all) > api.MaxLogStreams:
-		return api.Problemf(api.CodeConflict, "module %s has %d placements, and at most %d logs can be open at once; open the logs of one placement",
+		return api.Problemf(api.CodeConflict, "module %s has %d placements, and at most %d logs can be open at once; "+
+			"open the logs of one placement",
 			module, len(all), api.MaxLogStreams)
 	}
 	var readers sync.WaitGroup
