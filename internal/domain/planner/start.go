@@ -7,8 +7,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file is the gate for starting an exclusive placement. Only createPlacement and startSuspended
-// declare a placement as running, and both ask startBlocker. No override applies to it.
+// This file decides whether an exclusive placement, which must not run twice, may start. Only
+// createPlacement and startSuspended declare a placement as running, and both ask startBlocker. No
+// override skips that check.
 
 // A startWait says why a placement may not start. It is zero if it may.
 type startWait struct {
@@ -25,128 +26,145 @@ func (w startWait) String() string {
 	return w.reason + ": muster " + w.command
 }
 
-// startBlocker returns why pl, a new or suspended placement of module k on node n, may not start.
-func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
-	m := k.desired
-	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[k.name] {
+// startBlocker returns why pl, a new or suspended placement on node n, may not start because another
+// copy may be running. The result is zero if pl may start.
+func (p *plan) startBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
+	m := mod.desired
+	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[mod.name] {
 		return startWait{}
 	}
 	if m.IsExclusive() {
-		if id := p.strays.Blocker(&n.now, pl, m); id != "" {
+		if id := p.strays.Blocker(&n.planned, pl, m); id != "" {
 			return p.strayWait(id)
 		}
 	}
-	if other, blocks := p.otherCopy(k, pl); blocks {
+	if other, blocks := p.otherCopy(mod, pl); blocks {
 		return p.copyWait(other)
 	}
 	return startWait{}
 }
 
-// otherCopy returns a placement that may be running, if starting pl would then make one copy too
-// many. The two ends of a hand-over count as one, as long as the source can be told to stop.
-func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref, blocks bool) {
-	m, limit := k.desired, k.desired.Copies()
+// otherCopy reports whether starting pl would exceed the number of copies that its module, or its
+// guest, may run. If so, it also returns the placement that best explains the wait.
+func (p *plan) otherCopy(mod *moduleState, pl *api.BlueprintPlacement) (worst placementRef, blocks bool) {
+	m := mod.desired
+	limit := m.Copies()
 	if pl.Guest != "" {
 		limit = 1
 	}
-	all := p.placementsOfGuest(k, pl.Guest)
+	all := p.placementsOfGuest(mod, pl.Guest)
 	if len(all) < limit && pl.Replaces == "" {
 		return worst, false
 	}
-	sources := map[string]bool{}
-	for i := 0; m.StartsFirst() && i < len(all); i++ {
-		n, other := p.at(all[i])
-		if other.ID == pl.Replaces && other.Declared() {
-			return all[i], !n.isReachable() && p.isExclusive(other)
+
+	// If the module starts a replacement before it stops the original, the two count as one copy. That
+	// is safe only while the original's node is reachable, and so can be told to stop it.
+	sources := map[string]bool{} // IDs of the placements that a running replacement may overlap with
+	if m.StartsFirst() {
+		for _, r := range all {
+			n, other := p.resolve(r)
+			if other.ID == pl.Replaces && other.Declared() {
+				return r, !n.isReachable() && p.isExclusive(other)
+			}
+			sources[other.ID] = other.Declared() || other.ID == pl.ID
 		}
-		sources[other.ID] = other.Declared() || other.ID == pl.ID
 	}
-	copies, worstDoubt := 0, noDoubt
+
+	copies, worstConcern := 0, noConcern
 	for _, r := range all {
-		n, other := p.at(r)
+		n, other := p.resolve(r)
 		if other.ID == pl.ID || other.Declared() && sources[other.Replaces] {
 			continue
 		}
-		if !blueprint.MayRun(other) && !p.keepsPlace(k, n, other, pl) {
+		if !blueprint.MayRun(other) && !p.stillCountsAsCopy(mod, n, other, pl) {
 			continue
 		}
 		copies++
-		if d := p.doubtAbout(k, n, other, pl); d > worstDoubt {
-			worst, worstDoubt = r, d
+		if c := p.concernAbout(mod, n, other, pl); c > worstConcern {
+			worst, worstConcern = r, c
 		}
 	}
-	return worst, copies >= limit && worstDoubt > noDoubt
+	return worst, copies >= limit && worstConcern > noConcern
 }
 
-// placementsOfGuest returns the placements of k that belong to a guest or, given "", to none.
-func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
-	if k.byGuest == nil {
-		k.byGuest = map[string][]ref{}
+// placementsOfGuest returns the module's placements that belong to the guest with the given ID. If
+// that is "", it returns those without a guest.
+func (p *plan) placementsOfGuest(mod *moduleState, guest string) []placementRef {
+	if mod.byGuest == nil {
+		mod.byGuest = map[string][]placementRef{}
 	}
-	for ; k.indexedByGuest < len(k.all); k.indexedByGuest++ { // k.all only grows
-		r := k.all[k.indexedByGuest]
-		_, pl := p.at(r)
-		k.byGuest[pl.Guest] = append(k.byGuest[pl.Guest], r)
+	// Placements are only ever appended, so index just those that are new since the last call.
+	for ; mod.indexedByGuest < len(mod.placements); mod.indexedByGuest++ {
+		r := mod.placements[mod.indexedByGuest]
+		_, pl := p.resolve(r)
+		mod.byGuest[pl.Guest] = append(mod.byGuest[pl.Guest], r)
 	}
-	return k.byGuest[guest]
+	return mod.byGuest[guest]
 }
 
-// keepsPlace reports whether the stopped placement other, on node n, still counts against the
-// first start of pl.
-func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
+// stillCountsAsCopy reports whether other, a stopped placement on node n, still counts as a copy against
+// the first start of pl. It normally does, because it is going to run again.
+func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
 	case !other.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
-	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
-		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.
-		return !k.desired.StartsFirst() && (p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable())
+	case other.ID == pl.Replaces, len(mod.desired.Place.Pinned) > 0 && !isPinnedTo(mod.desired, n):
+		// other is going to be removed. A module that stops first still waits for it in two cases: it must
+		// run again to be evacuated, or its agent can confirm its removal.
+		if mod.desired.StartsFirst() {
+			return false
+		}
+		return p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable()
 	}
 	return true
 }
 
-// A doubt ranks the copies that a start waits for. The report names the one with the most.
-type doubt int
+// A concern ranks the other copies that a start may have to wait for. The report names the copy with
+// the highest.
+type concern int
 
 const (
-	noDoubt doubt = iota // it may run beside others
-	staying
-	unreachable
-	stopping
-	replaced // by the placement that waits
+	noConcern concern = iota // the copy may run beside others
+	copyStays
+	copyIsUnreachable
+	copyIsStopping
+	copyIsReplaced // the waiting placement replaces it
 )
 
-func (p *plan) doubtAbout(k *moduleState, n *node, other, pl *api.BlueprintPlacement) doubt {
+// concernAbout ranks other, a placement on node n, as a reason for pl not to start.
+func (p *plan) concernAbout(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
 	switch runs := blueprint.MayRun(other); {
 	case !p.isExclusive(other):
-		return noDoubt
+		return noConcern
 	case runs && other.ID == pl.Replaces:
-		return replaced
+		return copyIsReplaced
 	case runs && !other.Declared():
-		return stopping
+		return copyIsStopping
 	case runs && !n.isReachable():
-		return unreachable
-	case k.desired.IsExclusive():
-		return staying
+		return copyIsUnreachable
+	case mod.desired.IsExclusive():
+		return copyStays
 	}
-	return noDoubt
+	return noConcern
 }
 
-// copyWait says what a start waits for while placement r counts as a copy.
-func (p *plan) copyWait(r ref) startWait {
-	n, pl := p.at(r)
+// copyWait describes the wait of a start that placement r blocks, and gives the command that ends
+// it, if there is one.
+func (p *plan) copyWait(r placementRef) startWait {
+	n, pl := p.resolve(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
-	w, id := startWait{node: n.now.ID}, n.now.ID
+	w, id := startWait{node: n.planned.ID}, n.planned.ID
 	switch {
 	case !blueprint.MayRun(pl):
 		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", pl.Name, n.title())
-	case n.isGone():
+	case n.hasLeftFleet():
 		w.reason = text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off"
-		w.command = api.FenceCommand(n.now.ID)
+		w.command = api.FenceCommand(n.planned.ID)
 	case n.isReachable() && pl.Declared():
 		w.reason = fmt.Sprintf("%s must not run twice, and has not been stopped on %s yet", pl.Name, n.title())
 	case n.isReachable():
 		w.reason = text + "; waiting for its agent to confirm that it stopped"
-	case !n.isFrozen() && n.in.Held:
+	case !n.isUnapproved() && n.input.Held:
 		w.reason, w.command = text+", which is held; to release it", "admin recovery accept "+id
 		w.code = api.PlanAwaitsAcceptance
 	default:
@@ -156,22 +174,26 @@ func (p *plan) copyWait(r ref) startWait {
 	return w
 }
 
-// strayWait says what a start waits for while a node may run a copy that the database has lost.
+// strayWait describes the wait of a start while the given node may be running a copy that the
+// restored database does not know of.
 func (p *plan) strayWait(nodeID string) startWait {
 	n, title := p.findNode(nodeID), nodeID
 	if n != nil {
 		title = n.title()
 	}
-	w := startWait{node: nodeID, reason: "it must not run twice, and since the database was restored, " + title + " may be running it"}
-	switch lost := p.in.Lost[nodeID]; {
-	case n == nil || n.in == nil || n.isGone():
-		w.reason, w.command = w.reason+"; if you know that it is off", api.FenceCommand(nodeID)
-	case n.in.Held && !lost.Accepted:
-		w.reason, w.command = w.reason+"; check muster admin recovery show, and then", "admin recovery accept "+nodeID
+	w := startWait{node: nodeID}
+	w.reason = "it must not run twice, and since the database was restored, " + title + " may be running it"
+	switch lost := p.input.Lost[nodeID]; {
+	case n == nil || n.input == nil || n.hasLeftFleet():
+		w.reason += "; if you know that it is off"
+		w.command = api.FenceCommand(nodeID)
+	case n.input.Held && !lost.Accepted:
+		w.reason += "; check muster admin recovery show, and then"
+		w.command = "admin recovery accept " + nodeID
 		w.code = api.PlanAwaitsAcceptance
-	case lost.Accepted && !n.in.Disconnected:
+	case lost.Accepted && !n.input.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
-	case !n.in.Disconnected:
+	case !n.input.Disconnected:
 		w.reason += "; waiting for its agent to report"
 	default:
 		w.reason += "; waiting for its agent to reconnect; if the machine is off for good"
@@ -180,30 +202,41 @@ func (p *plan) strayWait(nodeID string) startWait {
 	return w
 }
 
-// reportStartWait reports w after the given beginning of a sentence.
+// reportStartWait reports w, after the text that format and args give. If w has a command, it asks
+// for a person, but only once for each module and awaited node.
 func (p *plan) reportStartWait(about subject, w startWait, format string, args ...any) {
-	text, need := fmt.Sprintf(format, args...), [2]string{about.module, w.node}
+	text := fmt.Sprintf(format, args...)
+	need := fenceWait{about.module, w.node}
 	if w.command == "" || p.awaitedNodes[need] {
 		p.reportWait(about, "%s: %s", text, w)
 		return
 	}
-	p.awaitedNodes[need], about.node = true, w.node
+	p.awaitedNodes[need] = true
+	about.node = w.node
 	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
 }
 
-// holdBackAccepted undeclares the exclusive placements that a held node would start as soon as it is
-// released, while another node may run them. They then pass the gate like any other start.
+// holdBackAccepted applies after the database was restored, to a held node that an admin has
+// accepted. That node would start its placements as soon as it gets its declaration. So
+// holdBackAccepted declares as stopped each exclusive placement that another node may be running. It
+// starts later, once startBlocker allows that.
 func (p *plan) holdBackAccepted() {
-	for i := 0; p.strays != nil && i < len(p.nodes); i++ {
+	if p.strays == nil {
+		return
+	}
+	for i := range p.nodes {
 		n := &p.nodes[i]
-		if lost := p.in.Lost[n.now.ID]; !lost.Accepted || lost.Released || n.keepsPlacements() {
+		if lost := p.input.Lost[n.planned.ID]; !lost.Accepted || lost.Released || n.mustKeepPlacements() {
 			continue
 		}
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
 			m := p.moduleState(pl.Module).desired
-			if pl.Declared() && !pl.InMigration() && m.IsExclusive() && p.strays.Blocker(&n.now, pl, m) != "" {
-				p.stopPlacement(forStray, ref{i, at}, "another node may be running it")
+			if !pl.Declared() || pl.InMigration() || !m.IsExclusive() {
+				continue
+			}
+			if p.strays.Blocker(&n.planned, pl, m) != "" {
+				p.stopPlacement(forStray, placementRef{i, at}, "another node may be running it")
 			}
 		}
 	}
