@@ -11,7 +11,7 @@ import (
 )
 
 // People copy some values from the output of one command into another, such as fingerprints,
-// digests and durations. Each such value has a single parser, in this file or in identity.go.
+// digests and durations. Each such value has a single parser, in this file or in identifier.go.
 
 // fingerprintLabel matches what muster and openssl print before a fingerprint.
 var fingerprintLabel = regexp.MustCompile(`^sha-?256(:|fingerprint=)`)
