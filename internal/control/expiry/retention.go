@@ -51,7 +51,7 @@ var days = store.FormatDays
 var ofFormerNodeRule = "A decommissioned node's are deleted " + days(store.HistoryRetention) + " after it last connected."
 
 // RetentionRules says how long the rows of each table are kept. Every table needs a rule.
-// docs/reference/retention.md is generated from this list.
+// docs/reference/retention.md is generated from this list. The periods and counts are in store/retention.go.
 var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
 	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},
