@@ -39,10 +39,13 @@ var outputReaders = map[string]string{
 	"internal/host/driver/container.isAuthFailure":     "Docker and Podman",
 	"internal/host/driver/packages.aptProviders":       "apt",
 	"internal/host/driver/packages.simulateDnfUpgrade": "dnf",
+	"internal/host/driver/packages.unmetDependencies":  "apt, on a conflict",
 	"internal/host/initrd.modprobeFailures":            "modprobe",
 	"internal/host/storage.parseScrub":                 "zpool, on a scrub",
 	"internal/host/storage.parseStatus":                "zpool",
 	"internal/host/vm.size":                            "qemu-img",
+	"internal/proto/setup.parseSentinelLine":           "the setup script, whose last line has a fixed format",
+	"internal/sim/ipmisim.serveChassis":                "ipmi_sim",
 }
 
 // formatMarkers lists the constants that read like sentences, but are fixed parts of a file or a protocol.
@@ -61,9 +64,11 @@ var (
 	// Shorter constants, such as "no carrier", are usually the values of a field and not messages.
 	sentencePattern = regexp.MustCompile(`[A-Za-z][,:;]? [A-Za-z']+[,:;]? [A-Za-z]`)
 	phrasePattern   = regexp.MustCompile(`[A-Za-z][,:;]? [a-z]`)
+	editedPattern   = regexp.MustCompile(`[A-Za-z][,:;]? [a-z]|[,;] [a-z]{3}`)
 	wordPattern     = regexp.MustCompile(`[a-z]{3}`)
 	messageField    = regexp.MustCompile(`^(Message|Reason|Detail|Error|Summary|Why|Note|Effect|Problem)$`)
 	matchFunction   = regexp.MustCompile(`^(Contains|HasPrefix|HasSuffix|Cut|CutPrefix|CutSuffix|Index|EqualFold)$`)
+	editFunction    = regexp.MustCompile(`^(TrimPrefix|TrimSuffix|Cut|CutPrefix|CutSuffix|Replace|ReplaceAll)$`)
 	regexpMethod    = regexp.MustCompile(`^(MatchString|FindString.*)$`)
 	// templateBranch matches eq or ne with a message field or a quoted phrase among its operands.
 	templateBranch = regexp.MustCompile(
@@ -171,6 +176,9 @@ func (f *branchFinder) branchesOnText(n ast.Node) bool {
 		if !ok {
 			return false
 		}
+		if len(n.Args) >= 2 && editFunction.MatchString(function.Sel.Name) && editedPattern.MatchString(f.fixedText(n.Args[1])) {
+			return true
+		}
 		if len(n.Args) == 2 && matchFunction.MatchString(function.Sel.Name) {
 			return callsError(n.Args[0]) || f.matchesText(n.Args[0], n.Args[1])
 		}
@@ -259,6 +267,10 @@ func TestTextBranchesAreFound(t *testing.T) {
 		`_ = err.Error() == "EOF"`:                        true,
 		`_ = pattern.MatchString(err.Error())`:            true,
 		`_ = advice[err.Error()]`:                         true,
+		`_ = strings.TrimPrefix(why, "undone by "+name)`:  true,
+		`_ = strings.TrimSuffix(why, ", requested")`:      true,
+		`_ = strings.Replace(why, "with this", "", 1)`:    true,
+		`_ = strings.TrimSuffix(why+": "+more, ": ")`:     false,
 		`_ = item.Message == ""`:                          false,
 		`_ = err.Error() != logged`:                       false,
 		`_ = item.Reason == typed`:                        false,

@@ -86,6 +86,11 @@ func (c Caller) IsMachine() bool {
 	return c.NodeID != ""
 }
 
+// IsAnonymous reports whether the caller has presented no valid credential.
+func (c Caller) IsAnonymous() bool {
+	return c != SystemCaller && c.Operator+c.NodeID+c.KeyID == ""
+}
+
 // String returns the caller's name in the audit log.
 func (c Caller) String() string {
 	switch {

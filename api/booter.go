@@ -268,6 +268,8 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// StagingErrors repeats those Errors that concern an image, by the image's manifest digest.
+	StagingErrors map[string]string `json:"staging_errors,omitempty"`
 	// Networks names the networks that an admin has assigned to the booter. The control plane fills
 	// it in, and ignores the value in a booter's report.
 	Networks []string `json:"networks,omitempty"`

@@ -70,4 +70,6 @@ type BootVerdict struct {
 	Loader       string    `json:"loader,omitempty"`
 	Image        *ImageRef `json:"image,omitempty"`
 	Address      string    `json:"address,omitempty"` // with prefix length
+	// QuirksAffectTFTP is set if a quirk changes the options of TFTP transfers.
+	QuirksAffectTFTP bool `json:"quirks_affect_tftp,omitempty"`
 }

@@ -65,9 +65,20 @@ type BootSender string
 
 const (
 	SenderFirmware BootSender = "firmware"
-	SenderIPXE     BootSender = "iPXE"
-	SenderSystem   BootSender = "an operating system"
+	SenderIPXE     BootSender = "ipxe"
+	SenderSystem   BootSender = "system"
 )
+
+// String names the sender in a sentence.
+func (s BootSender) String() string {
+	switch s {
+	case SenderIPXE:
+		return "iPXE"
+	case SenderSystem:
+		return "an operating system"
+	}
+	return string(s)
+}
 
 // BootFirmware describes the sender of a DHCP message.
 type BootFirmware struct {

@@ -78,6 +78,8 @@ type NodeStatus struct {
 	Withheld resource.Ref `json:"withheld,omitempty"`
 	Pool     string       `json:"pool,omitempty"`  // health of the storage pool, if there is one
 	Scrub    *Scrub       `json:"scrub,omitempty"` // scrub of the storage pool
+	// PoolNeedsAttention is set unless the pool is healthy and there is nothing more to say about it.
+	PoolNeedsAttention bool `json:"pool_needs_attention,omitempty"`
 	// AgentRollback is set if an update of the agent failed, and the previous version runs instead.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 }
@@ -85,8 +87,24 @@ type NodeStatus struct {
 // A HealthGap is the reason why a node's last health report cannot be relied on.
 type HealthGap string
 
-// HealthBeforeRestart is the PlacementHealth.Unknown of a result from an earlier boot of its node.
-const HealthBeforeRestart HealthGap = "its node has restarted, and has not reported its health since"
+const (
+	HealthDisconnected  HealthGap = "disconnected"
+	HealthUnconfirmed   HealthGap = "unconfirmed"    // see NodeLink.Unconfirmed
+	HealthBeforeRestart HealthGap = "before_restart" // the result is from an earlier boot of its node
+)
+
+// String describes the gap from the point of view of a placement.
+func (g HealthGap) String() string {
+	switch g {
+	case HealthDisconnected:
+		return "its node is disconnected"
+	case HealthUnconfirmed:
+		return "its node has not reported since its musterd restarted or fell silent"
+	case HealthBeforeRestart:
+		return "its node has restarted, and has not reported its health since"
+	}
+	return string(g)
+}
 
 // WhyHealthIsUnknown returns the reason why the stored health results of a node may be out of date,
 // or "" if they are current. link is the node's connection status, and may be nil. All code that
@@ -96,9 +114,9 @@ func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 	case link == nil:
 		return ""
 	case !link.Linked:
-		return "its node is disconnected"
+		return HealthDisconnected
 	case link.Unconfirmed:
-		return "its node has not reported since its musterd restarted or fell silent"
+		return HealthUnconfirmed
 	// A restart of the node marks all of its stored results, so checking the first is enough.
 	case len(stored) > 0 && stored[0].Unknown != "":
 		return HealthBeforeRestart

@@ -130,6 +130,8 @@ type Rollout struct {
 	Limited bool `json:"limited,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
+	// UndoRequest says who asked to undo this rollout, and why. It is zero after an automatic rollback.
+	UndoRequest Cause `json:"undo_request,omitzero"`
 	// Acknowledged is set once an operator has selected the version that this rollback returns to.
 	Acknowledged bool `json:"acknowledged,omitempty"`
 	// Undone is the newest version of the module that was replaced by an older version, or nil.

@@ -151,6 +151,8 @@ type SetupPlan struct {
 	Requirements Requirements `json:"requirements,omitempty"`
 	// Warnings are about the data that is destroyed, the choice of disks, and the machine's hardware.
 	Warnings []string `json:"warnings,omitempty"`
+	// DataWarnings is the number of Warnings that are about destroyed data. They come first.
+	DataWarnings int `json:"data_warnings,omitempty"`
 	// Hold is set if the machine must be approved individually, not in a batch. It repeats the
 	// warning that is the reason.
 	Hold string `json:"hold,omitempty"`

@@ -22,10 +22,10 @@ type Briefing struct {
 
 // A BriefingLine is the result for one resource.
 type BriefingLine struct {
-	Ref     Ref     `json:"ref"`
-	Outcome Outcome `json:"outcome"` // ok, kept, unknown or failed
-	Action  string  `json:"did,omitempty"`
-	Reason  string  `json:"reason,omitempty"`
+	Ref     Ref        `json:"ref"`
+	Outcome Outcome    `json:"outcome"` // ok, kept, unknown or failed
+	Action  LineAction `json:"did,omitempty"`
+	Reason  string     `json:"reason,omitempty"`
 	// Differences lists how a resource that was left unchanged (kept) differs from its
 	// declaration.
 	Differences []Difference `json:"differences,omitempty"`
@@ -127,10 +127,10 @@ func (r Report) Summary() string {
 // Text formats the line for a terminal.
 func (l Line) Text() string { return lineText(l.Outcome, l.Ref, l.Action, l.Reason) }
 
-func lineText(o Outcome, ref Ref, action, reason string) string {
+func lineText(o Outcome, ref Ref, action LineAction, reason string) string {
 	text := fmt.Sprintf("%-8s %s", o, ref)
 	if action != "" {
-		text += "  " + action
+		text += "  " + string(action)
 	}
 	if reason != "" {
 		text += ": " + reason

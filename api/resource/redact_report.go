@@ -7,14 +7,22 @@ import (
 	"strings"
 )
 
-// DifferenceFormat describes a field, its value and its declared value. stateHash must match its wording.
+// DifferenceFormat describes a field, its value and its declared value.
 const DifferenceFormat = "%s is %s and should be %s"
 
 // A hash after "@" identifies an image.
 var (
 	anyHash   = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)
-	stateHash = regexp.MustCompile(`((?:content|environment) is |and should be )sha256:[0-9a-f]{64}`)
+	stateHash = regexp.MustCompile(stateHashPattern(DifferenceFormat))
 )
+
+// stateHashPattern returns a pattern for the hashes in a difference that was written with format. Its
+// group is the text before the hash. The pattern is derived, so that it follows any change of the wording.
+func stateHashPattern(format string) string {
+	between := strings.Split(regexp.QuoteMeta(format), "%s")
+	beforeCurrent, beforeDeclared := between[1], between[2]
+	return `((?:content|environment)` + beforeCurrent + `|` + beforeDeclared + `)sha256:[0-9a-f]{64}`
+}
 
 func hideHashes(text string) string { return anyHash.ReplaceAllString(text, "${1}"+Hidden) }
 

@@ -35,14 +35,36 @@ func Worst(all ...Outcome) Outcome {
 	return outcomes[worst]
 }
 
+// A LineAction is what an agent did to a resource. The values are part of the protocol.
+type LineAction string
+
+const (
+	LineCreated     LineAction = "created"
+	LineUpdated     LineAction = "updated"
+	LineDeleted     LineAction = "deleted"
+	LineAdopted     LineAction = "adopted"
+	LineRemoved     LineAction = "removed"
+	LineRestored    LineAction = "restored"
+	LineStopped     LineAction = "stopped"
+	LineUnmounted   LineAction = "unmounted"
+	LineForgotten   LineAction = "forgotten"
+	LineRestarted   LineAction = "restarted"
+	LineReloaded    LineAction = "reloaded"
+	LineMounted     LineAction = "mounted"
+	LineStarted     LineAction = "started"
+	LineRan         LineAction = "ran"
+	LinePutIntoPool LineAction = "put into the pool"
+	LineTakenOut    LineAction = "taken out"
+	LineTakenBack   LineAction = "taken back"
+)
+
 // A Line is the result of applying one resource.
 type Line struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"`
-	// Action is the action taken: created, updated, deleted, adopted, removed, restored,
-	// stopped, unmounted, forgotten, restarted, reloaded, mounted, started or ran.
-	Action string `json:"did,omitempty"`
-	Reason string `json:"reason,omitempty"`
+	// Action is empty if the agent did nothing.
+	Action LineAction `json:"did,omitempty"`
+	Reason string     `json:"reason,omitempty"`
 	// Differences lists the fields that were changed, or would be in a dry run.
 	// Contents appear as hashes.
 	Differences []Difference `json:"differences,omitempty"`
@@ -73,7 +95,8 @@ type Line struct {
 
 // Released reports whether the line records that the agent no longer owns the resource.
 func (l Line) Released() bool {
-	return l.Outcome != OutcomeUnknown && slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Action)
+	releases := []LineAction{LineRemoved, LineStopped, LineRestored, LineUnmounted, LineForgotten}
+	return l.Outcome != OutcomeUnknown && slices.Contains(releases, l.Action)
 }
 
 // IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.

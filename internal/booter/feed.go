@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -252,8 +253,10 @@ func (b *Booter) status() api.BooterStatus {
 		s.Errors = append(s.Errors, p.text)
 	}
 	staged, failed := b.stage.status()
-	s.Staged, s.Errors = staged, append(s.Errors, failed...)
+	s.Staged, s.Errors = staged, append(s.Errors, slices.Sorted(maps.Values(failed))...)
 	s.Errors = s.Errors[:min(len(s.Errors), api.MaxBooterErrors)]
+	maps.DeleteFunc(failed, func(_, text string) bool { return !slices.Contains(s.Errors, text) }) // beyond the limit
+	s.StagingErrors = failed
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s
 }

@@ -62,10 +62,10 @@ func (s *imageStager) isInstallable(digest string) bool {
 }
 
 // status returns the digests of the staged images and the current staging errors.
-func (s *imageStager) status() (staged, errs []string) {
+func (s *imageStager) status() (staged []string, errs map[string]string) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.Sorted(maps.Keys(s.images)), slices.Sorted(maps.Values(s.errs))
+	return slices.Sorted(maps.Keys(s.images)), maps.Clone(s.errs)
 }
 
 // stagePause is the minimum interval between checks for missing images.

@@ -253,7 +253,7 @@ func printDifferences(out io.Writer, l resource.Line, w agent.Work) {
 				continue
 			}
 		}
-		if l.Action == "created" {
+		if l.Action == resource.LineCreated {
 			continue // every field of a new resource differs
 		}
 		fmt.Fprintf(t, "    %s\t%s\t→ %s\n", d.Field, cmp.Or(d.Is, "-"), d.Want)

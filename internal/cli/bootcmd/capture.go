@@ -220,7 +220,7 @@ func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 func printBootAttempt(a *cmdutil.App, w io.Writer, attempt explain.Attempt) {
 	head := string(a.Colorize(cmdutil.Bold, attempt.MAC))
 	if firmware := attempt.Firmware; firmware != nil {
-		head += "  " + display.Clean(string(firmware.Stage)) + ", " + display.Clean(firmware.Name)
+		head += "  " + display.Clean(firmware.Stage.String()) + ", " + display.Clean(firmware.Name)
 		if firmware.UUID != "" {
 			head += "\n                   UUID " + display.Clean(firmware.UUID)
 		}

@@ -206,9 +206,10 @@ func printOtherRequests(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) 
 // longer than lineWidth.
 func printRequestTable(a *cmdutil.App, w io.Writer, secondColumn string, rows [][]any) {
 	var b strings.Builder
-	a.PrintTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", "RESPONSE"}, rows)
+	const lastColumn = "RESPONSE"
+	a.PrintTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", lastColumn}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
-	column := strings.Index(lines[0], "RESPONSE")
+	column := strings.Index(lines[0], lastColumn)
 	for _, line := range lines {
 		runes := []rune(line)
 		if len(runes) <= lineWidth || column < 0 || column > len(runes) {

@@ -129,7 +129,7 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	for i, l := range b.Lines {
 		l.Ref = resource.Ref(display.Clean(string(l.Ref)))
 		l.Outcome = resource.Outcome(display.Clean(string(l.Outcome)))
-		l.Action = display.Clean(l.Action)
+		l.Action = resource.LineAction(display.Clean(string(l.Action)))
 		l.Reason = display.Clean(l.Reason)
 		l.Differences = slices.Clone(l.Differences)
 		for j, d := range l.Differences {
@@ -304,7 +304,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
 			Row: func(p api.PlacementHealth) []any {
 				if p.Unknown != "" {
-					return []any{p.ID, "unknown", "unknown", "-", string(p.Unknown)}
+					return []any{p.ID, "unknown", "unknown", "-", p.Unknown.String()}
 				}
 				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
 			},

@@ -129,7 +129,7 @@ func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	health := formatDiskHealth(a, d.Health)
 	command := explain.ReplacementCommand(d, explain.NewDisk)
 	switch {
-	case d.Health.Failing() && strings.HasSuffix(command, explain.NewDisk):
+	case d.Health.Failing() && d.Member && d.ReplacedBy == "":
 		// The disk is a pool member. Only "muster status" knows whether a replacement disk is attached.
 		a.Warn(w, "disk %s is %s; muster status says how to replace it", d.Disk.Name(), health)
 	case d.Health.Failing():

@@ -249,8 +249,8 @@ func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
 	fields = append(fields, "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
 	a.PrintFields(w, fields...)
 
-	if request := explain.Request(d); request != "" {
-		fmt.Fprintln(w, display.Clean(request))
+	if request, reversal := explain.Request(d); request != "" {
+		fmt.Fprintln(w, display.Clean(request+"; "+reversal))
 	}
 	if d.NodeHeld != "" {
 		a.Warn(w, "the node is %s", explain.Held(d.NodeHeld))

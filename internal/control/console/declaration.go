@@ -121,7 +121,7 @@ func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, repo
 				mono(l.Ref),
 				badge(l.Outcome),
 				text(stateLabel(ownership[l.Ref].Origin)),
-				text(sentenceCase(l.Action)),
+				text(sentenceCase(string(l.Action))),
 			)
 		}
 	}
@@ -146,7 +146,7 @@ func driftCard(r *request, report *resource.Report) card {
 			i := item{
 				Tone:  display.Warning,
 				Title: mono(l.Ref),
-				Text:  joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason),
+				Text:  joinNonEmpty(formatDifferences(l.Differences), string(l.Action), l.Reason),
 			}
 			if l.RecurringDrift {
 				i.Tone, i.Title.Detail = display.Danger, "Something on the machine keeps changing it"

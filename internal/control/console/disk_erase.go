@@ -121,6 +121,7 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	}
 	d.Subject = p.Disk.Name()
 	if req.Removal == "" {
+		d.Submit = "Erase the disk"
 		d.Details = []component{facts{
 			{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)},
 			{"Path", mono(diskPaths(p.Disk))},
@@ -128,7 +129,6 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 			{"Size", text(display.Size(p.Disk.Size))},
 		}}
 	}
-	d.submitErases("the disk")
 	d.Consequences = append(d.Consequences, notice{
 		Tone:  display.Danger,
 		Title: "All data on this disk will be destroyed",
@@ -166,7 +166,7 @@ func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reaso
 	if removal == lifecycle.ExpungeDisk {
 		verb = "expunge"
 	}
-	d.Submit = sentenceCase(verb)
+	d.Submit = sentenceCase(verb) + " and erase the disk"
 	d.Command = command("disk", verb, k.ID, reason.option(), "--erase")
 	if _, err := showDiskLoss(d, k); err != nil {
 		return err

@@ -3,7 +3,6 @@ package console
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -94,7 +93,7 @@ func impactComponents(p api.ImpactPreview, toAccept []api.Impact) (all []compone
 	// blockedNotice shows the blockers, so they are left out of the description.
 	blocked := p.Blocked
 	p.Blocked = nil
-	description := explain.DescribeImpact(p)
+	description := explain.DescribeImpact(p, toAccept...)
 	if len(description.Rows) > 0 {
 		t := newTable(empty{}, description.Header...)
 		for _, r := range description.Rows {
@@ -106,14 +105,8 @@ func impactComponents(p api.ImpactPreview, toAccept []api.Impact) (all []compone
 		}
 		all = append(all, t)
 	}
-	warnings := description.Warnings
-	for _, i := range p.Modules {
-		if slices.ContainsFunc(toAccept, func(o api.Impact) bool { return o.Module == i.Module }) {
-			warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == i.String() })
-		}
-	}
-	if len(warnings) > 0 {
-		all = append(all, notice{Tone: display.Danger, Title: "Check this first", Items: warnings})
+	if len(description.Warnings) > 0 {
+		all = append(all, notice{Tone: display.Danger, Title: "Check this first", Items: description.Warnings})
 	}
 	if len(blocked) > 0 {
 		all = append(all, blockedNotice(blocked))

@@ -29,7 +29,7 @@ var eraseMachineAction = machineAction{
 		d.Title = "Erase"
 		d.Text = "The machine restarts into the enrollment image, erases and verifies its disks, and powers off. " +
 			"Each verified disk gets a signed certificate."
-		erase, err := showMachineErasure(d, m)
+		erase, err := showMachineErasure(d, m, "Erase")
 		if err != nil {
 			return err
 		}
@@ -56,7 +56,7 @@ func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.Er
 	if !wanted {
 		return nil, warnOfCanceledErasure(d, m)
 	}
-	erase, err := showMachineErasure(d, m)
+	erase, err := showMachineErasure(d, m, d.Submit+" and erase")
 	if err != nil {
 		return nil, err
 	}
@@ -85,11 +85,11 @@ func warnOfCanceledErasure(d *dialog, m api.MachineDetail) error {
 
 // showMachineErasure shows the plan for erasing a machine's disks, and returns the request that approves
 // the plan. The request is already confirmed, so the caller must make the operator type the machine's
-// serial number.
+// serial number. submit is the text of the submit button, up to the number of disks.
 //
 // The list of disks goes last, so that a long list cannot push the impact out of view. The dialog
 // displays the plan's digest, so the submission fails if the disks have changed since they were shown.
-func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
+func showMachineErasure(d *dialog, m api.MachineDetail, submit string) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
 	if err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 	if len(skipped.Items) > 0 {
 		d.Consequences = append(d.Consequences, skipped)
 	}
-	d.submitErases(api.Count(len(p.Disks), "disk"))
+	d.Submit = submit + " " + api.Count(len(p.Disks), "disk")
 	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}, nil
 }
 
@@ -124,16 +124,6 @@ func describeMachineErasure(p api.MachineErasurePlan) (erased, skipped []string)
 		skipped = append(skipped, s.Disk.Describe()+": "+s.Reason)
 	}
 	return erased, skipped
-}
-
-// submitErases changes the text of the submit button to say what will be erased, as in "Erase 2 disks"
-// or "Remove the machine and erase 2 disks".
-func (d *dialog) submitErases(what string) {
-	if strings.HasPrefix(d.Submit, "Erase") {
-		d.Submit = "Erase " + what
-	} else {
-		d.Submit += " and erase " + what
-	}
 }
 
 func machineErasureCard(r *request, x *api.MachineErasure) component {

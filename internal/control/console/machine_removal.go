@@ -179,7 +179,7 @@ func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, e
 		disks += len(p.Disks)
 	}
 	d.Revision += strings.Join(digests, " ")
-	d.submitErases(api.Count(disks, "disk"))
+	d.Submit += " and erase " + api.Count(disks, "disk")
 	return requests, nil
 }
 

@@ -233,10 +233,8 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 
 func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
-	request := explain.Request(d)
+	request, _ := explain.Request(d) // this page has a button that reverses the request
 	if request != "" {
-		// The text after the semicolon names a command, for which this page has a button instead.
-		request, _, _ = strings.Cut(request, ";")
 		p.add(notice{Tone: display.Busy, Text: sentence(request)})
 	}
 	if status.Reason != "" && (request == "" || status.Health != api.HealthStopped) {
@@ -334,7 +332,7 @@ func healthCheck(h *api.PlacementHealth) value {
 	case h == nil:
 		return value{}
 	case h.Unknown != "":
-		return text("Unknown").withDetail(string(h.Unknown))
+		return text("Unknown").withDetail(h.Unknown.String())
 	case !h.Healthy:
 		return text("Failing").withDetail(h.Reason)
 	case !h.CaughtUp:

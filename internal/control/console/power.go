@@ -310,7 +310,7 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 			_, err := r.api.ConfirmBMC(ctx, power.ID, q)
 			if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeUnacceptedIdentity {
 				// Show the refusal at the field that resolves it, which the operator may not have noticed.
-				message := strings.Replace(err.Error(), "with --accept-identity", "with this field", 1)
+				message := strings.Replace(err.Error(), "--accept-identity", "this field", 1)
 				return api.Invalid("accept_identity", "%s", message)
 			}
 			return err

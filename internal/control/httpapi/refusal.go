@@ -43,7 +43,7 @@ func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 		Err:       q.err,
 	}
 	f.Caller.Source = remoteHost(r.RemoteAddr)
-	if f.Caller.String() == "anonymous" {
+	if f.Caller.IsAnonymous() {
 		// The route's pattern replaces the path, so that an anonymous caller cannot put text of their
 		// choice into the audit log.
 		f.Request = pattern

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -31,13 +30,7 @@ func findRolloutCause(from db.Querier, id string) (api.Cause, error) {
 func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 	switch {
 	case r.RollbackOf != "":
-		c, err := db.FindCause(t, "rollout/"+r.RollbackOf, actionRollout(api.RolloutRolledBack), "")
-		// An operator's undo has the reason "undone by NAME: TEXT". The cause already names the operator,
-		// so only TEXT is kept.
-		text := strings.TrimPrefix(c.Reason, "undone by "+c.By)
-		text = strings.TrimPrefix(text, ": ")
-		c.Reason = display.Truncate(strings.TrimSuffix("rollback: "+text, ": "), api.MaxReasonBytes)
-		return c, err
+		return findRollbackCause(t, r.RollbackOf)
 	case r.Kind == api.RolloutReboot:
 		return t.Cause, nil
 	case r.From.Version == r.To.Version:
@@ -48,6 +41,27 @@ func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 		}
 	}
 	return db.FindCause(t, "module/"+r.Module, actionSetDesiredModule, "")
+}
+
+// findRollbackCause returns who undid the rollout with the given ID, and why.
+func findRollbackCause(t *store.Tx, id string) (api.Cause, error) {
+	c, err := db.FindCause(t, "rollout/"+id, actionRollout(api.RolloutRolledBack), "")
+	if err != nil {
+		return c, err
+	}
+	undone, err := findRollout(t, id)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return c, err
+	}
+	if undone.UndoRequest.By != "" {
+		c.Reason = undone.UndoRequest.Reason // the audit entry's reason would name the operator a second time
+	}
+	text := "rollback"
+	if c.Reason != "" {
+		text += ": " + c.Reason
+	}
+	c.Reason = display.Truncate(text, api.MaxReasonBytes)
+	return c, nil
 }
 
 // maxModuleChanges limits the changes that are audited with one declaration.

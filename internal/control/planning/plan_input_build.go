@@ -40,7 +40,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		running := !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence
 		in.Booters = append(in.Booters, planner.Booter{
 			Name: b.Booter, Networks: b.Networks, Offline: b.Offline, Running: running,
-			Seq: b.Seq, Staged: b.Staged, Errors: b.Errors,
+			Seq: b.Seq, Staged: b.Staged, StagingErrors: b.StagingErrors,
 		})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)

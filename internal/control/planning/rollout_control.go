@@ -248,6 +248,9 @@ func (s *Service) transitionRollout(
 
 		r.State, r.Reason = next, summary
 		r.ProgressAt = t.Now
+		if c.event == lifecycle.UndoRollout {
+			r.UndoRequest = api.Cause{By: by.String(), Reason: c.reason}
+		}
 		if c.event == lifecycle.ResumeRollout {
 			r.Reason, r.ResumedAt = "", t.Now
 			r.Forced, r.IgnoresWindows = c.force, c.ignoreWindows

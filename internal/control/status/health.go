@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/inventory"
 )
 
 func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
@@ -23,7 +24,9 @@ func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 // addReports returns s with a summary of the node's last apply and storage pool.
 func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if pool := n.System.Pool; pool != nil {
+		status, reasons := pool.Assess()
 		s.Pool = pool.Health()
+		s.PoolNeedsAttention = status != inventory.PoolHealthy || reasons != ""
 		if pool.Scrub != (api.Scrub{}) {
 			s.Scrub = &pool.Scrub
 		}

@@ -18,7 +18,7 @@ const (
 
 // ConditionColumns are the columns that ScanCondition reads.
 const ConditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
- acknowledged_at, acknowledged_by, reason, phase, phase_since, return_count`
+ acknowledged_at, acknowledged_by, reason, phase, phase_since, return_count, plain_message`
 
 // IsOpenCritical is the SQL test for a row of the table conditions that is critical, has not ended and
 // is not acknowledged.
@@ -31,10 +31,10 @@ var (
 		`SELECT `+ConditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
 	putConditionQuery = db.Define("conditions/put", `
 INSERT INTO conditions (server_uuid, `+ConditionColumns+`)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17)
 ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, one_time = $5, message = $6, remedy = $7,
  occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13,
- phase = $14, phase_since = $15, return_count = $16`)
+ phase = $14, phase_since = $15, return_count = $16, plain_message = $17`)
 	dropConditionQuery = db.Define("conditions/drop",
 		`DELETE FROM conditions WHERE server_uuid = $1 AND source = $2 AND condition_key = $3`)
 	withdrawAcknowledgementsQuery = db.Define("conditions/withdraw", `
@@ -193,7 +193,7 @@ func ScanCondition(scan db.Scan) (c condition.Record, err error) {
 	var acknowledged *time.Time
 	var a api.Acknowledgement
 	err = scan(&c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
-		&c.Since, &c.ObservedAt, &acknowledged, &a.By, &a.Reason, &c.Phase, &c.PhaseSince, &c.Returns)
+		&c.Since, &c.ObservedAt, &acknowledged, &a.By, &a.Reason, &c.Phase, &c.PhaseSince, &c.Returns, &c.PlainMessage)
 	if acknowledged != nil {
 		a.At, c.Acknowledged = *acknowledged, &a
 	}
@@ -208,7 +208,7 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 	}
 	_, err := t.Exec(putConditionQuery, uuid, string(c.Source), c.Key, string(c.Severity), c.OneTime,
 		c.Message, c.Remedy, c.Occurrence, c.Since, c.ObservedAt, at, a.By, a.Reason,
-		string(c.Phase), c.PhaseSince, int64(c.Returns))
+		string(c.Phase), c.PhaseSince, int64(c.Returns), c.PlainMessage)
 	return err
 }
 

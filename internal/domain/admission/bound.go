@@ -78,6 +78,7 @@ var exceptions = map[field]limit{
 
 	fieldOf[api.BooterStatus]("Staged"):         {text: 80, items: 1000},
 	fieldOf[api.BooterStatus]("Errors"):         {text: maxReason, items: api.MaxBooterErrors},
+	fieldOf[api.BooterStatus]("StagingErrors"):  {text: maxReason, items: api.MaxBooterErrors},
 	fieldOf[api.BooterStatus]("Counters"):       {text: 64, items: 1000},
 	fieldOf[api.BooterStatus]("OtherAddresses"): {items: 4096},
 	fieldOf[api.BooterStatus]("OtherServers"):   {items: api.MaxBooterErrors},

@@ -80,14 +80,14 @@ var phrases = map[string]string{
 	"set_ownership":       "marked as {ownership}",
 	"request_power":       "power {action} requested",
 	"power_succeeded":     "power {action} done",
-	"power_failed":        "power {action} failed ({error}), requested",
+	"power_failed":        "power {action} failed ({error})",
 	"open_serial_console": "serial console opened",
 
 	"request_burn_in":   "burn-in requested",
-	"pass_burn_in":      "burn-in passed, requested",
-	"fail_burn_in":      "burn-in failed ({problem}), requested",
-	"interrupt_burn_in": "burn-in did not finish ({problem}), requested",
-	"expire_burn_in":    "burn-in did not finish ({problem}), requested",
+	"pass_burn_in":      "burn-in passed",
+	"fail_burn_in":      "burn-in failed ({problem})",
+	"interrupt_burn_in": "burn-in did not finish ({problem})",
+	"expire_burn_in":    "burn-in did not finish ({problem})",
 	"cancel_burn_in":    "burn-in canceled",
 	"withdraw_burn_in":  "burn-in withdrawn ({problem})",
 
@@ -149,8 +149,10 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 
 	// The phrases of these actions depend on the entry's detail.
 	switch {
+	case e.Action == "rebooted" && verb == api.CommandReboot:
+		return "rebooted without a drain", true
 	case e.Action == "rebooted":
-		return strings.Replace(cmp.Or(reboot, "reboot"), "reboot", "rebooted", 1), true
+		return "rebooted", true
 	case e.Action == "command" && reboot != "":
 		return reboot + " started", true
 	case e.Action == "command_void" && d["told"] == true:
@@ -158,7 +160,7 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	case e.Action == "command_void" && reboot == "":
 		return "request to " + verb.Describe() + " canceled", c.By == e.Actor
 	case e.Action == "command_void":
-		return reboot + " canceled, requested", true
+		return reboot + " canceled", true
 	case e.Action == "command":
 		return "agent asked to " + verb.Describe(), c.By == e.Actor
 	case e.Action == "label":
@@ -219,8 +221,8 @@ func describeLabels(e api.AuditEntry, d detail) string {
 // notable adds none, unless all is set.
 func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	add := func(phrase string, c api.Cause) {
-		if c.By == "" {
-			phrase = strings.TrimSuffix(phrase, ", requested")
+		if c.By != "" && endsRequest(e) {
+			phrase += ", requested"
 		}
 		rows = append(rows, api.HistoryEntry{Seq: e.Seq, At: e.At, Action: e.Action, Text: Attribute(phrase, c), Cause: c})
 	}
@@ -238,6 +240,19 @@ func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 		add(phrase, c)
 	}
 	return rows
+}
+
+// endsRequest reports whether e records an end of a request that the requester did not bring about. Its
+// row then says "requested by" instead of "by".
+func endsRequest(e api.AuditEntry) bool {
+	switch e.Action {
+	case "power_failed", "pass_burn_in", "fail_burn_in", "interrupt_burn_in", "expire_burn_in":
+		return true
+	case "command_void":
+		d := detailOf(e)
+		return d["told"] != true && rebootNames[api.CommandKind(d.text("verb"))] != ""
+	}
+	return false
 }
 
 // isReport reports whether e's actor only relayed what a machine did, and did not request it.

@@ -2,7 +2,6 @@ package boot
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -112,8 +111,8 @@ func (f *Forecast) fromBooters(d *Decision, network string) Outlook {
 		if slices.Contains(b.Staged, d.Named.Digest) {
 			continue
 		}
-		if i := slices.IndexFunc(b.Errors, func(e string) bool { return strings.Contains(e, d.Named.Digest) }); i >= 0 {
-			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" cannot serve it: "+b.Errors[i]+"; see muster boot booter ls")
+		if cause, failed := b.StagingErrors[d.Named.Digest]; failed {
+			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" cannot serve it: "+cause+"; see muster boot booter ls")
 		}
 		return newOutlook(api.CertaintyUnknown, ImageNotStaged, "booter "+b.Booter+" has not downloaded image "+d.Named.Name+" yet; see muster boot booter ls")
 	}

@@ -33,7 +33,9 @@ func TestOutlook(t *testing.T) {
 		{func(f *facts) { f.images[0].Variants[0].Arch = "arm64" }, "no", RecordNotServed, "no variant"},
 		{func(f *facts) { f.booters = nil }, "no", BooterFault, "no booter is serving"},
 		{func(f *facts) { f.booters[0].Staged = nil }, "unknown", ImageNotStaged, "has not downloaded"},
-		{func(f *facts) { f.booters[0].Staged, f.booters[0].Errors = nil, []string{"sha256:1: disk full"} }, "no", BooterFault, "disk full"},
+		{func(f *facts) {
+			f.booters[0].Staged, f.booters[0].StagingErrors = nil, map[string]string{"sha256:1": "disk full"}
+		}, "no", BooterFault, "disk full"},
 		{func(f *facts) { f.booters, f.local = nil, &api.LocalBoot{Ready: 1, Image: ref} }, "yes", NoObstacle, "from its disks"},
 		{func(f *facts) { f.record.Mode, f.record.RescueUntil = api.RescueMode, new(now.Add(time.Hour)) }, "unknown", NoObstacle, "rescue mode"},
 		{func(f *facts) { f.node.Link.Image = api.ImageRef{} }, "unknown", NoObstacle, "installed system"},

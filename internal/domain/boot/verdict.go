@@ -20,6 +20,11 @@ func (d *Decision) Verdict() api.BootVerdict {
 		Arch:         int(d.Arch),
 		Loader:       d.Loader,
 	}
+	for k := range d.Quirks.all() {
+		if k.Effect.TFTPMaxBlkSize != 0 || k.Effect.TFTPMaxWindowSize != 0 {
+			v.QuirksAffectTFTP = true
+		}
+	}
 	if d.Named != nil {
 		named := *d.Named
 		v.Image = &named

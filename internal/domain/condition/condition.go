@@ -61,6 +61,8 @@ type Finding struct {
 type Record struct {
 	api.Condition
 	Occurrence string
+	// PlainMessage is Message as the source has worded it, without a note about flapping.
+	PlainMessage string
 	Damping
 }
 
@@ -190,8 +192,9 @@ func observe(old Record, found bool, source api.ConditionSource, f Finding, now 
 			Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
 			Since: now, ObservedAt: now,
 		},
-		Occurrence: f.Occurrence,
-		Damping:    Damping{Phase: Found, PhaseSince: now},
+		Occurrence:   f.Occurrence,
+		PlainMessage: f.Message,
+		Damping:      Damping{Phase: Found, PhaseSince: now},
 	}
 	if !found {
 		return next, true
@@ -229,6 +232,7 @@ func observe(old Record, found bool, source api.ConditionSource, f Finding, now 
 		return next, true
 	case old.OneTime && milder: // a milder event must not hide a worse event that nobody has acknowledged
 		next.Severity, next.Message, next.Remedy = old.Severity, old.Message, old.Remedy
+		next.PlainMessage = old.PlainMessage
 	}
 	next.Since = old.Since
 	if worse || (recurred && old.Acknowledged != nil) {

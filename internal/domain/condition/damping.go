@@ -1,7 +1,6 @@
 package condition
 
 import (
-	"strings"
 	"time"
 
 	"muster.internal/internal/domain/backoff"
@@ -70,10 +69,8 @@ func (r Record) hold(now time.Time) (_ Record, stays bool) {
 		return r, false
 	}
 	r.Damping = r.enter(Held, now)
-	if !r.Held {
-		r.Held = true
-		r.Message = strings.TrimSuffix(r.Message, intermittentNote) + heldNote
-	}
+	r.Held = true
+	r.Message = r.PlainMessage + heldNote
 	doublings := r.Returns - firstHeldReturn
 	if doublings < 0 {
 		return r, false // the condition has not returned often enough to count as flapping

@@ -16,6 +16,8 @@ type Attached struct {
 	// Record is the node's record of the disk. If there are several, it is the record in service, or
 	// else the newest. Its ID is empty if the node never adopted the disk.
 	Record api.NodeDisk
+
+	sharesRecord bool // another attached disk matches Record too
 }
 
 // Hardware returns the disk as an inventory lists it.
@@ -26,7 +28,7 @@ func (d Attached) Hardware() api.HardwareDisk {
 // InService reports whether the disk is unambiguously identified as a disk in service on its node. The
 // disk may still be unusable, as long as that is its only problem.
 func (d Attached) InService() bool {
-	return d.Record.State == api.DiskInService && d.Problem == d.Unusable
+	return d.Record.State == api.DiskInService && (!d.sharesRecord || d.Unusable != "")
 }
 
 // Recognize identifies the disks that a node reports, and matches them with the node's
@@ -102,6 +104,7 @@ func assignIdentity(r api.NodeDisk, matches []*Attached) {
 		group = append(group, d.Disk)
 	}
 	for _, d := range matches {
+		d.sharesRecord = true
 		d.Problem = cmp.Or(d.Problem, ambiguity(d.Disk, group, "the identity of disk "+r.Title()))
 	}
 }

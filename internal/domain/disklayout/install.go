@@ -50,7 +50,8 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 		ServerUUID: serverUUID, Serial: serial, Hostname: q.Hostname, Rebuild: q.Rebuild,
 		Layout: "single", VDevs: []api.VDev{{Disks: []api.Disk{target}}}, Unused: sortUnused(unused),
 	}
-	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), installWarnings(p, image))
+	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), installWarnings(p, candidates, image))
+	p.DataWarnings = len(dataWarnings(p))
 	p.Requirements = diskRequirements(p)
 	return p, checkForeign(target)
 }
@@ -140,10 +141,13 @@ func SectorSize(field int) int64 { return int64(cmp.Or(field, 512)) }
 
 // installWarnings warns about each smaller disk that would have been chosen for the image, if its
 // sector size matched the image's.
-func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
+func installWarnings(p api.SetupPlan, candidates []api.Disk, image api.DiskImage) (all []string) {
 	for _, u := range p.Unused {
-		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead &&
-			u.Size < p.Members()[0].Size {
+		if u.Clear || !slices.ContainsFunc(candidates, func(d api.Disk) bool { return d.Path == u.Path }) {
+			continue
+		}
+		isBetterSize := u.Size >= image.Size+api.InstallOverhead && u.Size < p.Members()[0].Size
+		if isBetterSize && SectorSize(u.SectorSize) != SectorSize(image.SectorSize) {
 			all = append(all, fmt.Sprintf("the system goes on a larger disk than %s; "+
 				"to use that one, import an image for %d-byte sectors",
 				describe(u.Disk), SectorSize(u.SectorSize)))

@@ -41,7 +41,7 @@ func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
 
 const selectAdvice = "to build another pool, select or exclude disks"
 
-// dataWarnings lists the data that the plan destroys.
+// dataWarnings lists the data that the plan destroys. These must come first in the plan's warnings.
 func dataWarnings(p api.SetupPlan) (all []string) {
 	for _, d := range DisksWithData(p) {
 		switch FateOf(p, d) {
@@ -63,8 +63,7 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 // WarningsBesidesData returns a plan's warnings and hardware differences, without the warnings about
 // destroyed data. It is for callers that show what happens to each disk's data separately.
 func WarningsBesidesData(p api.SetupPlan) []string {
-	data := dataWarnings(p)
-	return slices.DeleteFunc(slices.Concat(p.Warnings, p.Differences), func(w string) bool { return slices.Contains(data, w) })
+	return slices.Concat(p.Warnings[min(p.DataWarnings, len(p.Warnings)):], p.Differences)
 }
 
 func seedWarnings(p api.SetupPlan) (all []string) {

@@ -237,7 +237,7 @@ func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 
 // describeFirmware describes the sender of a DHCP request, its relay, and what it asks for.
 func describeFirmware(f *api.BootFirmware) string {
-	s := string(f.Stage)
+	s := f.Stage.String()
 	if f.Arch >= 0 {
 		s += ", " + f.Name
 	} else if f.Class != "" {

@@ -126,8 +126,8 @@ func (in *FleetInput) describePlacement() (lines []string) {
 	lines = append(lines, fmt.Sprintf("%s has been %s since %s on node %s",
 		name, p.State, formatTime(p.ChangedAt), in.Node.Title()))
 	lines = append(lines, Target(p.Target))
-	if request := Request(*p); request != "" {
-		lines = append(lines, request)
+	if request, reversal := Request(*p); request != "" {
+		lines = append(lines, request+"; "+reversal)
 	}
 	switch {
 	case p.State == api.PlacementRemoved || p.State == api.PlacementLost:
@@ -153,19 +153,20 @@ func (in *FleetInput) describePlacement() (lines []string) {
 }
 
 // Request describes an operator's request for a placement that is waiting or in force, or returns "".
-func Request(d api.PlacementDetail) string {
+// reversal names the command that reverses the request.
+func Request(d api.PlacementDetail) (request, reversal string) {
 	switch p := d.Target; {
 	case p == nil || p.HasEnded():
 	case d.Guest != nil && d.Guest.Stopped && p.IsSuspended():
-		return "an operator has stopped it; to start it: muster module start " + d.Name
+		return "an operator has stopped it", "to start it: muster module start " + d.Name
 	case d.Guest != nil && d.Guest.Stopped:
-		return "an operator has asked to stop it; to cancel that: muster module start " + d.Name
+		return "an operator has asked to stop it", "to cancel that: muster module start " + d.Name
 	case p.RestartRequested:
-		return "an operator has asked to restart it; to cancel that: muster module restart " + d.Name + " --cancel"
+		return "an operator has asked to restart it", "to cancel that: muster module restart " + d.Name + " --cancel"
 	case p.MoveRequested:
-		return "an operator has asked to move it; to cancel that: muster module move " + d.Name + " --cancel"
+		return "an operator has asked to move it", "to cancel that: muster module move " + d.Name + " --cancel"
 	}
-	return ""
+	return "", ""
 }
 
 // Target describes a placement's status in the target blueprint. p is nil if it is not
@@ -192,7 +193,7 @@ func Health(h api.PlacementHealth) string {
 	since := formatTime(h.Since)
 	switch {
 	case h.Unknown != "":
-		return "has no current result for it: " + string(h.Unknown)
+		return "has no current result for it: " + h.Unknown.String()
 	case !h.Healthy:
 		return fmt.Sprintf("reports it unhealthy since %s: %s", since, cmp.Or(h.Reason, "no response"))
 	case !h.CaughtUp:

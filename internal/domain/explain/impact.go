@@ -24,11 +24,13 @@ type ImpactText struct {
 // maxLines limits each list of sentences, which can have one for every node.
 const maxLines = 12
 
-// DescribeImpact puts a preview into words.
-func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
+// DescribeImpact puts a preview into words. It leaves out the warning of harm to the modules in shown,
+// which the caller shows elsewhere.
+func DescribeImpact(p api.ImpactPreview, shown ...api.Impact) (t ImpactText) {
 	var counted []api.Impact // the modules that get a row in the table
 	for _, impact := range p.Modules {
-		if impact.IsHarmful() {
+		isShown := slices.ContainsFunc(shown, func(other api.Impact) bool { return other.Module == impact.Module })
+		if impact.IsHarmful() && !isShown {
 			t.Warnings = append(t.Warnings, impact.String())
 		}
 		effect := impact.Effect

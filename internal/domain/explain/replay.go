@@ -1,7 +1,6 @@
 package explain
 
 import (
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -48,7 +47,7 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 		c.Was, c.Now = summarizeWithQuirks(s.BootVerdict), summarizeWithQuirks(c.Verdict)
 		// Quirks are left out of the comparison where they have no effect: for HTTP, and for TFTP unless they
 		// change its options.
-		quirksAffectTFTP := strings.Contains(s.QuirkEffects+c.Verdict.QuirkEffects, "tftp-")
+		quirksAffectTFTP := s.QuirksAffectTFTP || c.Verdict.QuirksAffectTFTP
 		if s.Via == boot.HTTP.String() || s.Via == boot.TFTP.String() && !quirksAffectTFTP {
 			c.Was, c.Now = SummarizeVerdict(s.BootVerdict), SummarizeVerdict(c.Verdict)
 		}

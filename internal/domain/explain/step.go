@@ -10,7 +10,7 @@ import (
 
 // DescribeRequest summarizes a DHCP message and its sender.
 func DescribeRequest(f *api.BootFirmware) string {
-	s := f.Message + " from " + string(f.Stage) + ", " + f.Name
+	s := f.Message + " from " + f.Stage.String() + ", " + f.Name
 	if f.Class != "" {
 		s += ", class " + f.Class
 	}

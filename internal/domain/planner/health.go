@@ -147,7 +147,7 @@ func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.T
 // placementStatus returns the health of a placement that has not ended.
 func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
 	if s := n.seen(); s != nil && s.Unknown != "" && pl.Declared() {
-		return api.PlacementStatus{Health: api.HealthUnknown, Reason: string(s.Unknown)}
+		return api.PlacementStatus{Health: api.HealthUnknown, Reason: s.Unknown.String()}
 	}
 	if n.isAvailable(pl, at) || n.servesWhileHeld(pl, at) {
 		return api.PlacementStatus{Health: api.Healthy}

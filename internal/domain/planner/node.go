@@ -224,7 +224,7 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 	case s == nil:
 		return "no_report", "the agent has not reported yet"
 	case s.Unknown != "":
-		return "health_unknown", string(s.Unknown)
+		return "health_unknown", s.Unknown.String()
 	case s.Reconciled < pl.Since:
 		return "not_applied", n.lagReason(pl.Since)
 	case n.lacksStart(pl):

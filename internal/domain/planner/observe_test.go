@@ -61,7 +61,7 @@ func parseReport(t *testing.T, text string) *resource.Report {
 		}
 		l := resource.Line{Outcome: resource.Outcome(f[0]), Ref: resource.Ref(f[1]), Reason: strings.Join(f[2:], " ")}
 		if f[0] == "removed" || f[0] == "forgotten" {
-			l.Outcome, l.Action = resource.OutcomeChanged, f[0]
+			l.Outcome, l.Action = resource.OutcomeChanged, resource.LineAction(f[0])
 		}
 		r.Lines = append(r.Lines, l)
 	}

@@ -19,13 +19,13 @@ import (
 
 // A Booter is a booter's input to reboot rollouts.
 type Booter struct {
-	Name     string
-	Running  bool
-	Networks []string // the names of those that it serves
-	Offline  bool     // it is running, but cannot serve
-	Seq      int64    // change feed position that it has applied
-	Staged   []string // digests of the images that it can serve
-	Errors   []string // a staging error contains its image's digest
+	Name          string
+	Running       bool
+	Networks      []string          // the names of those that it serves
+	Offline       bool              // it is running, but cannot serve
+	Seq           int64             // change feed position that it has applied
+	Staged        []string          // digests of the images that it can serve
+	StagingErrors map[string]string // by the digest of the image
 }
 
 // A Boot is a node's input to reboot rollouts.

@@ -3,7 +3,6 @@ package planner
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -142,8 +141,8 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
 			continue
 		}
-		if i := slices.IndexFunc(booter.Errors, func(e string) bool { return strings.Contains(e, image.Digest) }); i >= 0 {
-			return "booter " + booter.Name + ": " + booter.Errors[i]
+		if cause, failed := booter.StagingErrors[image.Digest]; failed {
+			return "booter " + booter.Name + ": " + cause
 		}
 		return "booter " + booter.Name + " has not staged image " + image.Name + " yet"
 	}

@@ -183,7 +183,7 @@ func TestRebootWaitsForBooters(t *testing.T) {
 	u.expect(api.RolloutProgressing, "pending pending")
 	u.expectReport("booter b1 is offline")
 	u.booters[0].Offline = false
-	u.booters[1].Errors = []string{"cannot stage image new (sha256:2): disk full"}
+	u.booters[1].StagingErrors = map[string]string{"sha256:2": "cannot stage image new (sha256:2): disk full"}
 	u.settle(30 * time.Minute)
 	u.expect(api.RolloutStalled, "pending pending")
 	u.expectReport("booter b2: cannot stage image new (sha256:2): disk full")

@@ -118,7 +118,9 @@ func TestAttention(t *testing.T) {
 			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster module placements --module app"},
 		{func(f *Fleet, _ *Records) { f.Health.Modules["db"] = api.ModuleStatus{Desired: 3, Minimum: 2} },
 			"below_minimum|module db||module db: below its minimum of 2: 0 of 3 placements healthy|muster rollout plan"},
-		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded"} },
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded", PoolNeedsAttention: true}
+		},
 			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster machine inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"].Disks[0].MissingSince = &now },
 			"disk_missing|disk d1|m001-id|disk d1: no longer visible to node web01|muster disk explain d1"},

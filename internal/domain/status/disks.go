@@ -33,8 +33,8 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 	r := repairs{Storage: s, node: name, leaving: n.Policy == api.PolicyGracefulRemove, spares: map[string]string{}}
 
 	// For an unhealthy pool, name the disk that is to blame, if there is one.
-	if pool := f.Health.Nodes[n.ID].Pool; connected && pool != "" && pool != "healthy" {
-		message, command := "its pool is "+pool, "machine inventory --profile "+name
+	if health := f.Health.Nodes[n.ID]; connected && health.PoolNeedsAttention {
+		message, command := "its pool is "+health.Pool, "machine inventory --profile "+name
 		if d, lacks := r.firstLackedMember(); lacks {
 			advice, replace := r.advise(d)
 			message += "; it lacks " + diskSubject(d.Disk, d.ID, "").text + inSlot(d.Slot) + advice

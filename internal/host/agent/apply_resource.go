@@ -164,7 +164,7 @@ func (a *applier) haltDependent(r *resource.Resource, dependency resource.Ref) (
 	if !isRunning(current) {
 		return line, nil
 	}
-	line.Action = "stopped"
+	line.Action = resource.LineStopped
 	if a.DryRun {
 		return line, nil
 	}
@@ -273,7 +273,7 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 		line.Reason = reasonKeptByOperator
 		return line, a.record(o)
 	}
-	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
+	line := resource.Line{Outcome: resource.OutcomeKept, Action: resource.LineAdopted, Differences: resource.Differences(current, want)}
 	line.Reason = "adopted, but differs from the declaration; set \"resolve\": \"take\" to change it, " +
 		"or choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
 	return line, nil
@@ -338,7 +338,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 		// If this apply recorded the intent, an earlier resource has made the change as a side
 		// effect, as when a package starts its service.
 		if !a.intended[o.Ref] {
-			line.Reason = line.Action + " by an earlier apply that was interrupted"
+			line.Reason = string(line.Action) + " by an earlier apply that was interrupted"
 		}
 	}
 	a.moveToRoot(&o)
@@ -429,7 +429,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if !isNewRoot && !a.expectsDifference(r, o, want) {
 		if hasCrashed(current, want) {
 			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
-			line.Action = "started"
+			line.Action = resource.LineStarted
 		} else if r.VM == nil {
 			line.Drift = true
 			leaveDrift := a.recordDrift(r, &o, &line, current)
@@ -551,24 +551,24 @@ func markCrashed(l *resource.Line, reason string) {
 }
 
 // changeAction names the change that takes r from current to want.
-func changeAction(r *resource.Resource, o resource.Owned, current, want resource.State) string {
+func changeAction(r *resource.Resource, o resource.Owned, current, want resource.State) resource.LineAction {
 	starts := isRunning(want) && !isRunning(current)
 	isNew := current == nil || o.Pending
 	switch {
 	case r.Absent:
-		return "deleted"
+		return resource.LineDeleted
 	case r.Disk != nil:
-		return "mounted"
+		return resource.LineMounted
 	case r.PoolMember != nil:
-		return "put into the pool"
+		return resource.LinePutIntoPool
 	case r.FormerMember != nil:
-		return "taken out"
+		return resource.LineTakenOut
 	case o.Halted, starts && r.Service != nil, starts && r.VM != nil && !isNew:
-		return "started"
+		return resource.LineStarted
 	case r.Service == nil && isNew:
-		return "created"
+		return resource.LineCreated
 	}
-	return "updated"
+	return resource.LineUpdated
 }
 
 // moveToRoot reports whether o was last applied in another root file system. If so, it
@@ -665,7 +665,7 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 		return resource.Line{Outcome: resource.OutcomeOK}, err
 	}
 
-	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "ran"}
+	line := resource.Line{Outcome: resource.OutcomeChanged, Action: resource.LineRan}
 	if _, err := a.markDependents(r.Ref()); err != nil {
 		return line, err
 	}

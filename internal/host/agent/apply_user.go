@@ -65,7 +65,7 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 
 	line, err := a.applyOwned(r, o, current, want)
 	if len(released) > 0 && line.Outcome == resource.OutcomeOK {
-		line.Outcome, line.Action = resource.OutcomeChanged, "updated"
+		line.Outcome, line.Action = resource.OutcomeChanged, resource.LineUpdated
 	}
 	line.Differences = append(line.Differences, released...)
 	if effect := describeRestoredAccess(stored, released); effect != "" {

@@ -228,7 +228,7 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	case current[resource.FieldLeftover] != "" && o.Exclusive:
 		return failedLine("%s, but %s", reason, current[resource.FieldLeftover])
 	case isActive(before):
-		return resource.Line{Outcome: resource.OutcomeChanged, Action: "stopped", Reason: reason}
+		return resource.Line{Outcome: resource.OutcomeChanged, Action: resource.LineStopped, Reason: reason}
 	}
 	return resource.Line{Outcome: resource.OutcomeKept, Reason: "remains stopped: " + reason}
 }

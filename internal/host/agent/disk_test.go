@@ -123,7 +123,7 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		r, err = Apply(Work{Declaration: &resource.Declaration{}}, m, l)
 		did := ""
 		if len(r.Lines) > 0 {
-			did = r.Lines[0].Action
+			did = string(r.Lines[0].Action)
 		}
 		if err != nil || did != c.gone || (m.resources["disk:/srv/d"] == nil) != (did == "unmounted") {
 			t.Errorf("%s: removed: %+v %v", name, r, err)

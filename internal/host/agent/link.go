@@ -412,7 +412,7 @@ func (n *node) queueReport(r resource.Report) {
 	for _, l := range n.unrecovered {
 		line := r.Note(l.Ref, "the agent lost its record of this resource, and did not recover it: "+l.Reason)
 		if n.state.Declaration.Find(l.Ref) == nil && line.Action == "" {
-			line.Action = "forgotten"
+			line.Action = resource.LineForgotten
 		}
 	}
 	if n.report != nil {

@@ -196,8 +196,8 @@ func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 	}
 	line, err = a.react(o.Ref, due)
 	if line.Outcome == resource.OutcomeChanged {
-		line.Reason = line.Action + " to load its restored configuration"
-		line.Action = "restored"
+		line.Reason = string(line.Action) + " to load its restored configuration"
+		line.Action = resource.LineRestored
 	}
 	line.CanGiveUp = line.Outcome == resource.OutcomeFailed
 	return line, err
@@ -287,7 +287,7 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	}
 	if how == resource.RemovalStop && !isActive(current) && current[resource.FieldFailure] == "" {
 		// The service is already stopped. Stop is called all the same, to cancel a start in progress.
-		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
+		line.Outcome, line.Action = resource.OutcomeOK, resource.LineForgotten
 	}
 	if dryRun {
 		return line
@@ -332,7 +332,7 @@ func forgetResource(o resource.Owned, m Resources, dryRun bool) resource.Line {
 
 // forgottenLine returns the report line of a resource that leaves the ledger without being changed.
 func forgottenLine(ref resource.Ref, outcome resource.Outcome, reason string) resource.Line {
-	return resource.Line{Ref: ref, Outcome: outcome, Action: "forgotten", Reason: reason}
+	return resource.Line{Ref: ref, Outcome: outcome, Action: resource.LineForgotten, Reason: reason}
 }
 
 // verifyRemoval reads back a resource that was just deleted, stopped, restored or unmounted, and returns
@@ -389,10 +389,10 @@ func withoutRunDetails(s resource.State) resource.State {
 }
 
 // removalActions holds the word with which a report describes each kind of removal.
-var removalActions = map[resource.Removal]string{
-	resource.RemovalUnmount: "unmounted",
-	resource.RemovalRejoin:  "taken back",
-	resource.RemovalRemove:  "removed",
-	resource.RemovalStop:    "stopped",
-	resource.RemovalRestore: "restored",
+var removalActions = map[resource.Removal]resource.LineAction{
+	resource.RemovalUnmount: resource.LineUnmounted,
+	resource.RemovalRejoin:  resource.LineTakenBack,
+	resource.RemovalRemove:  resource.LineRemoved,
+	resource.RemovalStop:    resource.LineStopped,
+	resource.RemovalRestore: resource.LineRestored,
 }

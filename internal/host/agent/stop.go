@@ -68,7 +68,7 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 		return line, nil
 	case isOurs:
 		if isActive(current) {
-			line.Outcome, line.Action = resource.OutcomeChanged, "stopped"
+			line.Outcome, line.Action = resource.OutcomeChanged, resource.LineStopped
 		}
 		if a.DryRun {
 			return line, nil

@@ -216,14 +216,14 @@ func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 	if _, err := a.markDependents(ref); err != nil {
 		return resource.Line{}, err
 	}
-	do := a.machine.Restart
+	do, did := a.machine.Restart, resource.LineRestarted
 	if how == reload {
-		do = a.machine.Reload
+		do, did = a.machine.Reload, resource.LineReloaded
 	}
 	if !a.DryRun {
 		if err := do(ref); err != nil {
 			return failedLine("cannot %s it: %v", how, err), nil
 		}
 	}
-	return resource.Line{Outcome: resource.OutcomeChanged, Action: string(how) + "ed"}, nil
+	return resource.Line{Outcome: resource.OutcomeChanged, Action: did}, nil
 }

@@ -53,7 +53,7 @@ func (h *Host) Apply(resources string, want ...string) {
 	var got []string
 	matches := err == nil && len(report.Lines) == len(want)
 	for i, l := range report.Lines {
-		line := fmt.Sprintf("%s: %s", strings.TrimSpace(string(l.Outcome)+" "+l.Action), l.Reason)
+		line := fmt.Sprintf("%s: %s", strings.TrimSpace(string(l.Outcome)+" "+string(l.Action)), l.Reason)
 		if matches {
 			const maxLineLength = 350
 			wantDrift := strings.Contains(want[i], "outside")

@@ -41,6 +41,14 @@ func (k *Keys) DiskKey(quorumName string, epoch uint64, node, disk string) ([]by
 	return key.Reveal(), err
 }
 
+// equal reports whether k and other unlock the same epoch, or report the same problem.
+func (k *Keys) equal(other *Keys) bool {
+	if k.err == nil && other.err == nil {
+		return k.Quorum == other.Quorum && k.ring.Epoch() == other.ring.Epoch()
+	}
+	return k.err != nil && other.err != nil && k.err.Error() == other.err.Error()
+}
+
 // String names the unlocked epoch, or says why the keys are unavailable.
 func (k *Keys) String() string {
 	if k.err != nil {

@@ -216,7 +216,7 @@ func (p *Peer) knows(id quorum.MemberID) bool {
 // publish passes on changes of the member's state: it updates the keys that the disk driver reads, logs
 // a new problem, and triggers a report to the control plane.
 func (p *Peer) publish() {
-	if keys, old := p.currentKeys(), p.keys.Load(); keys.String() != old.String() {
+	if keys := p.currentKeys(); !keys.equal(p.keys.Load()) {
 		p.keys.Store(keys)
 		p.cfg.Log(keys.String())
 		notify(p.keysChanged)

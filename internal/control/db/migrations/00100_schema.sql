@@ -674,6 +674,7 @@ CREATE TABLE conditions (
     phase           text NOT NULL CHECK (phase IN ('found', 'held', 'eased', 'gone')), -- if gone, it has ended
     phase_since     bigint NOT NULL,
     return_count    bigint NOT NULL,
+    plain_message   text NOT NULL DEFAULT '', -- message without a note about flapping
     PRIMARY KEY (server_uuid, source, condition_key)
 );
 CREATE INDEX conditions_open ON conditions (severity, server_uuid) WHERE acknowledged_at IS NULL;

@@ -62,6 +62,7 @@ func (p *Driver) refreshIndex(m *manager) {
 	p.refreshed = true
 	p.triedSources = p.sourcesDigest(m)
 	out, err := p.run(m, m.refresh)
+	p.refreshLackedSpace = lackedSpace(out, err)
 	if isBusy(err) {
 		// The package manager was not free, so this does not count as an attempt.
 		p.refreshed = false

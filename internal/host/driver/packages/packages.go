@@ -48,9 +48,10 @@ type Driver struct {
 	declared  []resource.Resource
 	mayChange func(*resource.Resource) bool
 
-	refreshed    bool   // a refresh of the index was attempted, and the machine has not changed since
-	triedSources string // the sourcesDigest at that attempt
-	refreshErr   error  // why that attempt failed, or nil
+	refreshed          bool   // a refresh of the index was attempted, and the machine has not changed since
+	triedSources       string // the sourcesDigest at that attempt
+	refreshErr         error  // why that attempt failed, or nil
+	refreshLackedSpace bool   // the last refresh ran into a full disk
 }
 
 // A packageRule is what the declaration requires of one package.

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"muster.internal/api"
@@ -32,7 +33,7 @@ type patchPlan struct {
 	Updates    []api.PackageUpdate `json:"updates"`
 	Skipped    []string            `json:"skipped,omitempty"`
 
-	// Survivors holds the reasons for a reboot that were still there after an earlier reboot. They do
+	// Survivors holds the IDs of the causes for a reboot that were still there after an earlier reboot. They do
 	// not cause another reboot.
 	Survivors []string `json:"survivors,omitempty"`
 	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
@@ -189,7 +190,7 @@ func (r *patchRun) makePlan() (err error) {
 		return explainPatchFailure("create a directory for its updates", err, "")
 	}
 	if err := r.Refresh(); err != nil {
-		if diskFull.matches(err.Error()) {
+		if r.refreshLackedSpace {
 			return fullDiskError("refresh its package lists")
 		}
 		return err
@@ -203,7 +204,7 @@ func (r *patchRun) makePlan() (err error) {
 		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
 	}
 
-	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now(), Survivors: r.survivingReasons()}
+	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now(), Survivors: r.survivingCauses()}
 	if r.plan.Sources, err = r.identifySources(s); err != nil {
 		return err
 	}
@@ -520,6 +521,11 @@ func fullDiskError(operation string) error {
 	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
 }
 
+// lackedSpace reports whether a command with the output out, or a file operation, failed for lack of space.
+func lackedSpace(out string, err error) bool {
+	return diskFull.matches(out) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
 // explainPatchFailure returns an error that says why operation failed, with the remedy if one is known.
 // out is the output of the failed command, or "". It returns nil if err is nil.
 func explainPatchFailure(operation string, err error, out string) error {
@@ -528,7 +534,7 @@ func explainPatchFailure(operation string, err error, out string) error {
 	}
 	remedy := ""
 	switch {
-	case diskFull.matches(out + err.Error()):
+	case lackedSpace(out, err):
 		return fullDiskError(operation)
 	case fetchFailed.matches(out):
 		remedy = "; check the node's gateway, resolver and mirror"

@@ -14,28 +14,53 @@ import (
 const (
 	// installedFile exists once a patch has run package scripts.
 	installedFile = "run/muster-patch/installed"
-	// survivorsFile lists the reasons for a reboot that were still there after a patch rebooted the machine.
+	// survivorsFile lists the IDs of the causes for a reboot that were still there after a patch rebooted the machine.
 	survivorsFile = "run/muster-patch/survived"
 )
 
-// rebootReasons returns why the machine needs a reboot to put installed software into effect. kernel is
+// A rebootCause is one reason why the machine needs a reboot.
+type rebootCause struct {
+	id   string // identifies the cause in saved state
+	text string
+}
+
+// rebootCauses returns why the machine needs a reboot to put installed software into effect. kernel is
 // the release of the running kernel.
-func (p *Driver) rebootReasons(kernel string) (reasons []string) {
+func (p *Driver) rebootCauses(kernel string) (causes []rebootCause) {
 	if newer := p.newerKernel(kernel); newer != "" {
-		reasons = append(reasons, kernelReason(newer))
+		causes = append(causes, kernelCause(newer))
 	}
 	if p.exists("run/reboot-required") {
 		by, _ := os.ReadFile(filepath.Join(p.root, "run/reboot-required.pkgs"))
 		names := slices.Compact(slices.Sorted(strings.FieldsSeq(string(by))))
-		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
+		text := strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": ")
+		causes = append(causes, rebootCause{"required=" + strings.Join(names, ","), text})
 	}
 	if p.exists(installedFile) {
-		reasons = append(reasons, "updates were installed since the last boot")
+		causes = append(causes, rebootCause{"installed", "updates were installed since the last boot"})
+	}
+	return causes
+}
+
+func kernelCause(release string) rebootCause {
+	return rebootCause{"kernel=" + release, "kernel " + release + " is installed"}
+}
+
+// rebootReasons returns the texts of rebootCauses.
+func (p *Driver) rebootReasons(kernel string) (reasons []string) {
+	for _, cause := range p.rebootCauses(kernel) {
+		reasons = append(reasons, cause.text)
 	}
 	return reasons
 }
 
-func kernelReason(release string) string { return "kernel " + release + " is installed" }
+// rebootCauseIDs returns the IDs of rebootCauses.
+func (p *Driver) rebootCauseIDs(kernel string) (ids []string) {
+	for _, cause := range p.rebootCauses(kernel) {
+		ids = append(ids, cause.id)
+	}
+	return ids
+}
 
 func (p *Driver) exists(name string) bool {
 	_, err := os.Stat(filepath.Join(p.root, name))
@@ -55,28 +80,32 @@ func (p *Driver) noteForThisBoot(name string, lines ...string) error {
 	return nil
 }
 
-// survivingReasons returns the reasons for a reboot that the reboot of an earlier patch did not remove.
-func (p *Driver) survivingReasons() []string {
+// survivingCauses returns the IDs of the causes for a reboot that the reboot of an earlier patch did not remove.
+func (p *Driver) survivingCauses() []string {
 	text, _ := os.ReadFile(filepath.Join(p.root, survivorsFile)) // it is usually missing
 	survivors := strings.Split(string(text), "\n")
-	reasons := p.rebootReasons(runningKernel())
-	return slices.DeleteFunc(reasons, func(reason string) bool { return !slices.Contains(survivors, reason) })
+	ids := p.rebootCauseIDs(runningKernel())
+	return slices.DeleteFunc(ids, func(id string) bool { return !slices.Contains(survivors, id) })
 }
 
 // dueReboot returns why this rollout should reboot the machine, or "". It leaves out the reasons that an
 // earlier reboot did not remove.
 func (r *patchRun) dueReboot() string {
-	reasons := r.rebootReasons(runningKernel())
-	reasons = slices.DeleteFunc(reasons, func(reason string) bool { return slices.Contains(r.plan.Survivors, reason) })
+	var reasons []string
+	for _, cause := range r.rebootCauses(runningKernel()) {
+		if !slices.Contains(r.plan.Survivors, cause.id) {
+			reasons = append(reasons, cause.text)
+		}
+	}
 	return strings.Join(reasons, "; ")
 }
 
 // survivorNotes returns a note for api.PatchResult.Skipped about each reason for a reboot that an earlier
 // reboot did not remove.
 func (r *patchRun) survivorNotes() (notes []string) {
-	for _, reason := range r.rebootReasons(runningKernel()) {
-		if slices.Contains(r.plan.Survivors, reason) {
-			notes = append(notes, "what a reboot did not resolve ("+reason+"; remove the cause, and run muster machine reboot)")
+	for _, cause := range r.rebootCauses(runningKernel()) {
+		if slices.Contains(r.plan.Survivors, cause.id) {
+			notes = append(notes, "what a reboot did not resolve ("+cause.text+"; remove the cause, and run muster machine reboot)")
 		}
 	}
 	return notes
@@ -93,11 +122,11 @@ func (r *patchRun) verifyReboot() error {
 		return errors.New("its reboot did not put the updates into effect, because it kept /run; reboot it fully")
 	}
 	kernel := runningKernel()
-	survivors := r.rebootReasons(kernel)
+	survivors := r.rebootCauseIDs(kernel)
 	if err := r.noteForThisBoot(survivorsFile, survivors...); err != nil {
 		return err
 	}
-	if newer := r.newerKernel(kernel); newer != "" && !slices.Contains(r.plan.Survivors, kernelReason(newer)) {
+	if newer := r.newerKernel(kernel); newer != "" && !slices.Contains(r.plan.Survivors, kernelCause(newer).id) {
 		return fmt.Errorf("it returned with kernel %s instead of %s; check the boot loader's default entry, "+
 			"that /boot is mounted, and that no hypervisor or boot server supplies the kernel", kernel, newer)
 	}
