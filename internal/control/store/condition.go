@@ -194,6 +194,7 @@ func ScanCondition(scan db.Scan) (c condition.Record, err error) {
 	var a api.Acknowledgement
 	err = scan(&c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
 		&c.Since, &c.ObservedAt, &acknowledged, &a.By, &a.Reason, &c.Phase, &c.PhaseSince, &c.Returns, &c.PlainMessage)
+	c.Held = c.Phase == condition.Held
 	if acknowledged != nil {
 		a.At, c.Acknowledged = *acknowledged, &a
 	}

@@ -210,6 +210,11 @@ func TestFlappingConditionIsDamped(t *testing.T) {
 			wantListed(1)
 			report()
 			wantListed(held)
+			for _, c := range listConditions(t, s, api.ConditionFilter{}) {
+				if !c.Held {
+					t.Errorf("not marked as held: %+v", c)
+				}
+			}
 		}
 		MustSucceed(t, acknowledge(t, s, uuid, "bmc/sensor/a"))
 		for range 20 {
