@@ -279,7 +279,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		return a, false, err
 	}
 	if len(undelivered) > 0 {
-		err = q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered)
+		if err := q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered); err != nil {
+			return a, false, err
+		}
 	}
 
 	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
@@ -292,7 +294,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if hasRequest {
 		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update
 	}
-	return a, unseen.HasNews() || hasRequest, err
+	return a, unseen.HasNews() || hasRequest, nil
 }
 
 // addCommands adds to response a those commands in n that may be delivered now. It returns the kinds of

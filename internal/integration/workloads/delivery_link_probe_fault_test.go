@@ -1,0 +1,35 @@
+package workloads_test
+
+import (
+	"database/sql"
+	"errors"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestFailedPollKeepsProbeRequest(t *testing.T) {
+	f := NewReplicaPair(t)
+	q := f.Poll(f.A, api.LinkPoll{Capability: api.Capability})
+	defer q.End()
+	f.Advance(2 * time.Second) // probe requests are rate limited
+	f.OK(ErrorOf(f.A.Delivery.EnqueueCommand(t.Context(), f.Now(), Root, f.Node.NodeID, api.CommandReboot)))
+	if !f.A.Core.Presence.RequestProbe(f.Now(), f.Node.NodeID) {
+		t.Fatal("the probe was not requested")
+	}
+	f.A.Core.InjectFault(func(_ *sql.Conn, point string) error {
+		if point == "node-commands/deliver" {
+			return errors.New("injected")
+		}
+		return nil
+	})
+	if _, _, err := q.Check(t.Context()); err == nil {
+		t.Fatal("the delivery of the command did not fail")
+	}
+	f.A.Core.InjectFault(nil)
+	if !f.AsksForProbe(q) {
+		t.Error("the failed poll has consumed the request for a probe")
+	}
+}
