@@ -76,6 +76,16 @@ func (s *LastSeenBuffer) takeChangedBooters() map[string]FeedPosition {
 	return moved
 }
 
+// markBooterChanged makes the next flush write a booter's position, which may have moved on since it was taken.
+func (s *LastSeenBuffer) markBooterChanged(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p, ok := s.booters[name]; ok {
+		p.dirty = true
+		s.booters[name] = p
+	}
+}
+
 // RecordKeyUse records when an API key was last used.
 func (s *LastSeenBuffer) RecordKeyUse(id string, now time.Time) { s.recordTime(&s.keys, id, now) }
 
@@ -148,8 +158,8 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 		for id, at := range machines {
 			s.RecordHeartbeat(at, id)
 		}
-		for name, p := range booters {
-			s.Seen.RecordBooter(name, p.Seq, p.At)
+		for name := range booters {
+			s.Seen.markBooterChanged(name)
 		}
 	}
 	return err
