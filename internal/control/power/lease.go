@@ -479,7 +479,7 @@ func findQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller)
 			return nil, err
 		}
 		if q == nil {
-			return nil, nil
+			continue
 		}
 		if err := quorums.LinkNodes(from, q.Nodes, fill); err != nil {
 			return nil, err
