@@ -62,7 +62,7 @@ var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
 	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},
 	{"audit_excerpts", "Copies of the archived entries that muster reads: " +
-		"the first, the last backup, new operators, expunges and registrations' state changes. " +
+		"the first, the last backup, expunges and registrations' state changes. " +
 		"A deleted registration's go when its last entry is archived."},
 	{"audit_head blueprint_target boot_policy budget clock last_pass master_key quorum_policy recovery", "One row."},
 	{"installation_keys", "Two rows."},

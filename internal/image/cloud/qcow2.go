@@ -1,6 +1,7 @@
 package cloud
 
 import (
+	"cmp"
 	"compress/flate"
 	"encoding/binary"
 	"errors"
@@ -108,7 +109,7 @@ func (d qcow2Disk) ReadAt(p []byte, offset int64) (int, error) {
 		return 0, qcow2ReadError(err)
 	}
 	if n < len(p) {
-		return 0, qcow2ReadError(err)
+		return 0, qcow2ReadError(cmp.Or(err, io.ErrUnexpectedEOF))
 	}
 	return n, nil
 }
