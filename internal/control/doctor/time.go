@@ -121,7 +121,7 @@ func (s *Service) checkClocksOf(ctx context.Context, kind api.RefKind, objects s
 	var findings []api.DoctorCheck
 	for _, item := range snapshot.Status(api.StatusFilter{All: true}).Attention {
 		if item.Kind == api.AttentionClockSkew && item.Object.Kind == kind {
-			problem := strings.TrimSuffix(item.Message, "; "+api.ClockRemedy)
+			problem := api.ClockFault(time.Duration(item.ClockSkewSeconds) * time.Second)
 			findings = append(findings, warningCheck(api.ClockRemedy, "%s: %s", item.Subject, problem))
 		}
 	}

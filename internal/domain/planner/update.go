@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// spareProbes is how many more nodes than there is room for are asked to confirm that
-// they are alive, so that a few dead ones do not delay a rollout.
+// spareProbes is how many more nodes are probed than strictly needed, so that a few dead nodes do
+// not delay a rollout.
 const spareProbes = 8
 
 // sameWorkload reports whether switching between two versions restarts nothing.
@@ -27,50 +27,55 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 
 // adoptVersion gives the desired version to the placements for which it changes
 // nothing, as when only the number of replicas differs. It reports whether there were any.
-func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		if pl.Version == k.target.Version || !pl.InDeclaration() || n.keepsPlacements() || n.fallback.modules[k.name] {
+func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		if pl.Version == mod.target.Version || !pl.InDeclaration() || n.mustKeepModule(mod.name) {
 			continue
 		}
-		if old := p.versionOf(pl); old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
-			p.dropBlocker(pl, k.desired) != nil {
+		old := p.versionOf(pl)
+		isSame := old != nil && p.sameWorkload(old, mod.desired) && sameSecrets(revisionOf(pl), mod.target)
+		if !isSame || p.dropBlocker(pl, mod.desired) != nil {
 			continue
 		}
-		// An unverified placement gets a new deadline, which may have to wait for the budget.
+		// An unverified placement that is down is restarted, so that it gets a new deadline. That may have
+		// to wait for the budget.
 		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
-		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)
-		n.editPlacement(r.at).Version = k.target.Version
+		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart",
+			pl.Name, n.title(), mod.target.Version, pl.Version)
+		n.editPlacement(r.at).Version = mod.target.Version
 		n.bumpGeneration()
 		adopted = true
 	}
 	return adopted
 }
 
-// room returns how many more placements may get the desired revision now.
-func (k *moduleState) room() int {
-	c := &k.progress
+// updateSlots returns how many more placements may get the desired revision now. The result may be
+// negative.
+func (mod *moduleState) updateSlots() int {
+	c := &mod.progress
 	switch {
-	case k.isForced():
-		return c.total + 1
-	case k.isOnHold() || c.lost > 0:
+	case mod.isForced():
+		return c.total + 1 // no limit
+	case mod.isOnHold() || c.lost > 0:
 		return 0
-	case !k.canaryPassed():
-		return k.desired.Rollout.CanarySize() - (c.updated - c.expected) - c.stopping
+	case !mod.canaryPassed():
+		// A canary that failed on an already failing node frees its slot. One that is being stopped keeps it.
+		return mod.desired.Rollout.CanarySize() - (c.updated - c.expectedFailures) - c.stopping
 	}
-	return k.batchSize() - (c.inFlight - c.down)
+	return mod.batchSize() - (c.inFlight - c.down)
 }
 
-// paceReason explains why a module has no room for another change.
-func (k *moduleState) paceReason() string {
+// paceReason explains why no further placement of the module may be changed now.
+func (mod *moduleState) paceReason() string {
 	switch {
-	case k.isOnHold():
-		return k.holdReason()
-	case k.progress.lost > 0:
-		return fmt.Sprintf("%s disconnected after the update", api.Count(k.progress.lost, "node"))
-	case !k.canaryPassed():
+	case mod.isOnHold():
+		return mod.holdReason()
+	case mod.progress.lost > 0:
+		return fmt.Sprintf("%s disconnected after the update", api.Count(mod.progress.lost, "node"))
+	case !mod.canaryPassed():
 		return "waiting for the canary to be verified"
 	}
 	return waitingForBatch
@@ -78,115 +83,130 @@ func (k *moduleState) paceReason() string {
 
 const waitingForBatch = "waiting for updated placements to be verified"
 
-// countChange records that one more placement has the desired revision.
-func (k *moduleState) countChange() {
-	k.progress.updated, k.progress.inFlight = k.progress.updated+1, k.progress.inFlight+1
+// countChange records that one more placement has the desired revision, and is not verified yet.
+func (mod *moduleState) countChange() {
+	mod.progress.updated++
+	mod.progress.inFlight++
 }
 
-// confirmAlive reports whether a node has just answered, and asks it otherwise. A node
-// that has died unnoticed must not be blamed on the next change.
-func (p *plan) confirmAlive(k *moduleState, n *node) bool {
-	if n.isFresh() {
+// confirmResponsive reports whether node n has just answered a probe. If not, it requests one, up to the
+// module's probeLimit. A node that has died unnoticed must not be changed, or its silence would be
+// blamed on that change.
+func (p *plan) confirmResponsive(mod *moduleState, n *node) bool {
+	if n.hasFreshProbe() {
 		return true
 	}
-	if k.probes++; k.probes <= k.probeLimit() {
+	mod.probes++
+	if mod.probes <= mod.probeLimit() {
 		p.requestProbe(n)
 	}
 	return false
 }
 
-// probeLimit returns how many nodes may be asked whether they are alive. It does not shrink as
-// a plan uses up the room, or a batch that has left DNS would be asked in several rounds.
-func (k *moduleState) probeLimit() int {
-	k.mostRoom = max(k.mostRoom, k.room())
-	return k.mostRoom + spareProbes
+// probeLimit returns how many nodes confirmResponsive may probe for the module in this pass. The limit
+// does not shrink as the pass fills the batch. Otherwise a batch that has already left DNS would be
+// probed in several rounds.
+func (mod *moduleState) probeLimit() int {
+	mod.peakUpdateSlots = max(mod.peakUpdateSlots, mod.updateSlots())
+	return mod.peakUpdateSlots + spareProbes
 }
 
 // updatePlacements updates the remaining placements to their desired revisions. It runs
 // after the steps that drain nodes, so that it accounts for the availability they used.
 func (p *plan) updatePlacements() {
-	for _, k := range p.order {
-		if k.desired == nil || k.settled || p.invalid.modules[k.name] {
+	for _, mod := range p.order {
+		if mod.desired == nil || mod.settled || p.invalid.modules[mod.name] {
 			continue
 		}
-		var old []ref
-		for _, r := range k.all {
-			if _, pl := p.at(r); !k.isUpdated(pl) && runsInPlace(pl) && !pl.InMigration() {
+		var old []placementRef
+		for _, r := range mod.placements {
+			switch _, pl := p.resolve(r); {
+			case mod.isUpdated(pl):
+			case runsInPlace(pl) && !pl.InMigration():
 				old = append(old, r)
-			} else if pl.DeclaredStopped() && !k.isUpdated(pl) {
-				p.updatePaused(k, r)
+			case pl.DeclaredStopped():
+				p.updatePaused(mod, r)
 			}
 		}
 		if len(old) == 0 {
 			continue
 		}
-		k.progress = p.measureProgress(k)
-		var byRank [rankDown + 1][]ref
+		mod.progress = p.measureProgress(mod)
+		var byRank [rankDown + 1][]placementRef
 		for _, r := range old {
-			rank := p.updateRank(k, r)
+			rank := p.updateRank(mod, r)
 			byRank[rank] = append(byRank[rank], r)
 		}
-		var replace []ref
+		var replace []placementRef
 		for _, r := range slices.Concat(byRank[:]...) {
-			if _, pl := p.at(r); p.updatesBySurge(k, pl) {
+			if _, pl := p.resolve(r); p.updatesBySurge(mod, pl) {
 				replace = append(replace, r)
 			} else {
-				p.updateInPlace(k, r)
+				p.updateInPlace(mod, r)
 			}
 		}
 		if len(replace) > 0 {
-			p.classifyReplicas(k).surgeUpdate(replace)
+			p.classifyReplicas(mod).surgeUpdate(replace)
 		}
 	}
 }
 
-// updatePaused gives the desired revision to a placement that has stopped, once others have proven
-// it. Its files and accounts are in force, so they must not wait for the node to be resumed.
-func (p *plan) updatePaused(k *moduleState, r ref) {
-	n, pl := p.at(r)
-	if !pl.StopConfirmed() || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
+// updatePaused gives the desired revision to a stopped placement, once other placements have proven
+// that revision. The placement's files and accounts stay in force while it is stopped, so their
+// update must not wait for the node to be resumed.
+func (p *plan) updatePaused(mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
+	if !pl.StopConfirmed() || !n.isReachable() || n.mustKeepModule(mod.name) {
 		return
 	}
-	allStopped := k.progress.stopped == k.progress.total && !k.isOnHold() // no guest could prove it
-	if !k.isProvenFor(n) && !allStopped && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != nil {
+	// If an operator has stopped all the module's guests, none of them can prove the revision.
+	allStopped := mod.progress.stopped == mod.progress.total && !mod.isOnHold()
+	mayUpdate := mod.mayGetDesiredRevision(n) || allStopped || p.revokesWithoutCanary(mod, pl)
+	if !mayUpdate || p.updateBlocker(n, pl, mod.desired) != nil {
 		return
 	}
-	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)
+	p.reportDone(n.subjectOf(pl),
+		"%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), mod.target.Version)
 	pl = n.editPlacement(r.at)
-	p.setRevision(n, pl, k.target)
-	if n.bumpGeneration(); p.runsWhileDrained(pl) {
-		p.startSuspended(k, r)
+	p.setRevision(n, pl, mod.target)
+	n.bumpGeneration()
+	if p.runsWhileDrained(pl) { // the new version may no longer ask to be stopped on a drained node
+		p.startSuspended(mod, r)
 	}
 }
 
-// revokesWithoutCanary reports whether the desired version takes an SSH key from the stopped placement
-// pl, and no running placement could prove it. The key would work for as long as the node is drained.
-func (p *plan) revokesWithoutCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
-	if c := &k.progress; k.isOnHold() || c.outdated+c.updated > 0 {
+// revokesWithoutCanary reports whether the desired version removes an SSH key from the stopped
+// placement pl, and the module has no running placement that could be its canary. The update must
+// not wait then, or the key would keep working for as long as the node is drained.
+func (p *plan) revokesWithoutCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	if c := &mod.progress; mod.isOnHold() || c.outdated+c.updated > 0 {
 		return false
 	}
-	kept := blueprint.Keys(k.desired)
-	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(key resource.Access) bool {
-		return !slices.Contains(kept, key)
+	kept := blueprint.Keys(mod.desired)
+	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(access resource.Access) bool {
+		return !slices.Contains(kept, access)
 	})
 }
 
-// The order in which placements are updated.
+// The order in which placements are updated, lowest rank first.
 const (
-	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
-	rankWithdrawn        // it has left DNS for its restart, and so has its place in the batch
+	rankObsolete  = iota // it is unverified or a failed replacement, with a revision that is no longer wanted
+	rankWithdrawn        // it has left DNS for its restart, and so already has a slot in the batch
 	rankServing
-	rankDoubtful // may serve, but is not as declared, or its node is failing
-	rankDown     // down for another reason, and so a poor canary
+	rankDoubtful // it may be serving, but is not as declared, or its node is failing
+	rankDown     // it is down for another reason, and so would be a poor canary
 )
 
-func (p *plan) updateRank(k *moduleState, r ref) int {
-	switch n, pl := p.at(r); {
-	case !k.isStable(pl) && (pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)):
-		return rankAbandoned
+// updateRank returns the rank of the outdated placement r in the order of updates.
+func (p *plan) updateRank(mod *moduleState, r placementRef) int {
+	n, pl := p.resolve(r)
+	isUnproven := pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)
+	switch {
+	case isUnproven && !mod.isStable(pl):
+		return rankObsolete
 	case p.isWithdrawn(pl, api.WithdrawForRestart):
 		return rankWithdrawn
-	case n.isDoubtful(r.at), n.isServing(r.at) && (n.isFailing(k.name) || n.wasReverted(pl)):
+	case n.isDoubtful(r.at), n.isServing(r.at) && (n.isFailing(mod.name) || n.wasReverted(pl)):
 		return rankDoubtful
 	case n.isServing(r.at):
 		return rankServing
@@ -194,75 +214,93 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 	return rankDown
 }
 
-// updatesBySurge reports whether an outdated placement is replaced rather than
-// restarted. A new secret needs a replacement only if the minimum allows no restart.
-func (p *plan) updatesBySurge(k *moduleState, pl *api.BlueprintPlacement) bool {
-	m := k.desired
-	return m.Surges() && !k.isForced() && !k.isUpdated(pl) && !p.lacksEvidence(k, pl) &&
-		(pl.Version != m.Version || k.pace().Minimum >= m.Place.Replicas)
+// updatesBySurge reports whether an outdated placement is updated by starting a replacement first,
+// rather than by a restart. If only a secret has changed, it is replaced only if the module's
+// minimum allows no restart.
+func (p *plan) updatesBySurge(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	m := mod.desired
+	if !m.Surges() || mod.isForced() {
+		return false
+	}
+	if mod.isUpdated(pl) || p.lacksEvidence(mod, pl) {
+		return false
+	}
+	return pl.Version != m.Version || mod.pace().Minimum >= m.Place.Replicas
 }
 
 // updateInPlace updates a placement to the desired revision on its current node.
-func (p *plan) updateInPlace(k *moduleState, r ref) {
-	n, pl := p.at(r)
-	if n.keepsPlacements() {
-		return // the plan report already gives the reason
+func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
+	if n.mustKeepPlacements() {
+		return // the node is missing or its declaration is invalid, which is already reported
 	}
 	wait := func(reason string) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
 		if p.isWithdrawn(pl, api.WithdrawForRestart) {
-			k.countChange()
+			mod.countChange() // it has left DNS, and keeps its slot in the batch while it waits
 		}
 	}
-	cause, reason := p.updateWait(k, n, r.at)
+	cause, reason := p.updateWait(mod, n, r.at)
 	if reason != "" {
 		wait(reason)
 		return
 	}
-	if reason := p.updateBlocker(n, pl, k.desired); reason != nil {
-		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
+	if reason := p.updateBlocker(n, pl, mod.desired); reason != nil {
+		p.reportRefusal(n.subjectOf(pl),
+			"cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), mod.desired.Version, reason)
 		return
 	}
-	s := stop{cause: cause, n: n, at: []int{r.at}}
-	if cause == forUpdate && !k.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
-		s.ready = func() string { // asked last, so that a blocked rollout probes nobody
-			if !p.confirmAlive(k, n) {
+	s := stop{cause: cause, n: n, indexes: []int{r.at}}
+	if cause == forUpdate && !mod.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
+		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
+		s.ready = func() string {
+			if !p.confirmResponsive(mod, n) {
 				return "waiting for its agent to respond"
 			}
 			return ""
 		}
 	}
-	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
-	// The node's own labels or values are then the likelier cause of another revert or failed apply.
-	blamesNode := (n.wasReverted(pl) || n.isDoubtful(r.at)) &&
-		(k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing)
+
+	// Judge the placement's state before the restart overwrites it.
+	isStable := mod.isStable(pl)
+	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
+	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
+	// If the node had trouble with a revision that is known to work, its own labels or values are the
+	// likelier cause of another revert or failed apply.
+	hadTrouble := n.wasReverted(pl) || n.isDoubtful(r.at)
+	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
+	blamesNode := hadTrouble && revisionWasNotAtFault
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
 	}
-	if pl = n.editPlacement(r.at); pl.Version == k.target.Version {
+	pl = n.editPlacement(r.at)
+	if pl.Version == mod.target.Version {
 		p.reportDone(n.subjectOf(pl), "%s on %s is restarted with a new secret", pl.Name, n.title())
 	} else {
-		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, pl.Version)
+		p.reportDone(n.subjectOf(pl),
+			"%s on %s is updated to version %d (from %d)", pl.Name, n.title(), mod.desired.Version, pl.Version)
 	}
-	if hadFailed {
+	if hadFailed { // it was not working before, so its start does not count as a restart
 		pl.Unverified = p.newVerification(n, false)
 	}
-	if n.noteFailingNode(pl); blamesNode {
+	n.noteFailingNode(pl)
+	if blamesNode {
 		markAlreadyFailing(pl)
 	}
-	if p.setRevision(n, pl, k.target); n.isReachable() {
-		if k.countChange(); k.wasNotWorking(n, pl) {
-			k.progress.down++
+	p.setRevision(n, pl, mod.target)
+	if n.isReachable() {
+		mod.countChange()
+		if mod.wasNotWorking(n, pl) {
+			mod.progress.down++
 		}
 	}
 }
 
-// setRevision gives a writable placement another revision, and accounts for the change
-// in its requests.
+// setRevision gives a writable placement another revision, and updates the free capacity of its node n.
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
 	if old := p.versionOf(pl); old != nil && p.capacityComputed {
-		n.free = n.free.Plus(old.Demand()).Minus(p.defs[key{pl.Module, to.Version}].Demand())
+		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, to.Version}].Demand())
 	}
 	pl.Version, pl.Secrets = to.Version, to.Secrets
 }
@@ -270,29 +308,38 @@ func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision)
 // mayNeedPeers reports whether the placements of m may need each other to become
 // healthy, as the members of a cluster do.
 func (p *plan) mayNeedPeers(m *module.Module) bool {
-	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.HoldsData() || p.inputsOf(m).usesPeers
+	hasStatefulReplicas := m.Place.Replicas > 0 && m.HoldsData()
+	return len(m.Place.Pinned) > 0 || hasStatefulReplicas || p.inputsOf(m).usesPeers
 }
 
-// updateWait returns why it is not the turn of a placement to be updated, or else the cause of its restart.
-func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
-	pl := &n.now.Placements[at]
-	// What an abandoned revision left broken is repaired without pacing once the canary has
-	// passed, or at once if no member is serving and a canary could not pass alone.
-	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at) && !k.isOnHold() &&
-		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
+// updateWait returns why the node's placement at the given index must wait for its update. If it
+// need not wait, the reason is "", and the result is the cause with which to request its restart.
+func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string) {
+	pl := &n.planned.Placements[at]
+	// A placement that an unwanted revision has left broken is repaired outside the batches and the
+	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
+	// up alone, so all members are repaired at once.
+	isBroken := pl.Unverified != nil && !mod.isStable(pl) && !n.needsBudget(at)
+	repairs := false
+	if isBroken && !mod.isOnHold() {
+		clusterIsDown := mod.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(mod.desired)
+		repairs = mod.canaryPassed() || clusterIsDown
+	}
 	switch reason := p.deferReason(n, pl); {
-	case repairs && !n.isFrozen() && n.in.Disconnected:
-		return forRepair, "" // so that the node does not return to a failed version
+	case repairs && !n.isUnapproved() && n.input.Disconnected:
+		return forRepair, "" // update it now, so that the node does not reconnect to the failed version
 	case reason != "":
 		return forUpdate, reason
-	case n.in.Held: // it answers no probe, and may need several changes to be released
-		return forRepair, k.holdReason()
+	case n.input.Held:
+		// A held node answers no probes and applies nothing. The blueprint may need several changes to match
+		// what the node runs, which releases it.
+		return forRepair, mod.holdReason()
 	case repairs:
 		return forRepair, ""
-	case k.isForced():
-	case k.room() <= 0:
-		return forUpdate, k.paceReason()
-	case k.awaitsSoundCanary() && p.updateRank(k, ref{n.index, at}) >= rankDoubtful:
+	case mod.isForced():
+	case mod.updateSlots() <= 0:
+		return forUpdate, mod.paceReason()
+	case mod.awaitsWorkingCanary() && p.updateRank(mod, placementRef{n.index, at}) >= rankDoubtful:
 		return forUpdate, "waiting for a healthy placement to become the canary"
 	}
 	return forUpdate, ""
@@ -301,61 +348,77 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 // newPlacementWait returns why node n must wait for its first placement of a module, or
 // "". A module with no stable revision goes to a canary first, and then to all the rest
 // unless it asks for batches.
-func (p *plan) newPlacementWait(k *moduleState, n *node) string {
-	m := k.desired
+func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
+	m := mod.desired
 	switch {
-	case !k.isRollingOut() || k.starts != m || k.isForced():
+	case !mod.isRollingOut() || mod.startVersion != m || mod.isForced():
 		return ""
-	case n.in.Held:
-		return k.holdReason()
-	case k.rollout.From.Version == 0:
-	case !n.isReachable() && p.changesWorkload(k): // the revision may have failed by the time the node returns
+	case n.input.Held:
+		return mod.holdReason()
+	case mod.rollout.From.Version == 0: // the module's first rollout, which is paced below
+	case !n.isReachable() && p.changesWorkload(mod): // the revision may have failed by the time the node returns
 		return "its node is disconnected"
 	default:
 		return ""
 	}
 	batched := m.Rollout.Batch != "" || m.IsConfirmed()
-	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m); {
-	case k.isOnHold() && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
-		return k.holdReason()
-	case !paced || k.canaryPassed() && !batched && n.isReachable():
+	hasCanary := batched || m.Rollout.Canary != nil
+	if !hasCanary {
+		// By default, the members of a cluster start together, because a canary could not come up alone.
+		hasCanary = p.minHealthy(m) > 0 && !p.mayNeedPeers(m)
+	}
+	goesToAll := mod.canaryPassed() && !batched
+	switch {
+	case mod.isOnHold() && (mod.rollout.State == api.RolloutPaused || !goesToAll):
+		return mod.holdReason()
+	case !hasCanary, goesToAll && n.isReachable():
 		return ""
 	case !n.isReachable():
 		return "its node is disconnected"
-	case k.room() <= 0, !k.canaryPassed() && k.progress.outdated > 0 && !k.mayLackSpare(): // a correction is tried where its predecessor ran
-		return k.paceReason()
-	case k.progress.failed > 0 && !k.canaryPassed():
+	case mod.updateSlots() <= 0:
+		return mod.paceReason()
+	case !mod.canaryPassed() && mod.progress.outdated > 0 && !mod.mayLackSpare():
+		// A corrected version is tried first on a node that has the failed version.
+		return mod.paceReason()
+	case mod.progress.failed > 0 && !mod.canaryPassed():
 		return "the placement that failed before is the canary"
-	case k.awaitsSoundCanary() && n.isFailing(k.name):
+	case mod.awaitsWorkingCanary() && n.isFailing(mod.name):
 		return "waiting for a node whose other placements work to become the canary"
-	case !p.confirmAlive(k, n):
+	case !p.confirmResponsive(mod, n):
 		return "waiting for its agent to respond"
 	}
 	return ""
 }
 
-// removeUnselected removes a placement that its module's rule no longer selects, or returns why
-// not yet. Such removals go one batch at a time.
-func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
-	n, pl := p.at(r)
-	switch p.countRemovals(k); {
-	case k.isForced():
-	case k.isOnHold() && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
-		return k.holdReason()
-	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.batchSize():
+// removeUnselected removes placement r, which its module's labels or pins no longer select, or
+// returns what the removal waits for. Such removals go one batch at a time. why is the reason for
+// the report.
+func (p *plan) removeUnselected(mod *moduleState, r placementRef, why string) string {
+	n, pl := p.resolve(r)
+	p.countRemovals(mod)
+	switch {
+	case mod.isForced():
+	case mod.isOnHold() && mod.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
+		return mod.holdReason()
+	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && mod.removing >= mod.batchSize():
 		return "waiting for other placements to be removed"
 	}
 	return p.stopPlacement(forUnselect, r, why)
 }
 
-// countRemovals sets k.removing, unless it is known.
-func (p *plan) countRemovals(k *moduleState) {
-	if k.removing < 0 {
-		k.removing = 0
-		for _, r := range k.all {
-			if other, pl := p.at(r); p.isRemovingNetwork(other, pl) || (pl.State == api.PlacementRemoved && !pl.Gone() || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
-				k.removing++
-			}
+// countRemovals counts the module's placements that are being removed into mod.removing, unless it has
+// already done so in this pass. A removal on an unreachable node counts only if it may be what
+// disconnected the node.
+func (p *plan) countRemovals(mod *moduleState) {
+	if mod.removing >= 0 {
+		return
+	}
+	mod.removing = 0
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		isLeaving := isBeingRemoved(pl) || p.isWithdrawn(pl, api.WithdrawForRemoval)
+		if p.isRemovingNetwork(n, pl) || isLeaving && n.isReachable() {
+			mod.removing++
 		}
 	}
 }
@@ -363,7 +426,7 @@ func (p *plan) countRemovals(k *moduleState) {
 // updateBlocker returns why a placement cannot be changed to version m in place, or nil.
 // The capacity that it already has counts as free.
 func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) rejection {
-	if n.in.Seen == nil {
+	if n.input.Seen == nil {
 		return inventoryMissing
 	}
 	if reason := p.unmetRequirement(n, m); reason != nil {
@@ -376,7 +439,9 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
 		return diskRequestsChange
 	}
-	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" { // an undo returns to a version that was valid before
+	// validateModule refuses a new version that would lose a guest's disks, but does not check an older
+	// version to which a rollback returns.
+	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" {
 		return guestLosesData.with(m.GuestChange(old))
 	}
 	if reason := p.dropBlocker(pl, m); reason != nil {
@@ -389,8 +454,10 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if reason := n.shortage(old.Demand(), m.Demand()); reason != nil {
 		return reason
 	}
-	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }
-	if m.Place.Replicas > 0 && slices.ContainsFunc(n.now.Placements, sibling) && !m.AllowsTwoPerNode() {
+	isSibling := func(other *api.BlueprintPlacement) bool {
+		return other.Module == pl.Module && other.ID != pl.ID && !other.Gone()
+	}
+	if m.Place.Replicas > 0 && n.anyPlacement(isSibling) && !m.AllowsTwoPerNode() {
 		return hostsSibling
 	}
 	return p.conflictReason(n, m)
