@@ -77,5 +77,10 @@ func clockProblem(skew time.Duration) string {
 	if skew == 0 {
 		return ""
 	}
-	return "its clock is " + DescribeClockSkew(skew) + " the control plane's; " + ClockRemedy
+	return ClockFault(skew) + "; " + ClockRemedy
+}
+
+// ClockFault describes a skewed clock, without the remedy.
+func ClockFault(skew time.Duration) string {
+	return "its clock is " + DescribeClockSkew(skew) + " the control plane's"
 }

@@ -8,15 +8,23 @@ import (
 )
 
 // DifferenceFormat is the format in which an agent describes a Difference in a reason. Its arguments
-// are the field, the actual value and the declared value. HideStateHashes depends on this wording.
+// are the field, the actual value and the declared value.
 const DifferenceFormat = "%s is %s and should be %s"
 
 var (
 	// anyHash matches a hash, except after "@", where it is the digest of a container image.
 	anyHash = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)
 	// stateHash matches the hashes in a text that was written with DifferenceFormat.
-	stateHash = regexp.MustCompile(`((?:content|environment) is |and should be )sha256:[0-9a-f]{64}`)
+	stateHash = regexp.MustCompile(stateHashPattern(DifferenceFormat))
 )
+
+// stateHashPattern returns a pattern for the hashes in a difference that was written with format. Its
+// group is the text before the hash. The pattern is derived, so that it follows any change of the wording.
+func stateHashPattern(format string) string {
+	between := strings.Split(regexp.QuoteMeta(format), "%s")
+	beforeCurrent, beforeDeclared := between[1], between[2]
+	return `((?:content|environment)` + beforeCurrent + `|` + beforeDeclared + `)sha256:[0-9a-f]{64}`
+}
 
 func hideHashes(text string) string { return anyHash.ReplaceAllString(text, "${1}"+Hidden) }
 

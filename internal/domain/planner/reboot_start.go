@@ -3,7 +3,6 @@ package planner
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -160,8 +159,8 @@ func (rr *rebootRollout) booterBlocker(boot *Boot, image api.ImageRef) string {
 		if slices.Contains(booter.Staged, image.Digest) {
 			continue
 		}
-		if i := slices.IndexFunc(booter.Errors, func(e string) bool { return strings.Contains(e, image.Digest) }); i >= 0 {
-			return "booter " + booter.Name + ": " + booter.Errors[i]
+		if cause, failed := booter.StagingErrors[image.Digest]; failed {
+			return "booter " + booter.Name + ": " + cause
 		}
 		return "booter " + booter.Name + " has not staged image " + image.Name + " yet"
 	}
