@@ -13,31 +13,31 @@ import (
 // This file is the gate for giving up data. A placement that has data is removed only on evidence of
 // a copy, or after an operator has abandoned it (abandon.go). blueprint.DataGivenUp checks the result.
 
-// dataBlocker returns why removing the given placements of a module, all on node n, could give up
-// data that has no copy, or "". No override skips this check.
-func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
-	if reason := p.handOverBlocker(k, n, at...); reason != "" {
+// dataBlocker returns why removing a module's placements at the given indexes of node n could give
+// up data that has no copy, or "". No override skips this check.
+func (p *plan) dataBlocker(mod *moduleState, n *node, indexes ...int) string {
+	if reason := p.handOverBlocker(mod, n, indexes...); reason != "" {
 		return reason
 	}
-	asked := false
-	for _, i := range at {
-		switch pl := &n.now.Placements[i]; {
-		case p.needsEvacuation(pl): // the application knows better than a count of placements
-			asked = true
-		case !p.isProtected(k, pl):
-		case k.desired == nil:
+	isEvacuated := false
+	for _, at := range indexes {
+		switch pl := &n.planned.Placements[at]; {
+		case p.needsEvacuation(pl): // its evacuate command has succeeded, which is the evidence of a copy
+			isEvacuated = true
+		case !p.isProtected(mod, pl):
+		case mod.desired == nil:
 			return "its module is being removed"
 		case pl.Guest != "":
-			return p.needRelease(n, pl, "its guest has local disks")
-		case p.lacksEvidence(k, pl):
-			return p.needRelease(n, pl, noEvidence)
+			return p.reportReleaseNeeded(n, pl, "its guest has local disks")
+		case p.lacksEvidence(mod, pl):
+			return p.reportReleaseNeeded(n, pl, noEvidence)
 		default:
-			if reason := p.copyBlocker(k, n, pl, at); reason != "" {
+			if reason := p.copyBlocker(mod, n, pl, indexes); reason != "" {
 				return reason
 			}
 		}
 	}
-	if asked {
+	if isEvacuated { // the command's result must be recent
 		return p.confirmAnswers(n)
 	}
 	return ""
@@ -46,41 +46,53 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 const noEvidence = "it holds data, and its module has no caught_up check or evacuate command to show that there is a copy"
 
 // isProtected reports whether pl has data that no operator has given up.
-func (p *plan) isProtected(k *moduleState, pl *api.BlueprintPlacement) bool {
-	m := k.desired
-	return blueprint.HasData(pl, p.versionOf(pl)) && (m == nil || m.HoldsData() || pl.AbandonedFor != m.Version)
+func (p *plan) isProtected(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	if !blueprint.HasData(pl, p.versionOf(pl)) {
+		return false
+	}
+	// An operator who has accepted a desired version that keeps no data has given up all of it.
+	m := mod.desired
+	return m == nil || m.HoldsData() || pl.AbandonedFor != m.Version
 }
 
-// lacksEvidence reports whether nothing could show that another placement of a desired module has
-// the data of pl. A replacement would start empty.
-func (p *plan) lacksEvidence(k *moduleState, pl *api.BlueprintPlacement) bool {
-	return p.isProtected(k, pl) && !p.needsEvacuation(pl) && !k.desired.ChecksCatchUp()
+// lacksEvidence reports whether pl has protected data, and its module has neither an evacuate
+// command nor a caught_up check to show that another placement has a copy. A replacement would start
+// empty. The module must be desired.
+func (p *plan) lacksEvidence(mod *moduleState, pl *api.BlueprintPlacement) bool {
+	return p.isProtected(mod, pl) && !p.needsEvacuation(pl) && !mod.desired.ChecksCatchUp()
 }
 
-// copyBlocker returns why no placement besides the given ones is known to have caught up with pl, or "".
-func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
-	if isPinnedTo(k.desired, n) {
-		return p.needRelease(n, pl, "it holds data and is pinned to this node; pin "+k.name+" elsewhere")
+// copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a
+// copy of the data of pl. Otherwise it returns what the removal of pl waits for. leaving holds the
+// indexes of the placements on node n that would be removed together; they do not count as copies.
+func (p *plan) copyBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
+	if isPinnedTo(mod.desired, n) {
+		return p.reportReleaseNeeded(n, pl, "it holds data and is pinned to this node; pin "+mod.name+" elsewhere")
 	}
-	isChecked := func(r ref) bool {
-		other, o := p.at(r)
-		return (other != n || !slices.Contains(leaving, r.at)) && p.isReliable(k, other, r.at) && p.versionOf(o).ChecksCatchUp()
+	hasCheckedCopy := func(r placementRef) bool {
+		otherNode, other := p.resolve(r)
+		if otherNode == n && slices.Contains(leaving, r.at) {
+			return false
+		}
+		return p.isReliable(mod, otherNode, r.at) && p.versionOf(other).ChecksCatchUp()
 	}
-	switch others, reason := p.countOthers(k, n, forDeparture, leaving, 1); {
-	case others > 0 && reason == "" && !slices.ContainsFunc(k.all, isChecked):
+	othersUp, reason := p.countOthers(mod, n, forDeparture, leaving, 1)
+	switch {
+	case othersUp > 0 && reason == "" && !slices.ContainsFunc(mod.placements, hasCheckedCopy):
 		return "it holds data and no other placement has a version with the caught_up check yet"
-	case others > 0:
+	case othersUp > 0:
 		return reason
-	case k.desired.Place.Replicas == 0:
-		return p.needRelease(n, pl, "it holds data and no other placement is up")
-	case k.desired.StartsFirst():
+	case mod.desired.Place.Replicas == 0:
+		return p.reportReleaseNeeded(n, pl, "it holds data and no other placement is up")
+	case mod.desired.StartsFirst():
 		return "it holds data and no other replica is up"
 	}
-	return p.needRelease(n, pl, "it holds data and no other replica is up; set the module's moves to surge")
+	return p.reportReleaseNeeded(n, pl, "it holds data and no other replica is up; set the module's moves to surge")
 }
 
-// needRelease reports, once in a plan, that pl waits for an operator to give up its data. It returns reason.
-func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) string {
+// reportReleaseNeeded reports that pl waits for an operator to give up its data, unless this pass has
+// already reported that. It returns reason, for the caller to pass on.
+func (p *plan) reportReleaseNeeded(n *node, pl *api.BlueprintPlacement, reason string) string {
 	if p.unreleased == nil {
 		p.unreleased = map[string]bool{}
 	}
@@ -96,7 +108,8 @@ func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) s
 	return reason
 }
 
-// dropBlocker returns why pl may not get version m, which drops some of its data, or nil.
+// dropBlocker returns a rejection if updating pl to version m would drop data that no operator has
+// given up, and otherwise nil.
 func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejection {
 	if dropped := droppedData(pl, p.versionOf(pl), m); dropped != "" {
 		return versionDropsData.with(dropped, api.ReleaseCommand(pl.ID))
@@ -104,7 +117,8 @@ func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejecti
 	return nil
 }
 
-// droppedData names what pl would lose by changing from version old to m, unless an operator has accepted that.
+// droppedData names data that pl would lose by changing from version old to m. It returns "" if
+// there is none, or if an operator has accepted the loss.
 func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	if pl.Version == m.Version || pl.AbandonedFor == m.Version || !blueprint.HasData(pl, old) {
 		return ""
@@ -112,15 +126,16 @@ func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	return m.DroppedData(pl.Inputs, old, pl.Inputs)
 }
 
-// movedData returns the variables that would change the path of the data of pl, a placement of version
-// m, if it got inputs. It also names that data.
+// movedData returns the pinned variables whose new value in inputs would change the path of the data
+// of pl, a placement of version m. data names an example of what would move.
 func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]string) (variables []string, data string) {
 	for name, old := range pl.Inputs {
 		if value, isUsed := inputs[name]; isUsed && value != old && blueprint.HasData(pl, m) {
 			changed := maps.Clone(pl.Inputs)
 			changed[name] = value
 			if dropped := m.DroppedData(changed, m, pl.Inputs); dropped != "" {
-				variables, data = append(variables, name), max(data, dropped)
+				variables = append(variables, name)
+				data = max(data, dropped) // independent of the order of the map
 			}
 		}
 	}
@@ -128,29 +143,36 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 	return variables, data
 }
 
-// keepDataPath undoes the changes in inputs that would make placement r look for its data in another
-// place, unless an operator has accepted that.
-func (p *plan) keepDataPath(r ref, inputs map[string]string) {
-	n, pl := p.at(r)
-	switch variables, data := movedData(pl, p.versionOf(pl), inputs); {
+// keepDataPath resets the variables in inputs whose new values would make placement r look for its
+// data in another place, unless an operator has accepted that. It also withdraws such an acceptance
+// once the path no longer changes.
+func (p *plan) keepDataPath(r placementRef, inputs map[string]string) {
+	n, pl := p.resolve(r)
+	variables, data := movedData(pl, p.versionOf(pl), inputs)
+	switch {
 	case len(variables) > 0 && !pl.AbandonedPath:
 		for _, name := range variables {
 			inputs[name] = pl.Inputs[name]
 		}
-		p.needRelease(n, pl, fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
-			api.JoinList(variables), data))
-	case len(variables) == 0 && pl.AbandonedPath && !n.keepsPlacements():
+		reason := fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
+			api.JoinList(variables), data)
+		p.reportReleaseNeeded(n, pl, reason)
+	case len(variables) == 0 && pl.AbandonedPath && !n.mustKeepPlacements():
 		n.editPlacement(r.at).AbandonedPath = false
-		p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl),
+			"the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
 	}
 }
 
-// retainedBlocker returns which data of a removed module blocks the removal of a disk, or "". An empty
-// disk means the whole node. An approved erasure may follow the removal.
+// retainedBlocker returns why the data that a removed module has left on a disk of node n blocks the
+// removal of that disk, or "". If disk is "", it checks the whole node. The data has to block the
+// removal because the disk may be erased afterwards.
 func (p *plan) retainedBlocker(n *node, disk string) (first string) {
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.Retained && (disk == "" || pl.Disk == disk) && blueprint.HasData(pl, p.versionOf(pl)) {
-			p.needRelease(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		isSelected := disk == "" || pl.Disk == disk
+		if pl.Retained && isSelected && blueprint.HasData(pl, p.versionOf(pl)) {
+			p.reportReleaseNeeded(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
 			if first == "" {
 				first = "it has data that " + pl.Name + " left behind"
 			}
@@ -159,50 +181,63 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 	return first
 }
 
-// unpinnedData returns a placement that is no longer pinned and must not be replaced by an empty one, or nil.
-func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
-	for i := 0; len(k.desired.Place.Pinned) > 0 && i < len(k.all); i++ {
-		if n, pl := p.at(k.all[i]); !pl.HasEnded() && p.lacksEvidence(k, pl) && !isPinnedTo(k.desired, n) {
+// unpinnedData returns a placement of a pinned module that is on a node which is no longer pinned,
+// and whose data has no provable copy. A placement on the newly pinned node would start empty. It
+// returns nil if there is none.
+func (p *plan) unpinnedData(mod *moduleState) (*node, *api.BlueprintPlacement) {
+	if len(mod.desired.Place.Pinned) == 0 {
+		return nil, nil
+	}
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); !pl.HasEnded() && p.lacksEvidence(mod, pl) && !isPinnedTo(mod.desired, n) {
 			return n, pl
 		}
 	}
 	return nil, nil
 }
 
-// staleDataReason returns why a new placement of a module could pick up old data on node n, or nil.
+// staleDataReason returns a rejection if an earlier placement of the named module has left data on
+// the node, which a new placement could pick up. Otherwise it returns nil.
 func (n *node) staleDataReason(name string) rejection {
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.LeftData() && pl.Module == name {
+	for at := range n.planned.Placements {
+		if pl := &n.planned.Placements[at]; pl.LeftData() && pl.Module == name {
 			return holdsStaleData
 		}
 	}
 	return nil
 }
 
-// reuseData stops listing the data that a module left in the slot to which pl has returned. No other
-// placement has taken over meanwhile, so the data is not stale.
+// reuseData stops listing the abandoned data of an earlier placement as left behind, because the new
+// placement pl of the same module now uses it on the same node and disk. That data is not stale,
+// since no placement elsewhere has replaced the earlier one.
 func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
-	for at := range n.now.Placements {
-		if old := &n.now.Placements[at]; old.HasEnded() && old.Abandoned && old.Module == pl.Module && old.Disk == pl.Disk {
+	for at := range n.planned.Placements {
+		old := &n.planned.Placements[at]
+		sameSlot := old.Module == pl.Module && old.Disk == pl.Disk
+		if sameSlot && old.HasEnded() && old.Abandoned {
 			n.editPlacement(at).Abandoned = false
 			p.reportDone(n.subjectOf(pl), "%s finds the data that it left on %s", pl.Name, n.title())
 		}
 	}
 }
 
-// dropLeftData stops listing data whose node or disk has left the fleet.
+// dropLeftData stops listing the data that ended placements have left behind, once its node or disk
+// has left the fleet.
 func (p *plan) dropLeftData(n *node) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		if !pl.LeftData() || n.in == nil {
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		if !pl.LeftData() || n.input == nil {
 			continue
 		}
 		d := n.disk(pl.Disk)
-		if !n.isGone() && (pl.Disk == "" || d != nil && d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned) {
+		diskInFleet := d != nil && d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned
+		if !n.hasLeftFleet() && (pl.Disk == "" || diskInFleet) {
 			continue
 		}
 		pl = n.editPlacement(at)
-		if blueprint.HasData(pl, p.versionOf(pl)) { // its module may return without it, and must then forget it
+		// If the module is deployed again, this placement cannot return. Treat it as lost, so that the
+		// module's forget command runs for it.
+		if blueprint.HasData(pl, p.versionOf(pl)) {
 			pl.State = api.PlacementLost
 			p.endTasks(n, pl)
 		}

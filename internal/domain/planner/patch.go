@@ -8,153 +8,182 @@ import (
 )
 
 // This file adds package updates to reboot rollouts. Every node first selects and downloads its
-// updates, which needs no budget. In its turn it is drained, installs them, applies its declaration, and
-// reboots. The control plane queues the instruction that each node's NodePatch names.
+// updates, which needs no disruption budget. In its turn, the node is drained, installs the updates,
+// applies its declaration, and reboots. The planner only records each node's next instruction in its
+// NodePatch; the control plane sends it.
 
 // maxPreparing limits how many nodes of a rollout download at once.
 const maxPreparing = 200
 
-// maxPatchNote bounds the texts that a node adds to the blueprint.
+// maxPatchNote limits the length of each text from a node's result that is stored in the blueprint.
 const maxPatchNote = 300
 
 // A PatchCommand is the state of a node's patch instruction. It is zero if there is none.
 type PatchCommand struct {
 	ID        string
 	Delivered bool
-	Result    *api.PatchResult // without its versions; nil until the agent answers
+	Result    *api.PatchResult // nil until the agent answers; its list of package versions is left out
 }
 
 // instruct gives a node its next instruction.
-func (b *reboot) instruct(entry *api.RolloutNode, stage api.PatchStage) {
+func (rr *rebootRollout) instruct(entry *api.RolloutNode, stage api.PatchStage) {
 	entry.Patch.Stage = stage
 	entry.Patch.Instructions++
 }
 
-// commandOf returns the state of a node's instruction, or zero if that is not queued.
-func (b *reboot) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
-	if entry.Patch.Stage == "" || n.in.Boot.Patch.ID != b.r.Instruction(*entry).ID {
+// commandOf returns the state of a node's current patch instruction. It is zero if the node has no
+// instruction, or the control plane has not queued it yet.
+func (rr *rebootRollout) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
+	if entry.Patch.Stage == "" || n.input.Boot.Patch.ID != rr.rollout.Instruction(*entry).ID {
 		return PatchCommand{}
 	}
-	return n.in.Boot.Patch
+	return n.input.Boot.Patch
 }
 
-// keepsInstruction reports whether a node's instruction outlasts a change of its step. An installation
-// that fails may be half done, so it keeps the node drained until the next attempt.
+// keepsInstruction reports whether a node keeps its patch instruction when it moves from one step to
+// another. A failed installation may be half done, so its instruction stays until the next attempt,
+// and keeps the node drained.
 func keepsInstruction(from, to api.RebootStep) bool {
-	return to == api.RebootInstalling || from == api.RebootInstalling && to == api.RebootFailed || from == api.RebootFailed && to == api.RebootPending
+	installationFails := from == api.RebootInstalling && to == api.RebootFailed
+	isRetried := from == api.RebootFailed && to == api.RebootPending
+	return to == api.RebootInstalling || installationFails || isRetried
 }
 
-// prepareNodes lets the reachable nodes select and download their updates. It reports whether any has not finished.
-func (b *reboot) prepareNodes() (unfinished bool) {
-	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
-	for i := 0; b.r.State.Running() && i < len(b.r.Nodes); i++ {
-		entry := &b.r.Nodes[i]
-		if entry.Step != api.RebootPending || b.r.Patch == nil {
+// prepareNodes tells the reachable nodes of a patch rollout to select and download their updates. It
+// reports whether any node is still doing that.
+func (rr *rebootRollout) prepareNodes() (unfinished bool) {
+	preparing := rr.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
+	if !rr.rollout.State.Running() || rr.rollout.Patch == nil {
+		return preparing > 0
+	}
+	for i := range rr.rollout.Nodes {
+		entry := &rr.rollout.Nodes[i]
+		if entry.Step != api.RebootPending {
 			continue
 		}
-		n := b.findNode(entry.ID)
-		if boot := &n.in.Boot; entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "" && !boot.changesImage() {
-			entry.Image, b.rolloutsChanged = api.ImageRef{}, true // the image has nothing new for it, but its mirror may
+		n := rr.findNode(entry.ID)
+		if alreadyRunsImage(entry, &n.input.Boot) && !n.input.Boot.changesImage() {
+			// The image has nothing new for this node, but its package mirror may. So patch it instead.
+			entry.Image = api.ImageRef{}
+			rr.rolloutsChanged = true
 		}
 		switch {
-		case !b.r.Patches(*entry), b.deferral(n) != "":
-		case n.in.Illumos:
-			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
-		case n.in.Boot.changesImage():
-			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+n.in.Boot.Assigned.Name+
-				", which would undo the updates; reboot it first")
-		case b.turnOf(entry).unprepared && preparing < maxPreparing:
-			b.setStep(entry, api.RebootPreparing, "")
-			b.instruct(entry, api.PatchPrepare)
+		case !rr.rollout.Patches(*entry), rr.deferral(n) != "":
+		case n.input.Illumos:
+			rr.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
+		case n.input.Boot.changesImage():
+			rr.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+
+				n.input.Boot.Assigned.Name+", which would undo the updates; reboot it first")
+		case rr.turnOf(entry).unprepared && preparing < maxPreparing:
+			rr.setStep(entry, api.RebootPreparing, "")
+			rr.instruct(entry, api.PatchPrepare)
 			preparing++
 		}
 	}
 	return preparing > 0
 }
 
-// awaitResult returns the successful result of a node's instruction, or nil. It fails the node if the
-// instruction fails or is overdue.
-func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
-	switch result := b.commandOf(entry, n).Result; {
-	case result == nil && b.isOverdue(entry):
-		b.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s", b.r.Deadline(), doing, entry.ID)
+// alreadyRunsImage reports whether the rollout has an image for a node, and the node was running
+// that image before its turn began.
+func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
+	return entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == ""
+}
+
+// awaitResult returns the result of a node's patch instruction if that has succeeded, and otherwise
+// nil. It fails the node if the instruction has failed or is overdue. doing describes the
+// instruction, as in "installing its updates".
+func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
+	switch result := rr.commandOf(entry, n).Result; {
+	case result == nil && rr.isOverdue(entry):
+		rr.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s",
+			rr.rollout.Deadline(), doing, entry.ID)
 	case result == nil:
-		b.wait(entry, "is %s", doing)
+		rr.wait(entry, "is %s", doing)
 	case result.Unsupported:
-		b.setStep(entry, api.RebootSkipped, result.Error)
+		rr.setStep(entry, api.RebootSkipped, result.Error)
 	case result.Error != "":
-		b.fail(entry, "%s", result.Error)
+		rr.fail(entry, "%s", result.Error)
 	default:
-		p := &entry.Patch
-		p.Sources, p.Updates, p.Skipped = display.Truncate(result.Sources, 64), result.Updates, display.Truncate(result.Skipped, maxPatchNote)
+		const maxSources = 64
+		entry.Patch.Sources = display.Truncate(result.Sources, maxSources)
+		entry.Patch.Updates = result.Updates
+		entry.Patch.Skipped = display.Truncate(result.Skipped, maxPatchNote)
 		return result
 	}
 	return nil
 }
 
 // followPatch moves a node through the steps of a turn that installs its updates.
-func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
+func (rr *rebootRollout) followPatch(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootDraining {
-		b.awaitPatchDelivery(entry, n)
+		rr.awaitPatchDelivery(entry, n)
 	}
-	b.followUpdates(entry, n)
-	if entry.Step == api.RebootRebooting && b.hasReturned(entry, n) {
-		b.setStep(entry, api.RebootVerifying, "")
-		b.instruct(entry, api.PatchVerify)
+	rr.followUpdates(entry, n)
+	if entry.Step == api.RebootRebooting && rr.hasReturned(entry, n) {
+		rr.setStep(entry, api.RebootVerifying, "")
+		rr.instruct(entry, api.PatchVerify)
 	}
-	if entry.Step == api.RebootVerifying && b.isPatchVerified(entry, n) {
-		b.verifyNode(entry, n)
+	if entry.Step == api.RebootVerifying && rr.isPatchVerified(entry, n) {
+		rr.verifyNode(entry, n)
 	}
 }
 
 // awaitPatchDelivery waits for a draining node to receive the instruction to install its updates.
-func (b *reboot) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
-	if b.commandOf(entry, n).Delivered {
-		b.setStep(entry, api.RebootInstalling, "")
+func (rr *rebootRollout) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
+	if rr.commandOf(entry, n).Delivered {
+		rr.setStep(entry, api.RebootInstalling, "")
 		return
 	}
-	if !b.endLostDrain(entry, n) {
-		b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
+	if !rr.endLostDrain(entry, n) {
+		rr.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
 	}
 }
 
-// followUpdates follows the download and the installation of a node's updates, until its reboot is delivered.
-func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
-	switch command := b.commandOf(entry, n); {
+// followUpdates follows the download and the installation of a node's updates, until its reboot is
+// delivered.
+func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
+	switch command := rr.commandOf(entry, n); {
 	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
-		b.deferNode(entry, cmp.Or(b.deferral(n), api.DeferredDisconnected))
+		rr.deferNode(entry, cmp.Or(rr.deferral(n), api.DeferredDisconnected))
 	case entry.Step == api.RebootPreparing:
-		if result := b.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
-			b.setStep(entry, api.RebootPending, "")
+		if result := rr.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
+			rr.setStep(entry, api.RebootPending, "")
 		} else if result != nil {
-			b.setStep(entry, api.RebootUnchanged, "")
+			rr.setStep(entry, api.RebootUnchanged, "")
 		}
 	case entry.Step == api.RebootInstalling:
-		result := b.awaitResult(entry, n, "installing its updates")
+		result := rr.awaitResult(entry, n, "installing its updates")
 		if result == nil {
 			return
 		}
 		entry.Patch.Reboot = display.Truncate(result.Reboot, maxPatchNote)
-		if b.r.Patch.NoReboot {
-			entry.Patch.Reboot, entry.Patch.DeclinedReboot = "", entry.Patch.Reboot
+		if rr.rollout.Patch.NoReboot {
+			entry.Patch.DeclinedReboot = entry.Patch.Reboot
+			entry.Patch.Reboot = ""
 		}
 		if entry.Patch.Reboot == "" {
-			b.setStep(entry, api.RebootVerifying, "")
+			rr.setStep(entry, api.RebootVerifying, "")
 			return
 		}
-		entry.BootID, entry.Reboots = n.in.Boot.ID, n.in.Boot.Completed
-		b.setStep(entry, api.RebootRebooting, "")
-	case entry.Step == api.RebootRebooting && !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots && b.isStored(entry.StepAt):
-		b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+		entry.BootID, entry.Reboots = n.input.Boot.ID, n.input.Boot.Completed
+		rr.setStep(entry, api.RebootRebooting, "")
+	case entry.Step == api.RebootRebooting:
+		// The reboot command is queued when this step is stored. If it has then gone without completing, it
+		// was canceled.
+		hasNoCommand := !n.input.Boot.Queued && n.input.Boot.Completed == entry.Reboots
+		if hasNoCommand && rr.isStored(entry.StepAt) {
+			rr.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+		}
 	}
 }
 
-// isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it had one.
-// Its last instruction must also be gone, because the node stays drained until then.
-func (b *reboot) isPatchVerified(entry *api.RolloutNode, n *node) bool {
-	if entry.Patch.Stage == api.PatchVerify && b.awaitResult(entry, n, "confirming its updates") != nil {
-		entry.Patch.Stage, b.rolloutsChanged = "", true
-		b.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
+// isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it
+// had one. The control plane must also have removed the node's last instruction, because the node
+// stays drained until then.
+func (rr *rebootRollout) isPatchVerified(entry *api.RolloutNode, n *node) bool {
+	if entry.Patch.Stage == api.PatchVerify && rr.awaitResult(entry, n, "confirming its updates") != nil {
+		entry.Patch.Stage, rr.rolloutsChanged = "", true
+		rr.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
 	}
-	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.in.Boot.Patch.ID == ""
+	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.input.Boot.Patch.ID == ""
 }

@@ -12,60 +12,65 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file runs reboot rollouts. The planner only changes each node's step. The control
-// plane assigns boot images and queues or cancels drained reboots to match, in the
-// transaction that stores the blueprint. reboot_start.go begins a node's turn, and
-// reboot_follow.go follows it to its end.
+// This file runs reboot rollouts, in which nodes take turns to be drained, rebooted and verified.
+// The planner only changes each node's step. The control plane assigns boot images, and queues or
+// cancels reboot commands to match, in the transaction that stores the blueprint. reboot_start.go
+// begins a node's turn, and reboot_follow.go follows it to its end.
 
-// A Booter is a booter's input to reboot rollouts.
+// A Booter is what reboot rollouts need to know about a booter.
 type Booter struct {
 	Name     string
 	Running  bool
-	Networks []string // the names of those that it serves
+	Networks []string // names of the networks that it serves
 	Offline  bool     // it is running, but cannot serve
 	Seq      int64    // change feed position that it has applied
 	Staged   []string // digests of the images that it can serve
-	Errors   []string // a staging error contains its image's digest
+	// StagingErrors says why it cannot stage an image, by the digest of the image.
+	StagingErrors map[string]string
 }
 
-// A Boot is a node's input to reboot rollouts.
+// A Boot is what reboot rollouts need to know about a node.
 type Boot struct {
 	ID                string       // the kernel's boot ID
-	Running           api.ImageRef // zero if the agent does not report it
-	Assigned          api.ImageRef // zero if the machine boots an installed system
-	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
+	Running           api.ImageRef // the image that it runs; zero if the agent does not report it
+	Assigned          api.ImageRef // the image for its next boot; zero if the machine boots an installed system
+	OnDisk            api.ImageRef // the image that it boots when no booter answers; zero if there is none
 	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
 	RecordSeq         int64        // change feed position of the last change to its boot records
-	Networks          []string     // of its boot records
-	Queued, Delivered bool         // the state of its drained reboot command
-	Completed         int64        // number of drained reboots that it has completed
+	Networks          []string     // names of the networks of its boot records
+	Queued, Delivered bool         // whether its command to reboot after a drain is queued, and has reached the agent
+	Completed         int64        // how many such reboots it has completed
 	ApplyFailed       bool         // the agent's last apply failed
 	RestartedAt       time.Time    // when it last completed a forced reboot, or its power was cut
-	OtherWork         string       // describes the work for which its turn has to wait, or is ""
+	OtherWork         string       // describes other work, such as an erasure, that its turn has to wait for, or is ""
 	Patch             PatchCommand
 
-	FailedResources []resource.Ref // in that apply
+	FailedResources []resource.Ref // the resources that failed in the agent's last apply
 	Services        Services
 }
 
-// changesImage reports whether the node's next boot uses another image, and so another root.
+// changesImage reports whether the node's next boot uses another image than it runs now, and so
+// replaces its root file system.
 func (b *Boot) changesImage() bool {
 	return b.Running.Digest != "" && b.Assigned.Digest != "" && b.Assigned.Digest != b.Running.Digest
 }
 
 // findNode returns the node with this ID, or nil if it is not in the database.
 func (p *plan) findNode(id string) *node {
-	i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return strings.Compare(n.now.ID, id) })
-	if !found || p.nodes[i].in == nil {
+	i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int {
+		return strings.Compare(n.planned.ID, id)
+	})
+	if !found || p.nodes[i].input == nil {
 		return nil
 	}
 	return &p.nodes[i]
 }
 
-// markRebooting follows the nodes whose turn has begun, and marks those that still hold a
-// share of the budget.
+// markRebooting advances the nodes whose turn in a reboot rollout has begun, and marks those that
+// still use the disruption budget as rebooting. It also starts the rollback of each reboot rollout
+// that was undone.
 func (p *plan) markRebooting() {
-	if n := p.findNode(p.in.assumeRebooting); n != nil {
+	if n := p.findNode(p.input.assumeRebooting); n != nil {
 		n.rebooting = true
 	}
 	for _, r := range p.rollouts {
@@ -75,18 +80,18 @@ func (p *plan) markRebooting() {
 	}
 	for i := range p.rollouts {
 		r := &p.rollouts[i]
-		p.reportLeftAlone(r)
+		p.reportSkippedNodes(r)
 		if r.State.Ended() {
 			continue
 		}
-		if !p.in.assumeVerified { // a preview does not simulate reboots
+		if !p.input.previewSkipsWaits { // a preview does not simulate reboots
 			r.Nodes = slices.Clone(r.Nodes)
-			b := &reboot{plan: p, r: r}
-			b.followNodes()
-			p.reboots = append(p.reboots, b)
+			rr := &rebootRollout{plan: p, rollout: r}
+			rr.followNodes()
+			p.reboots = append(p.reboots, rr)
 		}
-		for k := range r.Nodes {
-			if entry := &r.Nodes[k]; entry.Step.InFlight() {
+		for j := range r.Nodes {
+			if entry := &r.Nodes[j]; entry.Step.InFlight() {
 				if n := p.findNode(entry.ID); n != nil {
 					n.rebooting, n.forcedReboot = true, r.Forced
 				}
@@ -97,107 +102,136 @@ func (p *plan) markRebooting() {
 
 // advanceReboots gives waiting nodes their turn, and completes or stalls the rollouts.
 func (p *plan) advanceReboots() {
-	for _, b := range p.reboots {
-		b.startNodes()
-		b.wakeAtEndOfWindow()
-		b.recordProgress()
+	for _, rr := range p.reboots {
+		rr.startNodes()
+		rr.wakeAtEndOfWindow()
+		rr.recordProgress()
 	}
 }
 
-// startRebootRollback starts the rollout that returns the nodes of an undone upgrade to
-// their previous images, unless it exists.
+// startRebootRollback starts the rollout that returns the nodes of an undone image upgrade to their
+// previous images, unless that rollout already exists.
 func (p *plan) startRebootRollback(undone api.Rollout) {
-	if !undone.ChangedImages() || slices.ContainsFunc(p.rollouts, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }) {
+	isItsRollback := func(r api.Rollout) bool { return r.RollbackOf == undone.ID }
+	if !undone.ChangedImages() || slices.ContainsFunc(p.rollouts, isItsRollback) {
 		return
 	}
-	r := api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+undone.ID), Kind: api.RolloutReboot, State: api.RolloutProgressing, RollbackOf: undone.ID,
-		StartedAt: p.in.CreatedAt, ProgressAt: p.in.CreatedAt, DeadlineSeconds: undone.DeadlineSeconds}
+	r := api.Rollout{
+		ID:              deriveID(p.input.Seed, 0, p.input.ID+"/"+undone.ID),
+		Kind:            api.RolloutReboot,
+		State:           api.RolloutProgressing,
+		RollbackOf:      undone.ID,
+		StartedAt:       p.input.CreatedAt,
+		ProgressAt:      p.input.CreatedAt,
+		DeadlineSeconds: undone.DeadlineSeconds,
+	}
 	for _, entry := range undone.Nodes {
 		if entry.ChangedImage() {
-			r.Nodes = append(r.Nodes, api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
+			r.Nodes = append(r.Nodes,
+				api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
 		}
 	}
 	r.Total = len(r.Nodes)
-	p.rollouts, p.rolloutsChanged = append(p.rollouts, r), true
-	p.reportDone(subject{}, "%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
+	p.rollouts = append(p.rollouts, r)
+	p.rolloutsChanged = true
+	p.reportDone(subject{},
+		"%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
 }
 
-// A reboot advances one reboot rollout during one plan.
-type reboot struct {
+// A rebootRollout advances one reboot rollout during one pass.
+type rebootRollout struct {
 	*plan
-	r        *api.Rollout
+	rollout  *api.Rollout
 	obstacle string // the first thing that the rollout waits for
-	probes   int    // waiting nodes that were asked to confirm that they are alive
+	probes   int    // waiting nodes that have yet to answer a probe
 }
 
-// A turn holds what differs between a turn that only reboots a node and one that installs its updates.
+// A turn holds what differs between a node's turn that only reboots it and a turn that installs its
+// updates.
 type turn struct {
 	verb             string         // as in "cannot reboot yet"
 	change           string         // as in "healthy after its reboot"
-	mayReboot        bool           // it can end in a reboot
-	unprepared       bool           // the node has yet to select its updates
+	mayReboot        bool           // the turn can include a reboot
+	unprepared       bool           // the node has yet to select and download its updates
 	firstInstruction api.PatchStage // given when the turn begins, or ""
-	follow           func(*reboot, *api.RolloutNode, *node)
+	follow           func(*rebootRollout, *api.RolloutNode, *node)
 }
 
-// turnOf returns the kind of a node's turn. A patch only reboots a node whose updates come with an image.
-func (b *reboot) turnOf(entry *api.RolloutNode) turn {
-	if !b.r.Patches(*entry) {
-		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*reboot).followReboot}
+// turnOf returns the kind of a node's turn. Even in a patch rollout, a node that gets its updates
+// from a new image is only rebooted.
+func (rr *rebootRollout) turnOf(entry *api.RolloutNode) turn {
+	if !rr.rollout.Patches(*entry) {
+		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*rebootRollout).followReboot}
 	}
-	return turn{verb: "be patched", change: "its updates", mayReboot: !b.r.Patch.NoReboot,
-		unprepared: entry.Patch.Sources == "", firstInstruction: api.PatchInstall, follow: (*reboot).followPatch}
+	return turn{
+		verb:             "be patched",
+		change:           "its updates",
+		mayReboot:        !rr.rollout.Patch.NoReboot,
+		unprepared:       entry.Patch.Sources == "",
+		firstInstruction: api.PatchInstall,
+		follow:           (*rebootRollout).followPatch,
+	}
 }
 
-func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
+// setStep moves a node to another step of the rollout, clears what belonged to its previous step,
+// and counts that as progress. reason may be "".
+func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	if !keepsInstruction(entry.Step, step) {
 		entry.Patch.Stage = ""
 	}
-	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
-	entry.Deferral, entry.Difference, entry.LastStart = "", nil, 0
-	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
-	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
-	b.transition(b.r, lifecycle.AdvanceRollout, "")
+	entry.Step, entry.StepAt = step, rr.input.CreatedAt
+	entry.Reason, entry.Deferral = reason, ""
+	entry.HealthyAt, entry.LastStart = time.Time{}, 0
+	entry.Difference = nil
+	rr.rollout.ProgressAt = rr.input.CreatedAt
+	rr.rolloutsChanged = true
+	rr.reportDone(subject{node: entry.ID},
+		"node %s is %s in %s%s", entry.Title, step, describeRollout(rr.rollout), reasonSuffix(reason))
+	rr.transition(rr.rollout, lifecycle.AdvanceRollout, "")
 }
 
-// deferNode takes a node back to the pending ones, where the rollout passes over it.
-func (b *reboot) deferNode(entry *api.RolloutNode, d api.Deferral) {
-	b.setStep(entry, api.RebootPending, d.Describe())
+// deferNode returns a node to the pending step, where the rollout skips it for reason d.
+func (rr *rebootRollout) deferNode(entry *api.RolloutNode, d api.Deferral) {
+	rr.setStep(entry, api.RebootPending, d.Describe())
 	entry.Deferral = d
 }
 
-func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
+// wait reports what a node of the rollout waits for. The text follows the node's name.
+func (rr *rebootRollout) wait(entry *api.RolloutNode, format string, args ...any) {
 	text := "node " + entry.Title + " " + fmt.Sprintf(format, args...)
-	b.obstacle = cmp.Or(b.obstacle, text)
-	b.reportWait(subject{node: entry.ID}, "%s", text)
+	rr.obstacle = cmp.Or(rr.obstacle, text)
+	rr.reportWait(subject{node: entry.ID}, "%s", text)
 }
 
-func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
-	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	entry.Repair = !b.turnOf(entry).unprepared // a failed download has disturbed nothing
-	if b.r.Forced {
+// fail marks a node's turn as failed, and halts the rollout unless it is forced.
+func (rr *rebootRollout) fail(entry *api.RolloutNode, format string, args ...any) {
+	rr.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
+	// The node's next turn is a repair, which needs no maintenance window, unless only its download has
+	// failed.
+	entry.Repair = !rr.turnOf(entry).unprepared
+	if rr.rollout.Forced {
 		return
 	}
 	reason := "node " + entry.Title + " failed: " + entry.Reason
 	if entry.ChangedImage() {
 		reason += "; its next boot uses " + entry.Previous.Name + " again"
 	}
-	b.transition(b.r, lifecycle.HaltRollout, reason)
+	rr.transition(rr.rollout, lifecycle.HaltRollout, reason)
 }
 
-// withdrawDrains cancels the reboots that no agent has received, so that a paused or
-// halted rollout spreads no further.
-func (b *reboot) withdrawDrains() {
-	for i := range b.r.Nodes {
-		if entry := &b.r.Nodes[i]; entry.Step == api.RebootDraining {
-			b.setStep(entry, api.RebootPending, "")
+// withdrawDrains returns the nodes that are still draining to the pending step, which cancels their
+// reboots. A paused or halted rollout then spreads no further.
+func (rr *rebootRollout) withdrawDrains() {
+	for i := range rr.rollout.Nodes {
+		if entry := &rr.rollout.Nodes[i]; entry.Step == api.RebootDraining {
+			rr.setStep(entry, api.RebootPending, "")
 		}
 	}
 }
 
-func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
-	for i := range b.r.Nodes {
-		if match(b.r.Nodes[i].Step) {
+func (rr *rebootRollout) count(match func(api.RebootStep) bool) (n int) {
+	for i := range rr.rollout.Nodes {
+		if match(rr.rollout.Nodes[i].Step) {
 			n++
 		}
 	}
@@ -205,19 +239,21 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 }
 
 // recordProgress records the rollout's progress, and completes or stalls it.
-func (b *reboot) recordProgress() {
-	r, left := b.r, 0
+func (rr *rebootRollout) recordProgress() {
+	r := rr.rollout
+	left := 0 // nodes that keep the rollout from completing
 	r.Started, r.Verified, r.Deferred = 0, 0, nil
 	for i := range r.Nodes {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
-			r.Started, r.Verified = r.Started+1, r.Verified+1
+			r.Started++
+			r.Verified++
 		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
-			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
+			rr.obstacle = cmp.Or(rr.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
 		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
 			left++
-		case entry.Step == api.RebootFailed && b.turnOf(entry).unprepared && !r.Forced:
+		case entry.Step == api.RebootFailed && rr.turnOf(entry).unprepared && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			r.Started++
@@ -226,18 +262,22 @@ func (b *reboot) recordProgress() {
 			}
 		}
 	}
-	// A rollback has already restored the boot images of the nodes that it cannot reach.
+	// Deferred nodes keep the rollout open only if it has reached no node at all. A rollback never waits
+	// for them, because it has already restored their boot images.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
-	hasDeadline := b.count(func(s api.RebootStep) bool {
+	// A node at one of these steps fails by its own deadline, so the rollout need not stall for it.
+	hasDeadline := rr.count(func(s api.RebootStep) bool {
 		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
 	}) > 0
-	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
+	timeout := max(r.Deadline(), minStallTime) + rr.maxDNSWait()
+	switch {
 	case left == 0 && !untried:
-		b.transition(r, lifecycle.CompleteRollout, "")
-	case left == 0 && r.State.Running() && b.stallReason(timeout) != "": // nobody would expect the turn when the node returns
-		b.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+b.obstacle)
-	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
-		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
+		rr.transition(r, lifecycle.CompleteRollout, "")
+	case left == 0 && r.State.Running() && rr.stallReason(timeout) != "":
+		// Give up, because nobody would expect a reboot when a node returns much later.
+		rr.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+rr.obstacle)
+	case r.State == api.RolloutProgressing && !hasDeadline && rr.stallReason(timeout) != "":
+		rr.transition(r, lifecycle.StallRollout, rr.stallReason(timeout)+": "+rr.obstacle)
 	case r.State == api.RolloutHalted:
 		about := subject{rollout: r.ID, reason: api.PlanRolloutHalted}
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
@@ -247,40 +287,43 @@ func (b *reboot) recordProgress() {
 		if r.Patch != nil {
 			advice = "then"
 		}
-		b.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"", describeRollout(r), r.Reason, advice, r.ID)
+		rr.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"",
+			describeRollout(r), r.Reason, advice, r.ID)
 	}
-	b.recordWindowWait()
+	rr.recordWindowWait()
 }
 
-// recordWindowWait gives a rollout a reason while it waits for a maintenance window. That may last for
-// days, during which it is listed as progressing.
-func (b *reboot) recordWindowWait() {
-	r, reason := b.r, ""
+// recordWindowWait sets the rollout's Reason while it waits for a maintenance window, and clears it
+// afterwards. The wait may last for days, during which the rollout is listed as progressing.
+func (rr *rebootRollout) recordWindowWait() {
+	r, reason := rr.rollout, ""
 	isBusy := func(s api.RebootStep) bool { return s == api.RebootPreparing || s.InFlight() }
-	if r.FollowsWindows() && b.in.Window.Closed && b.count(isBusy) == 0 {
-		reason = "the maintenance window is " + b.in.Window.String()
+	if r.FollowsWindows() && rr.input.Window.Closed && rr.count(isBusy) == 0 {
+		reason = "the maintenance window is " + rr.input.Window.String()
 	}
 	if r.State == api.RolloutProgressing && r.Reason != reason {
-		r.Reason, b.rolloutsChanged = reason, true
-		b.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
+		r.Reason, rr.rolloutsChanged = reason, true
+		rr.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
 	}
 }
 
-// stallReason returns how long the rollout has been without progress, or "" if that is not yet too
-// long. Waiting for a maintenance window does not count, but letting a whole one pass does.
-func (b *reboot) stallReason(timeout time.Duration) string {
-	since, window := b.r.ProgressAt, b.in.Window
-	if b.r.FollowsWindows() && b.count(api.RebootStep.InFlight) == 0 {
-		switch missed := since.Before(window.OpenedAt); {
-		case window.Closed && missed:
+// stallReason returns why the rollout counts as stalled, or "" if it has made progress within
+// timeout. Time spent waiting for a maintenance window does not count, but a whole window without
+// progress does.
+func (rr *rebootRollout) stallReason(timeout time.Duration) string {
+	since, window := rr.rollout.ProgressAt, rr.input.Window
+	if rr.rollout.FollowsWindows() && rr.count(api.RebootStep.InFlight) == 0 {
+		idleSinceOpening := since.Before(window.OpenedAt)
+		switch {
+		case window.Closed && idleSinceOpening:
 			return "no progress in the last maintenance window"
 		case window.Closed:
 			return ""
-		case missed:
+		case idleSinceOpening:
 			since = window.OpenedAt
 		}
 	}
-	if !b.hasMissed(since, timeout) {
+	if !rr.hasMissed(since, timeout) {
 		return ""
 	}
 	return fmt.Sprintf("no progress for %v", timeout)

@@ -3,7 +3,6 @@ package planner
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -14,166 +13,194 @@ import (
 // maxRebootProbes limits how many waiting nodes a rollout probes in one plan.
 const maxRebootProbes = 8
 
-// booterRecheck is how soon a rollout that waits for a booter is planned again. Booters
-// may report to another replica of the control plane.
+// booterRecheck is how soon a rollout that waits for a booter is planned again. The planner has to
+// poll, because a booter may report to another replica of the control plane.
 const booterRecheck = 5 * time.Second
 
 // startNodes begins the turn of each pending node that the canary and the budget allow.
-func (b *reboot) startNodes() {
-	r := b.r
-	preparing := b.prepareNodes()
-	passed := map[string]bool{} // each set of package sources has a canary of its own
+func (rr *rebootRollout) startNodes() {
+	r := rr.rollout
+	preparing := rr.prepareNodes()
+	// Nodes with the same package sources share a canary. canaryPassed is keyed by the sources.
+	canaryPassed := map[string]bool{}
 	for i := range r.Nodes {
 		if r.Nodes[i].Step == api.RebootDone {
-			passed[r.Nodes[i].Patch.Sources] = true
+			canaryPassed[r.Nodes[i].Patch.Sources] = true
 		}
 	}
-	busy, blocked := b.count(api.RebootStep.InFlight) > 0, false
-	for i := 0; r.State.Running() && i < len(r.Nodes); i++ {
+	anyInTurn := rr.count(api.RebootStep.InFlight) > 0
+	reportedWait := false
+	for i := range r.Nodes {
+		if !r.State.Running() { // the previous node may have halted the rollout
+			break
+		}
 		entry := &r.Nodes[i]
 		if entry.Step != api.RebootPending {
 			continue
 		}
-		n := b.findNode(entry.ID)
-		if d := b.deferral(n); d != entry.Deferral {
-			entry.Deferral, entry.Reason, b.rolloutsChanged = d, d.Describe(), true
-			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
+		n := rr.findNode(entry.ID)
+		if d := rr.deferral(n); d != entry.Deferral {
+			entry.Deferral, entry.Reason = d, d.Describe()
+			rr.rolloutsChanged = true
+			rr.reportDone(subject{node: entry.ID},
+				"node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
-		switch boot := &n.in.Boot; {
-		case entry.Deferral != "", b.turnOf(entry).unprepared:
-		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
+		switch boot := &n.input.Boot; {
+		case entry.Deferral != "", rr.turnOf(entry).unprepared:
+		case preparing && len(canaryPassed) == 0:
+			// Let all downloads finish first, so that a fault on any node halts the rollout before it disrupts one.
 		case n.rebooting || boot.Queued:
-			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
-		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
-			b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, boot.OtherWork)
-		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
-			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
-		case busy && !r.Forced && !passed[entry.Patch.Sources]:
+			rr.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+		case boot.OtherWork != "" && entry.Patch.Stage == "": // in a retry, that work is the node's own failed installation
+			rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, boot.OtherWork)
+		case alreadyRunsImage(entry, boot):
+			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
+		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
 		default:
-			if w := b.reserveNode(entry, n); w.reason == "" {
-				b.startNode(entry, n)
-				busy = true
-			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
-				b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, w.reason)
-				b.report.Waits[len(b.report.Waits)-1].Rollout = w.rollout
-				blocked = true
+			if w := rr.reserveNode(entry, n); w.reason == "" {
+				rr.startNode(entry, n)
+				anyInTurn = true
+			} else if !reportedWait && entry.Step == api.RebootPending { // report only the first of what may be many nodes
+				rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, w.reason)
+				rr.report.Waits[len(rr.report.Waits)-1].Rollout = w.rollout
+				reportedWait = true
 			}
 		}
 	}
-	if !r.State.Running() { // a node may have halted it after others had begun
-		b.withdrawDrains()
+	if !r.State.Running() { // one node has halted the rollout, so cancel the drains that others began in this loop
+		rr.withdrawDrains()
 	}
 }
 
 // deferral returns why a node is left out of the rollout for now, or "".
-func (b *reboot) deferral(n *node) api.Deferral {
+func (rr *rebootRollout) deferral(n *node) api.Deferral {
 	switch {
-	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasMissed(b.r.StartedAt, b.r.Deadline()):
-		return "" // it may still return with the image that is being rolled back
-	case n.isFrozen():
+	case n.input.Boot.Delivered && rr.rollout.RollbackOf != "" && !rr.hasMissed(rr.rollout.StartedAt, rr.rollout.Deadline()):
+		return "" // it is still rebooting into the image that is being rolled back, so wait for it to return
+	case n.isUnapproved():
 		return api.DeferredNotApproved
-	case n.in.Disconnected:
+	case n.input.Disconnected:
 		return api.DeferredDisconnected
-	case n.in.Held:
+	case n.input.Held:
 		return api.DeferredHeld
-	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
+	case n.input.State == api.NodeInitializing || n.input.Seen == nil:
 		return api.DeferredNotInService
 	}
 	return ""
 }
 
-// reserveNode takes the budget for the turn of a reachable node, or returns why not yet.
-func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) stopWait {
-	// Even a forced rollout waits for the booters: the node would not come back.
-	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
-	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && (image.Digest == "" || image.Digest != n.in.Boot.OnDisk.Digest) {
-		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
+// reserveNode takes the disruption budget for the turn of a reachable node. It returns what the turn
+// waits for, or zero if it can begin.
+func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
+	// Even a forced rollout waits for the booters, because the node would not come back without them. A
+	// node that has the image on its own disk does not need them.
+	image := cmp.Or(entry.Image, n.input.Boot.Assigned)
+	hasLocalCopy := image.Digest != "" && image.Digest == n.input.Boot.OnDisk.Digest
+	if reason := rr.booterBlocker(&n.input.Boot, image); reason != "" && !hasLocalCopy {
+		rr.retryAt(rr.input.CreatedAt.Add(booterRecheck))
 		return stopWait{reason: reason}
 	}
-	n.forcedReboot = b.r.Forced
-	// Guests, and replicas that move off the node first, are checked when they move.
+	n.forcedReboot = rr.rollout.Forced
+	// Check the placements that may stop with the node. Guests, and replicas whose minimum forces them
+	// to move first, are checked when they move.
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		k := b.moduleState(pl.Module)
-		m := k.desired
-		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && k.pace().Minimum == m.Place.Replicas)
+		mod := rr.moduleState(pl.Module)
+		if !pl.Declared() || mod.desired == nil || pl.Guest != "" {
+			return false
+		}
+		mustMove := mod.desired.Movable() && mod.pace().Minimum == mod.desired.Place.Replicas
+		return !mustMove
 	})
 	cause := forReboot
-	if entry.Repair || !b.r.FollowsWindows() {
+	if entry.Repair || !rr.rollout.FollowsWindows() {
 		cause = forUrgentReboot
 	}
 	ready := func() string {
-		if wait := b.aliveWait(n); wait != "" {
+		if wait := rr.responseWait(n); wait != "" {
 			return wait
 		}
-		return b.lossBlocker(entry, n) // the answer came with its current services
+		return rr.lossBlocker(entry, n) // the fresh probe has brought the node's current services
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, rollout: b.r.ID, ready: ready})
+	return rr.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: rr.rollout.ID, ready: ready})
 }
 
-// aliveWait returns "" if a node has just answered, and otherwise asks it to.
-func (b *reboot) aliveWait(n *node) string {
-	if b.r.Forced || n.isFresh() {
+// responseWait returns "" if a node has just answered a probe, or the rollout is forced. Otherwise it
+// requests a probe, and returns the wait.
+func (rr *rebootRollout) responseWait(n *node) string {
+	if rr.rollout.Forced || n.hasFreshProbe() {
 		return ""
 	}
 	// A node that died a moment ago still counts as connected.
-	if b.probes++; b.probes <= maxRebootProbes {
-		b.requestProbe(n)
+	rr.probes++
+	if rr.probes <= maxRebootProbes {
+		rr.requestProbe(n)
 	}
 	return "waiting for its agent to confirm that it is alive"
 }
 
-// booterBlocker returns why a node might not get image from the network now, or "". Any
-// running booter of its networks may be the one that serves the node, so all of them need the image.
-func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
+// booterBlocker returns why a node might not be able to boot image from the network now, or "". Any
+// running booter of the node's networks may answer it, so all of them need the image.
+func (rr *rebootRollout) booterBlocker(boot *Boot, image api.ImageRef) string {
 	if boot.Unserved && boot.OnDisk.Digest == "" {
 		return "it has no enrolled boot record with an image; see muster status"
 	}
-	if image.Digest == "" || len(b.in.Booters) == 0 {
+	if image.Digest == "" || len(rr.input.Booters) == 0 {
 		return ""
 	}
 	reason := "no booter is running; see muster boot booter ls"
-	for _, booter := range b.in.Booters {
+	for _, booter := range rr.input.Booters {
 		if !booter.mayServe(boot) {
 			continue
 		}
 		if booter.Offline {
 			return "booter " + booter.Name + " is offline; see muster boot booter ls, and repair or stop it"
 		}
-		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
+		reason = ""
+		if slices.Contains(booter.Staged, image.Digest) {
 			continue
 		}
-		if i := slices.IndexFunc(booter.Errors, func(e string) bool { return strings.Contains(e, image.Digest) }); i >= 0 {
-			return "booter " + booter.Name + ": " + booter.Errors[i]
+		if cause, failed := booter.StagingErrors[image.Digest]; failed {
+			return "booter " + booter.Name + ": " + cause
 		}
 		return "booter " + booter.Name + " has not staged image " + image.Name + " yet"
 	}
 	return reason
 }
 
+// mayServe reports whether the booter is running, and may answer the node's network boot.
 func (b Booter) mayServe(boot *Boot) bool {
 	return b.Running && !api.IsElsewhere(b.Networks, boot.Networks...)
 }
 
-func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
-	boot := &n.in.Boot
-	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.changesImage() {
-		entry.Image = boot.Assigned // assigned with "muster boot set"; it needs the same protection
+// startNode begins a node's turn with its drain. It records the node's state before the turn, for
+// the verification and for a rollback.
+func (rr *rebootRollout) startNode(entry *api.RolloutNode, n *node) {
+	boot := &n.input.Boot
+	if entry.Image.Digest == "" && !rr.rollout.KeepsImages && boot.changesImage() {
+		// An operator has assigned another image with "muster boot set". Verify it and roll it back like an
+		// upgrade.
+		entry.Image = boot.Assigned
 	}
-	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
+	if entry.Image.Digest != "" && rr.rollout.RollbackOf == "" {
 		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
 	}
-	// A retry must not excuse what the failed attempt broke. A turn that was withdrawn may be days old, so it begins afresh.
+	// Record what was already broken. A retry after a failure keeps the first record, so that it does
+	// not excuse what the failed attempt broke. After a canceled drain, the record may be days old and
+	// is made again.
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
-		for at, pl := range n.now.Placements {
-			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.IsSuspended() || n.in.Policy != api.PolicyQuiesce) {
+		for at := range n.planned.Placements {
+			pl := &n.planned.Placements[at]
+			isDown := !pl.Gone() && !n.isServing(at) && pl.Unverified == nil
+			isStoppedForDrain := pl.IsSuspended() && n.input.Policy == api.PolicyQuiesce
+			if isDown && !isStoppedForDrain {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
-	b.setStep(entry, api.RebootDraining, "")
-	if stage := b.turnOf(entry).firstInstruction; stage != "" {
-		b.instruct(entry, stage)
+	rr.setStep(entry, api.RebootDraining, "")
+	if stage := rr.turnOf(entry).firstInstruction; stage != "" {
+		rr.instruct(entry, stage)
 	}
 }
