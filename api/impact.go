@@ -26,8 +26,9 @@ type ImpactPreview struct {
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
-// Include adds impacts that must be confirmed to p.Modules. An impact replaces the entry that p
-// already has for the same module, but keeps that entry's Effect.
+// Include adds the given impacts, which are those that the user must confirm, to p.Modules. If
+// p.Modules already has an entry for the same module, the given impact replaces that entry, and
+// takes over the entry's Effect if it has one.
 func (p *ImpactPreview) Include(impacts []Impact) {
 	for _, impact := range impacts {
 		at := slices.IndexFunc(p.Modules, func(known Impact) bool { return known.Module == impact.Module })
@@ -36,7 +37,8 @@ func (p *ImpactPreview) Include(impacts []Impact) {
 			continue
 		}
 		if known := p.Modules[at]; known.Effect != nil {
-			// An impact that only names data counts no placements, so the known counts stay.
+			// An impact with neither an Effect nor a Total only lists abandoned data. Keep the
+			// counts of placements and the nodes from the existing entry.
 			if impact.Effect == nil && impact.Total == 0 {
 				impact.Total = known.Total
 				impact.Ended = known.Ended
@@ -50,8 +52,8 @@ func (p *ImpactPreview) Include(impacts []Impact) {
 
 // IncludeNew is like Include, but skips each impact whose module p already warns about. The given
 // impacts may each describe a single target of the change, and must not replace an entry that
-// describes all targets together. An impact that abandons data is still included if p's entry does
-// not.
+// describes all targets together. An impact with AbandonsData set is still included if p's entry for
+// that module does not have AbandonsData set.
 func (p *ImpactPreview) IncludeNew(impacts []Impact) {
 	isWarnedOf := func(impact Impact) bool {
 		return slices.ContainsFunc(p.Modules, func(known Impact) bool {
@@ -75,7 +77,7 @@ type NodeImpact struct {
 	Changed []resource.Ref `json:"changed,omitempty"`
 	Added   []resource.Ref `json:"added,omitempty"`
 	// Stopped, Restarted and Kept say what happens to the services, containers and virtual machines
-	// of the node's own declaration. No disruption budget covers them.
+	// that are declared directly on the node, not by a module. No disruption budget covers them.
 	Stopped   []resource.Ref `json:"stopped,omitempty"`
 	Restarted []resource.Ref `json:"restarted,omitempty"`
 	Kept      []resource.Ref `json:"kept,omitempty"`
@@ -110,8 +112,9 @@ type Impact struct {
 	//   - QuorumImpactPrefix and the name of a trust quorum that would have too few members to unlock
 	//     disks. Total, Ended and Effect then count members. Ended is set for an expunge, whose impact
 	//     on a quorum is only a warning.
-	//   - OwnImpactPrefix and a node's name, for the data in that node's own declaration.
-	//   - PatchImpact, for nodes that join the recurring patch.
+	//   - OwnImpactPrefix and a node's name, for the data in the resources that are declared directly
+	//     on that node, not by a module.
+	//   - PatchImpact, for nodes that would begin to get automatic package updates (RecurringPatch).
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
@@ -131,9 +134,11 @@ type Impact struct {
 	// Data lists the abandoned data by placement, where that is known. It includes the data of
 	// replicas whose replacements would start empty.
 	Data []PlacementData `json:"data,omitempty"`
-	// OwnData lists a node's own resources whose data would be lost.
+	// OwnData lists the resources that are declared directly on a node, not by a module, and whose
+	// data would be lost.
 	OwnData []resource.Ref `json:"own_data,omitempty"`
-	// Drops names data that the new version no longer has, or marks as disposable.
+	// Drops names an example of the data that the module would stop keeping, for instance because its
+	// new version no longer declares that data or marks it as disposable.
 	Drops string `json:"drops,omitempty"`
 	// Patch is set if Module is PatchImpact. It lists only the nodes that would join the recurring
 	// patch.
@@ -143,17 +148,19 @@ type Impact struct {
 	Effect *Effect `json:"effect,omitempty" limited:"node names"`
 }
 
-// QuorumImpactPrefix begins Impact.Module for the impact on a trust quorum.
+// QuorumImpactPrefix is the prefix of Impact.Module if the impact is on a trust quorum.
 const QuorumImpactPrefix = "quorum/"
 
-// OwnImpactPrefix begins Impact.Module for the impact on a node's own declaration.
+// OwnImpactPrefix is the prefix of Impact.Module if the impact is on the resources that are declared
+// directly on a node, not by a module.
 const OwnImpactPrefix = "own/"
 
-// PatchImpact is Impact.Module for a change of labels that adds nodes to the recurring patch.
+// PatchImpact is the value of Impact.Module if a change of labels would make more nodes get
+// automatic package updates (see RecurringPatch).
 const PatchImpact = "patch/recurring"
 
-// ImpactKind returns the word for the object that an Impact.Module names, for messages about
-// abandoned data: "declaration" for a node's own declaration, and otherwise "module".
+// ImpactKind takes a value of Impact.Module, and returns the noun that messages about abandoned data
+// use for it: "declaration" if it begins with OwnImpactPrefix, and otherwise "module".
 func ImpactKind(name string) string {
 	if strings.HasPrefix(name, OwnImpactPrefix) {
 		return "declaration"
@@ -175,7 +182,8 @@ type Effect struct {
 	// Interrupted counts the placements that restart, stop or lose a credential outside the
 	// disruption budget.
 	Interrupted int `json:"interrupted,omitempty"`
-	// Available counts the placements that are healthy and remain in service.
+	// Available counts the placements that are healthy and remain in service. Minimum is the number
+	// of placements that must stay available.
 	Available int `json:"available"`
 	Minimum   int `json:"minimum"`
 	// HeldBack is set if a reboot has to wait for more placements to become available, because the
@@ -197,13 +205,14 @@ type Effect struct {
 // time that the placements need to start, which adds to every batch.
 type Estimate struct {
 	Seconds   int64 `json:"seconds"`
-	Batches   int   `json:"batches"`    // the canary counts as one batch
+	Batches   int   `json:"batches"`    // including the canary, which is updated first
 	BatchSize int   `json:"batch_size"` // number of placements in the largest batch
 	// Reason says why a module's defaults allow only one placement at a time, as in "it holds data".
 	Reason string `json:"reason,omitempty"`
 }
 
-// An ImpactMove names the two nodes of a move. To is empty if the planner chooses it later.
+// An ImpactMove names the node that a placement would leave, and the node that it would move to. To
+// is empty if the planner chooses that node later.
 type ImpactMove struct {
 	From string `json:"from"`
 	To   string `json:"to,omitempty"`

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// ExpectedMachineService manages machines that were imported before they appeared on the
-// network. Being expected grants no trust: the machine still enrolls like any other.
+// ExpectedMachineService manages expected machines: rows of a table that an operator imports to
+// describe machines before they appear on the network. A row grants no trust: the machine that
+// matches it still enrolls like any other.
 type ExpectedMachineService interface {
 	// ExpectedMachines returns one page of imported machines in import order, each with
 	// the machine it matched, if any.
@@ -14,7 +15,7 @@ type ExpectedMachineService interface {
 	// ImportMachines imports all rows or none. It updates an existing row as long as no machine
 	// has matched it.
 	ImportMachines(ctx context.Context, i MachineImport) (ImportedMachines, error)
-	// RemoveExpected deletes an expected machine. A machine that matched it is not affected.
+	// RemoveExpected deletes an imported row. A real machine that matched the row is not affected.
 	RemoveExpected(ctx context.Context, id string) error
 }
 
@@ -44,7 +45,7 @@ const (
 	MaxExpectedMACs = 32
 )
 
-// RackLabel is the node label that receives an imported machine's rack.
+// RackLabel is the key of the node label whose value is taken from ExpectedRow.Rack.
 const RackLabel = "rack"
 
 // An ExpectedRow is one machine of an import: the values that identify it, and the
@@ -54,7 +55,8 @@ type ExpectedRow struct {
 	Serial   string   `json:"serial,omitempty"`
 	MACs     []string `json:"macs,omitempty"`
 	Hostname string   `json:"hostname,omitempty"`
-	// Pool and Layout are the defaults for the machine's setup.
+	// Pool and Layout are the default kind and disk layout of the storage pool that the machine's
+	// setup creates.
 	Pool   PoolKind          `json:"pool,omitempty"`
 	Layout string            `json:"layout,omitempty"`
 	Rack   string            `json:"rack,omitempty"` // becomes the label RackLabel
@@ -122,8 +124,8 @@ type ExpectedMachine struct {
 	ImportedAt time.Time `json:"imported_at"`
 	ImportedBy string    `json:"imported_by"`
 
-	// ServerUUID is the machine that matched the row at MatchedAt. State is the state
-	// of its registration.
+	// ServerUUID identifies the machine that matched the row, and MatchedAt is when it did. State is
+	// the state of that machine's registration.
 	ServerUUID string            `json:"server_uuid,omitempty"`
 	MatchedAt  *time.Time        `json:"matched_at,omitempty"`
 	State      RegistrationState `json:"state,omitempty"`
@@ -133,7 +135,7 @@ type ExpectedMachine struct {
 	Note string `json:"note,omitempty"`
 }
 
-// An ExpectedMachineFilter selects expected machines.
+// An ExpectedMachineFilter selects among the imported rows that describe machines.
 type ExpectedMachineFilter struct {
 	Paging
 	Unmatched bool   `query:"unmatched" doc:"Only those that no machine has matched"`

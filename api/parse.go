@@ -59,7 +59,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	number, unitName := parts[1], parts[2]
 	unit := unitLengths[unitName]
-	// The only possible error is an overflow. ParseInt then returns the largest int64, which fails below.
+	// The only possible error is an overflow. ParseInt then returns the largest int64, which
+	// exceeds the limit below.
 	n, _ := strconv.ParseInt(number, 10, 64)
 	if limit := int64(math.MaxInt64 / unit); n > limit {
 		return 0, fmt.Errorf("%.40q exceeds the maximum of %d%s", s, limit, unitName)

@@ -12,8 +12,8 @@ import (
 
 // RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name for that
 // module's latest rollout. After a change to the module, the name selects the rollout of that
-// change, even if the planner has not run yet. If that rollout cannot start, as while planning is
-// stopped, it has no ID and cannot be paused, resumed or undone.
+// change, even if the planner has not run yet. If that rollout cannot start, for example because an
+// operator has stopped the planner, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
 	// Rollouts returns one page of current and recent rollouts, newest first, without their
 	// Nodes and Deferred.
@@ -125,18 +125,20 @@ type Rollout struct {
 	// images. The rollout then never assigns an image, not even the previous image to a node that
 	// fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
-	// Limited is set if an operator with a NodeLimit started the rollout. If such a patch rollout
-	// halts, recurring patching of the rest of the fleet continues.
+	// Limited is set if the operator who started the rollout may act on only some nodes (see
+	// NodeLimit). If a patch rollout with Limited set halts, the automatic patching of the rest of the
+	// fleet continues.
 	Limited bool `json:"limited,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// UndoRequest says who asked to undo this rollout, and why. It is zero after an automatic rollback.
 	UndoRequest Cause `json:"undo_request,omitzero"`
-	// Acknowledged is set once an operator has selected the version that this rollback returns to.
+	// Acknowledged applies only to a rollback (see RollbackOf). It is set once an operator has accepted
+	// the rollback, by explicitly selecting the module version that the rollback returns to.
 	Acknowledged bool `json:"acknowledged,omitempty"`
 	// Undone is the newest version of the module that was replaced by an older version, or nil.
-	// Each rollout of the module copies it from the previous rollout. It is shared between
-	// blueprints and must not be modified.
+	// Each rollout of the module copies this pointer from the previous rollout, so several blueprints
+	// share the value, which must not be modified.
 	Undone *UndoneVersion `json:"undone,omitempty"`
 
 	StartedAt time.Time `json:"started_at"`
@@ -180,14 +182,15 @@ func (u UndoneVersion) Accepted() *UndoneVersion {
 	return &u
 }
 
-// Revocations returns the access that must be withheld from placements of a module version. given
-// is the access that this version declares. If the version is older than u, the result has a
-// revocation for each entry of given that u removed. u may be nil.
-func (u *UndoneVersion) Revocations(version int64, given []resource.Access) (all []resource.Revocation) {
+// Revocations returns the SSH keys that must be withheld from placements of the given module version,
+// although that version declares them. The argument declared lists the keys that the version grants.
+// If the version is older than u.Version, the result has a revocation for each of those keys that is
+// in u.RevokedKeys. Otherwise, or if u is nil, the result is nil.
+func (u *UndoneVersion) Revocations(version int64, declared []resource.Access) (all []resource.Revocation) {
 	if u == nil || version >= u.Version {
 		return nil
 	}
-	for _, a := range given {
+	for _, a := range declared {
 		if slices.Contains(u.RevokedKeys, a) {
 			all = append(all, resource.Revocation{Access: a, Version: u.Version})
 		}
@@ -209,8 +212,8 @@ func (r Rollout) Title() string {
 	return fmt.Sprintf("%s rollout %s", r.Kind, r.ID)
 }
 
-// A Revision is a version of a module, together with the versions of the secrets whose
-// change restarts it.
+// A Revision is a version of a module, together with the versions of those secrets that restart the
+// module's placements when they change.
 type Revision struct {
 	Version int64            `json:"version"`
 	Secrets map[string]int64 `json:"secrets,omitempty"`
@@ -241,8 +244,8 @@ type ResumeRolloutRequest struct {
 	Force         bool   `json:"force,omitempty"`
 	IgnoreWindows bool   `json:"ignore_windows,omitempty"`
 	Reason        string `json:"reason,omitempty"`
-	// AcceptDifferences holds a RolloutNode.DifferenceCode for each node on which the operator
-	// accepts the loss of the services and workloads in RolloutNode.Difference.
+	// AcceptDifferences names the nodes on which the operator accepts losing the services and workloads
+	// that RolloutNode.Difference lists. Each entry is the RolloutNode.DifferenceCode of one such node.
 	AcceptDifferences []string `json:"accept_differences,omitempty"`
 	// Confirm names the modules whose Impact is accepted. Only Force has an impact.
 	Confirm []string `json:"confirm,omitempty"`
@@ -256,11 +259,11 @@ type RolloutDetail struct {
 	// request has been archived.
 	StartedBy  Cause              `json:"started_by,omitzero"`
 	Placements []RolloutPlacement `json:"placements,omitempty"`
-	// Versions holds the package versions that a patch rollout has pinned, by NodePatch.Sources and
-	// then by package name.
+	// Versions holds the package versions that a patch rollout has chosen, so that nodes with the same
+	// package sources get the same versions. It is keyed by NodePatch.Sources and then by package name.
 	Versions map[string]map[string]string `json:"versions,omitempty"`
-	// Next lists what a plan would do now, Waits the conditions that it waits for, and
-	// Refused the steps that need an operator.
+	// Next lists the steps that the planner would take if it ran now. Waits lists the conditions that
+	// the rollout is waiting for, and Refused lists the steps that need an operator.
 	Next    []PlanLine `json:"next,omitempty"`
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
@@ -286,7 +289,7 @@ type PlacementProgress string
 const (
 	ProgressPending   PlacementProgress = "pending"   // not changed yet
 	ProgressDeferred  PlacementProgress = "deferred"  // its node is disconnected or drained
-	ProgressStopped   PlacementProgress = "stopped"   // an operator has stopped its guest
+	ProgressStopped   PlacementProgress = "stopped"   // an operator has stopped its virtual machine
 	ProgressStarting  PlacementProgress = "starting"  // changed, and not healthy yet
 	ProgressVerifying PlacementProgress = "verifying" // healthy, but not yet for the minimum time
 	ProgressVerified  PlacementProgress = "verified"

@@ -27,8 +27,8 @@ const (
 )
 
 // A Requirement is one item of the checklist in the plan for installing a cloud image. A plan can
-// list a requirement as not met only if the fault can be repaired afterwards. If it would take
-// another installation, the plan is refused instead.
+// list a requirement as not met only if the fault can be repaired after the installation. If the
+// repair would need a second installation, the plan is refused instead.
 type Requirement struct {
 	Name  RequirementName  `json:"name"`
 	State RequirementState `json:"state" enum:"met,not_met,unchecked"`
@@ -58,7 +58,8 @@ func (all Requirements) Get(name RequirementName) *Requirement {
 	return &all[slices.IndexFunc(all, func(r Requirement) bool { return r.Name == name })]
 }
 
-// Checked records that the check has run. The requirement is then met, unless it has a fault or an unchecked part.
+// Checked records that the requirement has been checked. It is then met, unless it has a fault or an
+// unchecked part.
 func (r *Requirement) Checked() {
 	if len(r.Faults)+len(r.Unchecked) == 0 {
 		r.State = RequirementMet

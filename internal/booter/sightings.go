@@ -16,8 +16,8 @@ import (
 
 // Limits and timing for reporting boot requests (sightings) to the control plane.
 const (
-	unservedSightingInterval = 5 * time.Second // report interval for a machine that is not served
-	servedSightingInterval   = time.Minute     // report interval for a machine that is served
+	unservedSightingInterval = 5 * time.Second // least time between reports of a machine that gets no answer
+	servedSightingInterval   = time.Minute     // the same for a machine whose DHCP requests are answered
 	sightingBatchSize        = 500
 	maxUnknownSightings      = 8192 // limits the tracked machines that have no boot record
 	sightingTimeout          = 30 * time.Second
@@ -47,7 +47,7 @@ type sighted struct {
 	unknown    bool      // the machine had no boot record when it was first seen
 	queued     bool      // a report is due
 	inFlight   bool      // a report is being sent
-	reportedAt time.Time // time of the last reported sighting
+	reportedAt time.Time // Sighting.At of the last report that was delivered
 	arch       uint16    // latest architecture, from DHCP or from iPXE
 	hasArch    bool
 	quirks     boot.Quirks // the firmware quirks that matched the latest DHCP request
@@ -58,8 +58,10 @@ func newSightings(booter string, control api.BooterService, dir *Directory, log 
 		seen: map[dhcp.MAC]*sighted{}, more: make(chan struct{}, 1)}
 }
 
-// recordPacket records a DHCP request, and queues a report unless a recent one said the same. known
-// is whether the machine has a boot record. index is the interface on which the request arrived.
+// recordPacket records a DHCP request, and queues a report to the control plane unless the machine
+// was recently reported with the same architecture. q is the boot request in packet p, and d is the
+// booter's decision on it. The argument known says whether the machine has a boot record, and index
+// identifies the network interface on which the packet arrived.
 func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,7 +102,9 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	s.markDue(q.MAC, e)
 }
 
-// recordIdentity records the UUID and service tag that the first-stage script reports.
+// recordIdentity records the UUID and service tag that a machine sends when it runs its first iPXE
+// script. It queues a report unless a recent one had the same service tag. rec is the machine's boot
+// record, or nil.
 func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +128,8 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 }
 
 // firmwareOf returns the last observed architecture and quirks of a machine, for TFTP and
-// HTTP requests. These values are more current than the boot record, which only a report updates.
+// HTTP requests. These values are more current than the machine's boot record, which changes only
+// after the booter has reported them to the control plane.
 func (s *sightings) firmwareOf(m dhcp.MAC) (arch uint16, hasArch bool, quirks boot.Quirks) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,8 +148,9 @@ func (s *sightings) recordBuildArch(m dhcp.MAC, known bool, arch uint16, now tim
 	}
 }
 
-// entryFor returns a machine's entry, and creates it if necessary. known is whether the machine has
-// a boot record. The result is nil if too many unknown machines are tracked. The caller holds s.mu.
+// entryFor returns a machine's entry in s.seen, and creates it if necessary. The argument known says
+// whether the machine has a boot record. If it has none, and too many such machines are tracked
+// already, the result is nil. The caller holds s.mu.
 func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 	if e := s.seen[m]; e != nil {
 		return e
@@ -164,8 +170,8 @@ func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 	return e
 }
 
-// evictUnknown stops tracking machines without a boot record that were reported and
-// have not been seen since.
+// evictUnknown stops tracking each machine without a boot record that has no report pending, and
+// whose last reported request is older than servedSightingInterval. The caller holds s.mu.
 func (s *sightings) evictUnknown(now time.Time) {
 	for m, e := range s.seen {
 		isReported := !e.queued && !e.inFlight
@@ -206,7 +212,7 @@ func (s *sightings) run(ctx context.Context) error {
 		s.finishBatch(macs, err == nil)
 		if err == nil {
 			failed = 0
-			s.dir.Learn(records)
+			s.dir.Learn(records) // the control plane answers with boot records
 			s.counters.counts[countSightings].Add(int64(len(batch)))
 			continue
 		}
@@ -241,7 +247,7 @@ func (s *sightings) takeBatch() (macs []dhcp.MAC, batch []api.Sighting) {
 }
 
 // finishBatch ends the report of a batch. It queues a machine again if the report was not delivered,
-// or if another became due meanwhile.
+// or if a new report of that machine became due while the batch was being sent.
 func (s *sightings) finishBatch(macs []dhcp.MAC, delivered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -262,8 +268,8 @@ func (b *Booter) seenMACs(uuid string) []string {
 	b.sightings.mu.Lock()
 	defer b.sightings.mu.Unlock()
 	var macs []string
-	// Firmware may send the UUID in another byte order. api.SameUUID would allocate that form anew
-	// for every sighting.
+	// Firmware may send the UUID in another byte order. The swapped UUID is computed once here, because
+	// api.SameUUID would allocate it anew for every comparison.
 	swapped := api.SwapUUID(uuid)
 	for _, e := range b.sightings.seen {
 		if uuid != "" && (e.UUID == uuid || e.UUID == swapped) {

@@ -30,7 +30,7 @@ const (
 )
 
 // A monitor runs the placements' health checks and polls the declared disks in the background. It sets no
-// timer while the declaration has neither.
+// timer while the declaration has neither health checks nor disks.
 type monitor struct {
 	boot         string                           // the kernel's boot ID
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
@@ -48,7 +48,7 @@ type monitor struct {
 	tracker    agent.HealthTracker
 	disks      []resource.DataDisk
 	presence   string   // result of the last diskPresence call
-	trigger    string   // the reason to reconcile that the main loop has yet to take, or ""
+	trigger    string   // why the main loop should apply the declaration again, or ""; see takeTrigger
 	applies    int      // counts calls of setDeclaration
 	supervised []string // IDs of the placements whose containers only the agent restarts
 }
@@ -144,7 +144,7 @@ func notify(c chan struct{}) {
 func (m *monitor) probeOnce(ctx context.Context) { m.probe(ctx, m.tracker.Checks) }
 
 // probe runs one round of probes, polls the declared disks, and wakes the main loop if anything has
-// changed. It calls targets, with m.mu held, to learn what to probe.
+// changed. It calls the function targets, with m.mu held, to learn what to probe.
 func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 	m.round.Lock()
 	defer m.round.Unlock()
@@ -166,8 +166,8 @@ func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 	}
 	healthyBefore := m.countHealthySupervised()
 	if m.tracker.Record(results, time.Now()) {
-		// An apply restarts a supervised container that has just become unhealthy. If the container
-		// keeps failing, the main loop retries with backoff.
+		// The health has changed. If a container that only the agent restarts has just become unhealthy,
+		// request an apply, which restarts it. If it keeps failing, the main loop retries with backoff.
 		if m.countHealthySupervised() < healthyBefore {
 			m.trigger = agent.TriggerContainer
 		}
@@ -200,8 +200,8 @@ func (m *monitor) countHealthySupervised() (n int) {
 	return n
 }
 
-// checkDisks triggers an apply if the declared disks or their keys have changed, without
-// waiting for the next poll.
+// checkDisks polls the declared disks now. It requests an apply if one was plugged in, unplugged, mounted
+// or unmounted, or if the keys for encrypted disks have changed.
 func (m *monitor) checkDisks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -226,8 +226,9 @@ func (m *monitor) takeTrigger() (trigger string) {
 }
 
 // health returns the placements' current health, and whether every placement has been probed. The caller
-// reports this health, so it drops a pending wake-up, which would needlessly interrupt the next poll. A
-// wake-up that requests an apply stays.
+// is about to send the result to the control plane. So health discards a pending signal on m.updates,
+// which would needlessly interrupt the agent's next poll of the control plane. The signal stays if it
+// also requests an apply.
 func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -265,7 +266,8 @@ func (m *monitor) generation() int64 {
 	return m.tracker.Generation()
 }
 
-// probeAll probes every target once.
+// probeAll probes every target once. Each result combines the target's network health check, whether its
+// workloads are running and, if the target needs that, whether the clock is synchronized.
 func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []agent.Probe {
 	results := make([]agent.Probe, len(checks))
 	slots := make(chan struct{}, maxConcurrentProbes)
@@ -291,7 +293,8 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 	return results
 }
 
-// probeOne runs the health check c and, if that passes, its check of whether the placement has caught up.
+// probeOne runs the health check c. If that passes and c.CaughtUp is set, it also requests that HTTP path,
+// which succeeds once the replica's data is in sync with its peers.
 func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
 	p.Reason, p.NoAnswer = probeEndpoint(ctx, c.Port, c.Path)
 	p.Healthy = p.Reason == ""

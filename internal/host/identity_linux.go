@@ -21,7 +21,7 @@ type credentials struct {
 	identity       credential.Identity // the node's key pair and certificate
 	renewalOverdue bool                // renewing the certificate has failed, and that was logged
 
-	addresses  *client.Addresses // of the control plane; shared, so that all clients fail over together
+	addresses  *client.Addresses // the control plane's addresses; both clients use them, and so fail over together
 	keyClient  *client.Client    // authenticates with the agent key
 	certClient *client.Client    // authenticates with the certificate; nil until there is one
 
@@ -46,8 +46,9 @@ func loadOrCreateIdentity(dir string) (credential.Identity, error) {
 }
 
 // Certify makes sure that the node has a valid certificate, and a client that uses it. It renews the
-// certificate halfway through its lifetime, or at once if renew is set. If a routine renewal fails, it keeps
-// using a certificate that is still valid. rekey replaces the key pair and the agent key as well.
+// certificate halfway through its lifetime, or at once if the argument renew is true. If a routine renewal
+// fails, it keeps using a certificate that is still valid. If the argument rekey is true, it also replaces
+// the certificate's key pair and the agent's API key.
 func (l *link) Certify(renew, rekey bool) error {
 	now := time.Now()
 	if renew && l.credentialReplaced() {
@@ -96,8 +97,8 @@ func (l *link) credentialReplaced() bool {
 }
 
 // Expunged reports whether tombstone, a signed notice that a machine was expunged, is
-// valid for this machine. It also checks the next key, which an interrupted key
-// rotation may have activated.
+// valid for this machine. A notice is issued for one API key of the agent. Expunged accepts one for the
+// current key, or for the new key that an interrupted key rotation may already have activated.
 func (l *link) Expunged(tombstone string) bool {
 	if l.credentialReplaced() {
 		return false // the tombstone concerns the node that this machine was before it re-enrolled
@@ -119,7 +120,7 @@ func (l *link) renewCertificate() error {
 	}
 	request.CA = api.CAConfirmation([]byte(l.credential.CA))
 	issued, err := l.requestCertificate(request)
-	l.e.standing.Note(err)
+	l.e.standing.Note(err) // record whether the control plane still accepts this node
 	if err != nil {
 		return err
 	}
@@ -171,8 +172,8 @@ func (l *link) installCertificate(next credential.Identity, c api.Certificate) e
 // machine credential rekey).
 func nextCredentialFile(dir string) string { return credentialFile(dir) + ".next" }
 
-// rotateKey requests the next agent key. It stores the key before using it, because its
-// first use revokes the current key.
+// rotateKey gets a new API key for the agent from the control plane, and switches to it. It stores the new
+// key before using it, because its first use revokes the current key.
 func (l *link) rotateKey() error {
 	if err := l.connect(); err != nil {
 		return err
@@ -188,15 +189,16 @@ func (l *link) rotateKey() error {
 	next.APIKey = k.APIKey
 	if err := l.withLock(func(*state.Dir) error { return credential.Store(nextCredentialFile(l.dir), next) }); err != nil {
 		l.Log("cannot store the next key, so the current one stays in use: " + err.Error())
-		return nil // the command stays pending and is delivered again
+		return nil // the control plane will ask for the rotation again
 	}
 	l.nextCredential = &next
 	return l.activateNextKey()
 }
 
-// activateNextKey uses the next agent key to certify a new key pair, then makes it the
-// current key. It is safe to repeat after an interruption. If the next key is rejected,
-// it was never activated and the current key remains valid.
+// activateNextKey requests a certificate for a new key pair, authenticating with the new API key in
+// l.nextCredential, and then makes that API key the current one. It is safe to repeat after an
+// interruption. If the control plane rejects the new API key, that key was never activated, so it is
+// discarded and the current one remains valid.
 func (l *link) activateNextKey() error {
 	keyClient, err := l.newClient(l.nextCredential.APIKey, l.trust())
 	if err != nil {
@@ -237,7 +239,8 @@ func (l *link) activateNextKey() error {
 
 var errNoCertificate = errors.New("there is no certificate yet")
 
-// newClient returns a client that fails over together with the link's other clients.
+// newClient returns a client of the control plane. All of l's clients share l.addresses, so they fail over
+// to another address together.
 func (l *link) newClient(token string, t client.Trust) (_ *client.Client, err error) {
 	if l.addresses == nil {
 		if l.addresses, err = l.e.learnAddresses(l.dir, l.credential); err != nil {

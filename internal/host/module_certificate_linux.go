@@ -25,8 +25,9 @@ import (
 )
 
 const (
-	// These are the intervals between refreshes of a certificate. The module's own placements, its
-	// servers, refresh more often than its clients, because they enforce the list of revoked certificates.
+	// These are the intervals between refreshes of a certificate that a module's CA has signed. The servers
+	// are that module's placements, and the clients are the placements that connect to them. Servers
+	// refresh more often, because they enforce the list of revoked certificates that comes with a refresh.
 	serverCertificateInterval = 30 * time.Second
 	clientCertificateInterval = time.Hour
 	// caCheckInterval is how often the credential file is checked for a rotated CA. It is short, so
@@ -60,7 +61,7 @@ func certificateCommand(ctx context.Context, e *env) error {
 		return fmt.Errorf("cannot prepare the directory for certificates: %w", err)
 	}
 	readCA := func() string {
-		c, _ := credential.Load(credentialFile(state)) // refreshFrom meets and reports the same error
+		c, _ := credential.Load(credentialFile(state)) // if this fails, refreshFrom fails too and reports it
 		return c.CA
 	}
 	for failures := 0; ; {
@@ -107,8 +108,8 @@ func (d certificateDir) create(group string) error {
 	return errors.Join(os.Chown(string(d), os.Getuid(), gid), os.Chmod(string(d), 0o750|fs.ModeSetgid))
 }
 
-// refreshFrom requests a certificate from the control plane, using the node's credential in the directory
-// state, and saves the result. It returns how long to wait before the next refresh.
+// refreshFrom requests a certificate from the control plane, using the node's credential in the given
+// state directory, and saves the result. It returns how long to wait before the next refresh.
 func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.ModuleCertificateRequest) (time.Duration, error) {
 	remote, _, err := openNodeClient(state)
 	if err != nil {
@@ -132,7 +133,7 @@ func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.Mod
 	if err != nil {
 		return 0, err
 	}
-	if issued.CRL == "" {
+	if issued.CRL == "" { // only a server gets a revocation list
 		return clientCertificateInterval, d.save(id, issued)
 	}
 	return serverCertificateInterval, d.save(id, issued)
@@ -165,8 +166,9 @@ func (d certificateDir) save(id credential.Identity, issued api.ModuleCertificat
 	return atomicfile.Replace(file, append(keyPEM, issued.Chain...), 0o640)
 }
 
-// canKeepCertificate reports whether the certificate old can stay in use. It can if it differs from fresh,
-// which was just issued, only by its key and by an age of less than moduleCertificateAge.
+// canKeepCertificate reports whether an existing certificate can stay in use instead of one that was just
+// issued. It can if both have the same holder and issuer, and the existing one is older by less than
+// moduleCertificateAge.
 func canKeepCertificate(old, fresh *x509.Certificate) bool {
 	// The serial number can differ if this machine has taken over the disks of another.
 	sameHolder := old.SerialNumber.Cmp(fresh.SerialNumber) == 0 &&

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Limits on the live output of a setup. Excess lines are dropped and counted. The final
-// reply still carries the end of the output.
+// Limits on the output that is streamed while a machine's setup script runs. Excess lines are dropped and
+// counted. The reply that is sent when the script exits still carries the end of the output.
 const (
 	progressBurst        = 200 // lines sent before the rate limit applies
 	progressRate         = 50  // lines per second
@@ -32,8 +32,8 @@ type progressReporter struct {
 	done    chan struct{}
 }
 
-// startProgress starts a reporter for the script in m. It returns nil if the script is
-// not a setup.
+// startProgress starts a progressReporter that passes the output of the script in m to the given function.
+// It returns nil if that script is not the one that sets up the machine.
 func startProgress(m busclient.Message, report func(setup.Progress) error) *progressReporter {
 	if m.Script != setup.Script || report == nil {
 		return nil

@@ -101,8 +101,9 @@ and cannot be verified.`,
 	return c
 }
 
-// readSavedProof adds the public key in keyFile, if one is named, and the checkpoints in
-// checkpointFiles to known. It also decides whether an export must end with a signed checkpoint.
+// readSavedProof sets known.PublicKey from keyFile, unless keyFile is empty, and known.Saved from
+// checkpointFiles. It also sets known.Signed, which says whether an export of the audit log must end
+// with a signed checkpoint.
 func readSavedProof(a *cmdutil.App, known *audit.Known, keyFile string, checkpointFiles []string) error {
 	// read accepts both the JSON and the text output of "muster audit checkpoint". A text file holds
 	// either a key or a checkpoint, so read fills both fields and the caller uses the one it expects.
@@ -159,6 +160,7 @@ func verifyOnline(ctx context.Context, a *cmdutil.App, known audit.Known) error 
 		}
 		return printAuditVerdict(a, v, v, fmt.Sprintf("audit chain verified: %s, head %s", count, v.Head))
 	}
+	// Verify the log while it is being downloaded.
 	export, w := io.Pipe()
 	defer export.Close()
 	go func() {
@@ -212,7 +214,8 @@ func isHash(s string) bool {
 }
 
 // printAuditVerdict prints the result of a verification and returns an error if the
-// chain is broken. JSON and YAML output show result. Text output shows successText if the chain is intact.
+// audit log's hash chain is broken or could not be verified. JSON and YAML output show the argument
+// result. Text output shows successText if the chain is intact.
 func printAuditVerdict(a *cmdutil.App, result any, v api.AuditVerdict, successText string) error {
 	err := a.PrintResult(result, func(w io.Writer) {
 		if v.OK {

@@ -20,7 +20,7 @@ type identity struct {
 	Role     api.Role  `json:"role,omitempty"`
 	Selector string    `json:"selector,omitempty"`
 	KeyID    string    `json:"key_id,omitempty"`
-	Scope    api.Scope `json:"scope,omitempty"` // empty if the key may not list keys
+	Scope    api.Scope `json:"scope,omitempty"` // empty if the API key lacks the permission to list API keys
 }
 
 func statusCmd(a *cmdutil.App) *cobra.Command {
@@ -61,6 +61,7 @@ func identify(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Connection) (id
 		return me, err
 	}
 	me.KeyID = credential.KeyID(conn.Token)
+	// Find the key's scope by looking the key up in the list of API keys.
 	keys, err := api.All(ctx, f.Keys, api.KeyFilter{Search: me.KeyID})
 	for _, k := range keys {
 		if k.ID == me.KeyID {

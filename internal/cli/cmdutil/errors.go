@@ -136,9 +136,10 @@ func (a *App) PrintError(err error) {
 	}
 }
 
-// allowedCommands returns the CLI commands for verbs, which are the lifecycle verbs that the control
-// plane has listed as allowed in its refusal.
+// allowedCommands translates the names of actions into CLI commands. The argument verbs is
+// api.Problem.Allowed, in which the control plane lists the actions that an object's current state allows.
 func (a *App) allowedCommands(verbs []string) (commands []string) {
+	// The noun is the first word of the command that failed, such as "machine" or "disk".
 	noun, _, _ := strings.Cut(strings.TrimPrefix(a.lastCommand, "muster "), " ")
 	for _, verb := range verbs {
 		if command := lifecycle.CommandForAllowed(noun, verb); !slices.Contains(commands, command) {
@@ -161,10 +162,10 @@ var fieldFlags = map[string]string{
 	"hostname":       "name",
 }
 
-// fieldLabel returns the name under which the user supplied an API field: a flag, or
-// the field itself if it came from a file.
+// fieldLabel returns the name by which an error message refers to an API field. That is the field's
+// flag in fieldFlags if the user gave that flag, and otherwise the field's own name.
 func (a *App) fieldLabel(field string) string {
-	name, _, _ := strings.Cut(field, "[")
+	name, _, _ := strings.Cut(field, "[") // drop the index in a name such as ssh_keys[2]
 	if flag := fieldFlags[name]; flag != "" && a.flagChanged != nil && a.flagChanged(flag) {
 		return "--" + flag
 	}
@@ -244,7 +245,8 @@ func (a *App) Warn(w io.Writer, format string, args ...any) {
 // IsTransient reports whether a call may succeed once the control plane is back.
 func IsTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, api.CodeUnavailable) }
 
-// RetryDelay returns the jittered exponential backoff before attempt n.
+// RetryDelay returns how long to wait before retrying after n failures. The delay is random, between
+// half of a bound and the whole bound. The bound is 200 ms doubled n times, but at most 5 s.
 func RetryDelay(n int) time.Duration {
 	bound := backoff.Delay(200*time.Millisecond, 5*time.Second, n)
 	return bound/2 + rand.N(bound/2)

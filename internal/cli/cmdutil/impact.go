@@ -34,6 +34,7 @@ func (a *App) recordRequests(ctx context.Context, change *Change) {
 		return
 	}
 	senders := []func(context.Context) error{change.Request}
+	// For each module in --abandon-data, the command sends one more request, which gives up the data.
 	if change.Releases != (api.ReleaseDataRequest{}) {
 		for _, module := range a.Flags.AbandonData {
 			senders = append(senders, func(ctx context.Context) error {
@@ -51,8 +52,8 @@ func (a *App) recordRequests(ctx context.Context, change *Change) {
 }
 
 // PreviewChange returns the impact that the control plane finds in a dry run of the change's requests.
-// If the dry run fails, the result lists the impact as unchecked. That need not stop the command,
-// because the control plane checks the real request itself.
+// If the dry run fails, the failure is listed in the result's Impact.Unchecked. The command can still
+// proceed, because the control plane checks the real request itself.
 func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 	p := new(changePreview)
 	if a.Flags.DryRun || !change.DisturbsNothing {
@@ -71,6 +72,7 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 			p.failed = true
 		}
 	}
+	// Add what the command knew before the dry run, starting with the impacts that the user must confirm.
 	p.Impact.IncludeNew(change.Gated)
 	p.Impact.Nodes = append(p.Impact.Nodes, change.Impact.Nodes...)
 	p.Impact.Unchecked = append(p.Impact.Unchecked, change.Impact.Unchecked...)
@@ -108,9 +110,10 @@ func IsRoutine(p api.ImpactPreview) bool {
 }
 
 // showImpactAndAsk prints the impact of a disruptive command's change to standard error, and calls
-// ask with the preview. ask gets nil if the command is not disruptive, or its targets were already
-// confirmed together. A script that wants JSON or YAML gets the impact in that format after ask has
-// succeeded, and otherwise as part of the error.
+// the function ask with the preview. The preview is nil if the command is not disruptive, or if the
+// user has already confirmed the change for all targets together. If the output is JSON or YAML and
+// no person is prompted, the impact is printed in that format after ask has succeeded. If ask fails
+// in that case, the returned error carries the impact.
 func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*changePreview) error) error {
 	s := a.Flags.Selection
 	if !trait.Has(c, trait.Disruptive) || s != nil && s.confirmed {
@@ -132,8 +135,9 @@ func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*change
 	return a.WriteStructured(a.Stderr, map[string]api.ImpactPreview{"impact": p.Impact})
 }
 
-// ConfirmKnownImpacts shows the impact of a change, and asks the user to accept change.Gated. Unlike
-// Confirm, it returns normally with --dry-run, so it suits a command that implements its own dry run.
+// ConfirmKnownImpacts shows the impact of a change, and asks the user to accept the impacts in
+// change.Gated, which the control plane requires to be confirmed. Unlike Confirm, it lets the command
+// continue with --dry-run, so it suits a command that implements its own dry run.
 // It returns the modules whose impact is accepted, which in a dry run is all of them.
 func (a *App) ConfirmKnownImpacts(c *cobra.Command, change Change) (modules []string, err error) {
 	err = a.showImpactAndAsk(c, change, func(*changePreview) (err error) {

@@ -1,8 +1,8 @@
-// Package kubernetes holds muster workload claims on the machines that a Kubernetes
-// cluster runs on, so that muster waits for the cluster before it removes one. A
-// machine is claimed while its node is in the cluster. When the claim is draining, the
-// node is cordoned, its pods are evicted within their disruption budgets, and the claim
-// is released once no pod is left.
+// Package kubernetes makes muster wait for a Kubernetes cluster before it removes one of the cluster's
+// machines. It does so with workload claims, which are leases that tell muster that an outside system
+// is using a machine. A machine is claimed while its Kubernetes node is in the cluster. When muster
+// sets the claim's state to draining, this package cordons the Kubernetes node, evicts its pods within
+// their disruption budgets, and releases the claim once no pod is left.
 //
 // The package never uncordons a node that it did not cordon, never bypasses a
 // disruption budget, and never logs credentials.
@@ -29,7 +29,7 @@ import (
 // does not delay the rest.
 const maxConcurrentDrains = 8
 
-// fleetRefreshInterval is how often the fleet's node list is refreshed.
+// fleetRefreshInterval is how often the list of muster's nodes is fetched from the control plane.
 const fleetRefreshInterval = 30 * time.Second
 
 // Fleet is the part of the control plane API that Agent uses.
@@ -38,8 +38,9 @@ type Fleet interface {
 	api.ClaimService
 }
 
-// An Agent holds muster workload claims on the machines of one Kubernetes cluster.
-// Running two agents with the same holder and key is harmless.
+// An Agent takes and renews a workload claim for each machine of one Kubernetes cluster. A claim is a
+// lease that makes muster wait for the cluster before it removes the machine. Running two Agents with
+// the same Holder and API key is harmless.
 type Agent struct {
 	Cluster  *Cluster
 	Fleet    Fleet
@@ -116,7 +117,7 @@ func (a *Agent) updateNode(n corev1.Node, deleted bool) {
 }
 
 // A claimedMachine is one machine, the cluster's workload claim on it, and the
-// Kubernetes nodes that run on it. It has no nodes once it has left the cluster.
+// Kubernetes nodes that run on it. The field nodes is empty once the machine has left the cluster.
 type claimedMachine struct {
 	name  string // for log messages
 	nodes []corev1.Node
@@ -174,10 +175,10 @@ func (a *Agent) cachedNodes() ([]corev1.Node, error) {
 }
 
 // groupByMachine groups Kubernetes nodes and muster workload claims by machine.
-func (a *Agent) groupByMachine(known []corev1.Node, live []api.Claim) (work []claimedMachine) {
+func (a *Agent) groupByMachine(kubeNodes []corev1.Node, claims []api.Claim) (work []claimedMachine) {
 	machines := map[string]*claimedMachine{}
 	anyAmbiguous := false
-	for _, n := range known {
+	for _, n := range kubeNodes {
 		match, ambiguous, reason := matchNode(n, a.Label, a.fleet)
 		anyAmbiguous = anyAmbiguous || ambiguous
 		if match.ID == "" {
@@ -191,7 +192,7 @@ func (a *Agent) groupByMachine(known []corev1.Node, live []api.Claim) (work []cl
 		}
 		m.nodes = append(m.nodes, n)
 	}
-	for _, c := range live {
+	for _, c := range claims {
 		if c.DiskID != "" {
 			continue // only claims on whole machines are synced
 		}
@@ -259,8 +260,8 @@ func (a *Agent) syncMachine(ctx context.Context, m claimedMachine) (err error) {
 	return a.holdClaim(ctx, m)
 }
 
-// holdClaim renews the cluster's workload claim on a machine, and removes the cordon of
-// a canceled drain.
+// holdClaim renews the cluster's workload claim on a machine that is not being drained. It first
+// uncordons the Kubernetes nodes that an Agent cordoned for a drain which has since been canceled.
 func (a *Agent) holdClaim(ctx context.Context, m claimedMachine) error {
 	for _, n := range m.nodes {
 		if _, ours := n.Annotations[cordonAnnotation]; !ours {
@@ -275,7 +276,7 @@ func (a *Agent) holdClaim(ctx context.Context, m claimedMachine) error {
 }
 
 // renewClaim extends a workload claim once a third of its lease has passed, by the
-// local clock, or when its reason changes.
+// local clock, or when the given reason differs from the one stored in the claim.
 func (a *Agent) renewClaim(ctx context.Context, c api.Claim, reason string) error {
 	a.mu.Lock()
 	at, known := a.renewed[c.ID]

@@ -105,8 +105,9 @@ func (s *setupFlags) buildRequest(a *cmdutil.App, c *cobra.Command) (r api.Setup
 	}
 	r.Labels = map[string]string{}
 	for _, label := range s.labels {
-		key, value, sets := strings.Cut(label, "=")
-		if dropped, drops := strings.CutSuffix(label, "-"); drops && !sets {
+		// KEY=VALUE sets a label, and KEY- drops one.
+		key, value, hasValue := strings.Cut(label, "=")
+		if dropped, endsInDash := strings.CutSuffix(label, "-"); endsInDash && !hasValue {
 			r.DropLabels = append(r.DropLabels, dropped)
 			continue
 		}
@@ -208,7 +209,8 @@ func setupResultFields(p api.SetupPlan) []any {
 }
 
 // diskCells returns the table cells for a disk's path, vendor, model, serial, WWN, size and contents.
-// uuid is the UUID of the disk's machine, which tells its own pools from those of other machines.
+// The argument uuid identifies the machine that has the disk. It is needed to say whether a storage
+// pool found on the disk belongs to that machine or to another.
 func diskCells(d api.Disk, uuid string) []any {
 	contents := display.Label{Text: "empty"}
 	if len(d.Contents) > 0 {

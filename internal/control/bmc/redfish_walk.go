@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// maxWalkRequests limits one walk. It is enough for a server with eight GPUs and no $expand.
+// maxWalkRequests limits the Redfish requests of one health check or inventory. It is enough for a
+// server with eight GPUs whose BMC lacks $expand, and so needs a request for every resource.
 const maxWalkRequests = 800
 
 // maxMembers limits the size of a collection. The largest collections on real BMCs have a few hundred members.
@@ -25,12 +26,13 @@ type walk struct {
 
 	root       resource
 	expands    bool     // the BMC supports $expand, which includes the members in a collection
-	otherHosts []string // the paths of the BMC's other systems that are machines
+	otherHosts []string // the ComputerSystem paths of the other machines that this BMC manages
 }
 
 func (d *redfishDriver) newWalk(ctx context.Context) *walk { return &walk{redfishDriver: d, ctx: ctx} }
 
-// startWalk returns a walk that knows the service root and the BMC's other machines.
+// startWalk returns a walk that has read the Redfish service root, and has found the other machines
+// that the same BMC manages.
 func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
 	w := d.newWalk(ctx)
 	if err := w.load(rootPath, &w.root); err != nil {
@@ -45,6 +47,7 @@ func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
 		if len(m.Path) > maxSystemPath || samePath(m.Path, d.found.Path) {
 			continue
 		}
+		// A ComputerSystem counts as a machine only if it has a reset action.
 		var other resource
 		if w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
 			w.otherHosts = append(w.otherHosts, m.Path)
@@ -83,8 +86,9 @@ func (w *walk) resolve(l link) (r resource, err error) {
 	return r, err
 }
 
-// members returns the members of a collection whose paths wanted accepts, or all members if wanted is nil.
-// With an error, it still returns the members that it could read.
+// members reads the members of a Redfish collection, following its pages. If the function wanted is not
+// nil, only the members for whose path it returns true are read. With an error, members still returns
+// the members that it could read, unless the collection is too large.
 func (w *walk) members(collection link, wanted func(path string) bool) (all []resource, err error) {
 	var page resource
 	// $expand returns the members in the same response, which is worthwhile only if all of them are wanted.
@@ -97,6 +101,7 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []re
 	}
 	for {
 		if len(all)+len(page.Members) > maxMembers {
+			// Treat an oversized collection like a BMC whose responses exceed their memory budget.
 			w.failure = w.transport.budget.end(errOverBudget)
 			return nil, w.failure
 		}
@@ -128,7 +133,8 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []re
 	}
 }
 
-// namesOtherHost reports whether text has the name of another machine of this BMC as a word, as in "Node1.BIOS".
+// namesOtherHost reports whether one of the words in text is the Redfish name of another machine that
+// this BMC manages, such as Node1 in "Node1.BIOS".
 func (w *walk) namesOtherHost(text string) bool {
 	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ./:,()", r) })
 	return slices.ContainsFunc(w.otherHosts, func(host string) bool {
@@ -137,8 +143,8 @@ func (w *walk) namesOtherHost(text string) bool {
 	})
 }
 
-// manager returns the resource that describes the BMC itself. If the system has no link to its manager,
-// the first manager that is not an auxiliary controller is taken.
+// manager returns the Redfish Manager resource, which describes the BMC itself. If the machine's
+// ComputerSystem does not link to one, it takes the first Manager that is not an auxiliary controller.
 func (w *walk) manager() (resource, error) {
 	if links := w.found.Links.ManagedBy; len(links) > 0 {
 		return w.resolve(links[0])

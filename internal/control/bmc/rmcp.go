@@ -137,7 +137,7 @@ func (c *sessionConn) Read(buf []byte) (int, error) {
 // accept reports whether a received packet may be passed to go-ipmi. During the handshake it must be the
 // awaited answer. Afterwards it must be authentic, encrypted and not a replay.
 func (c *sessionConn) accept(packet []byte) bool {
-	// Some BMCs vary the RMCP sequence number in the third byte.
+	// The third byte of the prefix, the RMCP sequence number, is not compared, because some BMCs vary it.
 	if len(packet) < payloadIndex || packet[0] != rmcpPlusPrefix[0] || string(packet[3:5]) != rmcpPlusPrefix[3:] {
 		return false
 	}
@@ -149,7 +149,7 @@ func (c *sessionConn) accept(packet []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch kind := types.PayloadType(packet[payloadTypeIndex]); {
-	case c.awaited == 0:
+	case c.awaited == 0: // no handshake is in progress
 		isSOL := kind == protectedPayload|types.PayloadTypeSOL
 		isProtected := isSOL || kind == protectedPayload|types.PayloadTypeIPMI
 		if !isProtected || !c.isAuthentic(packet, end) {
@@ -209,17 +209,22 @@ func (c *sessionConn) decrypt(payload []byte) []byte {
 // the BMC repeated before the acknowledgment reached it. Such a packet must be dropped: a BMC may append
 // new output to it and send that output again in its next packet, so go-ipmi would show the output twice.
 func (c *sessionConn) isAcknowledged(sol []byte) bool {
-	const number, acknowledges = 0, 1 // offsets in the payload; see IPMI 2.0, section 15.9
+	// A Serial-over-LAN payload begins with its own packet number, followed by the number of the packet
+	// that it acknowledges. These are their offsets; see IPMI 2.0, section 15.9.
+	const number, acknowledges = 0, 1
 	if c.lastSOL == nil {
 		return false
 	}
 	isRepeated := sol[number] != 0 && sol[number] == c.lastSOL[acknowledges]
+	// A repeated packet is still needed if it acknowledges the last packet that muster sent.
 	answersLastSent := sol[acknowledges] == c.lastSOL[number]
 	return isRepeated && !answersLastSent
 }
 
-// acceptSequence refuses replays. It tolerates the reordering that the specification allows;
-// within that window, the six-bit request number tells answers apart.
+// acceptSequence reports whether a packet with this session sequence number is recent enough not to
+// be a replay. The specification allows reordering, so a number up to 15 below the highest one
+// received is accepted. Within that window, the six-bit request number in each IPMI message shows
+// which request an answer belongs to.
 func (c *sessionConn) acceptSequence(sequence uint32) bool {
 	const window = 16
 	if sequence+window <= c.sequence {

@@ -36,7 +36,8 @@ type directory struct {
 	limits       map[string]*db.Limit // by selector
 }
 
-// limitOf returns the current directory of nodes, and the set of nodes that the selector matches.
+// limitOf returns the current labels and names of all nodes, and the set of nodes that the selector
+// matches. Both are cached until the labels or names of a node change.
 func (s *Service) limitOf(ctx context.Context, selector string) (*directory, *db.Limit, error) {
 	seq, err := db.Load(ctx, s.Read, "checking for changed nodes", lastChange)
 	if err != nil {
@@ -100,8 +101,8 @@ func (s *Service) catchUp(r *db.ReadTx) error {
 	return nil
 }
 
-// readRows returns, by ID, the nodes that have changed since the audit entry with sequence number
-// after.
+// readRows returns, by ID, the nodes whose latest change has an audit sequence number greater than
+// the argument after. With -1, it returns all nodes.
 func readRows(r *db.ReadTx, after int64) (map[string]nodeRow, error) {
 	return db.Map[string, nodeRow](r, changedNodesQuery, after)
 }
@@ -126,7 +127,8 @@ func readDirectory(r *db.ReadTx) (_ *directory, err error) {
 		if err := json.Unmarshal([]byte(n.Labels), &labels); err != nil {
 			return nil, err
 		}
-		// A label whose latest change was lost in a restore may be outdated, so it grants no access.
+		// If a restore of the database has lost the latest change to a label, the stored value may be
+		// outdated. Such a label must not give an operator access to the node.
 		for key := range strings.FieldsSeq(n.LostLabels) {
 			delete(labels, key)
 		}
@@ -137,7 +139,7 @@ func readDirectory(r *db.ReadTx) (_ *directory, err error) {
 
 func (d *directory) isNode(id string) bool { return slices.Contains(d.byID[id], id) }
 
-// owns reports whether an object that the request names belongs to the caller's nodes.
+// owns reports whether the object with this kind and ID belongs to the nodes that the caller may access.
 func (r *request) owns(kind, id string) (bool, error) {
 	switch {
 	case kind == "rollout":
@@ -156,7 +158,8 @@ func (r *request) owns(kind, id string) (bool, error) {
 }
 
 // ownsEntry reports whether the audit entry with this subject and sequence number belongs to the
-// caller's nodes. With seq 0, it reports whether the subject belongs to them now.
+// nodes that the caller may access. An entry from before the subject belonged to its present node does
+// not. With seq 0, ownsEntry reports whether the subject belongs to those nodes now.
 func (r *request) ownsEntry(subject string, seq int64) (bool, error) {
 	owner, err := r.OwnerOf(r.ctx, subject)
 	if err != nil {

@@ -12,9 +12,11 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// bootExplanation returns the verdict and advice as its first component, followed by the
-// requests and the evidence.
+// bootExplanation renders the explanation of how a network adapter's boot went. The first component
+// has the conclusion and the advice. The second has the adapter's recent requests, beside the details
+// of its boot record and the state of the booters.
 func bootExplanation(r *request, x api.BootExplanation) []component {
+	// Turn the identifier of the cause into words.
 	cause := strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " ")
 	verdict := item{
 		Tone:  display.SeverityOf(x.Verdict),
@@ -57,7 +59,7 @@ func bootExplanation(r *request, x api.BootExplanation) []component {
 func otherRequests(all []api.ExplainedStep) *table {
 	t := newTable(empty{Title: "No requests"}, "From", "Request", "Response")
 	for _, s := range all {
-		from, _, _ := strings.Cut(s.Source, ":")
+		from, _, _ := strings.Cut(s.Source, ":") // drop the port
 		t.add(
 			"",
 			mono(from).withDetail(s.At.UTC().Format(time.DateTime)),

@@ -107,7 +107,7 @@ var erasureActions = []*action{
 	},
 }
 
-// buildErasure completes a dialog that approves an erasure. The dialog displays the digest of the
+// buildErasure fills in a dialog that approves erasing a disk. The dialog displays the digest of the
 // erasure plan, so the submission fails if the disk has changed since the operator saw it.
 func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason reasonInput) error {
 	r := d.request
@@ -136,8 +136,9 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 		Items: contents,
 	})
 	answer, name := p.Confirmation()
-	// The dialog itself checks what the operator types. The request always carries the right answer, so
-	// that a dry run can show a refusal before anything is typed.
+	// The operator confirms by typing a value that identifies the disk, and the dialog itself checks that
+	// input. The API request always carries the correct value, so that a dry run can reveal other reasons
+	// for a refusal before anything is typed.
 	d.confirmation(name, answer)
 	d.Done = "Approved the erasure of " + d.Subject
 	d.Location = "/disks/erasures"

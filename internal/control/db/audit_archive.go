@@ -23,8 +23,9 @@ INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) VALUES ($1,
 
 const auditColumns = `seq, at, actor, action, subject, detail, prev_hash, hash`
 
-// SelectWithExcerpts returns SQL that selects audit entries for ScanAuditEntry, including the
-// archived ones that were passed to AddArchive as excerpts.
+// SelectWithExcerpts returns SQL that selects the audit entries which satisfy an SQL condition, in the
+// form that ScanAuditEntry reads. Besides the audit table, it searches audit_excerpts, where AddArchive
+// keeps copies of some archived entries.
 func SelectWithExcerpts(where string) string {
 	return `SELECT ` + auditColumns + ` FROM audit WHERE ` + where + ` UNION ALL SELECT ` + auditColumns + ` FROM audit_excerpts WHERE ` + where
 }
@@ -33,13 +34,13 @@ func SelectWithExcerpts(where string) string {
 // entries 1 to the newest archive's Last, and the audit table holds the rest.
 type Archive struct {
 	First, Last int64
-	Hash        string // of entry Last
-	Digest      string // of the blob
-	Seal        string // see checkpoint.Signer.Seal
+	Hash        string // the hash of the entry with sequence number Last
+	Digest      string // the digest of the blob that holds the entries
+	Seal        string // musterd's signature of Last and Hash; see checkpoint.Signer.Seal
 }
 
-// Sealed reports whether the archive's last entry was signed by the installation whose key v holds.
-// Anyone who can write to the database can add an archive's row, so only the seal proves that musterd
+// Sealed reports whether a.Seal is a valid signature of a.Last and a.Hash under the public key in v.
+// Anyone who can write to the database can add an archive's row, so only that signature proves that musterd
 // archived the entries.
 func (a Archive) Sealed(v checkpoint.Verifier) bool { return v.VerifySeal(a.Seal, a.Last, a.Hash) }
 
@@ -50,22 +51,24 @@ func FindNewestArchive(from Querier) (Archive, error) {
 	return newest, err
 }
 
-// NewestArchive is FindNewestArchive in a read of its own.
+// NewestArchive is like FindNewestArchive, for a caller that has no open transaction.
 func (d *DB) NewestArchive(ctx context.Context) (Archive, error) {
 	return Load(ctx, d.Read, "reading the end of the audit archives", func(r *ReadTx) (Archive, error) {
 		return FindNewestArchive(r)
 	})
 }
 
-// ArchivesAfter returns the first limit archives that have entries after seq.
+// ArchivesAfter returns, oldest first, the archives that have entries with a sequence number above
+// seq. The argument limit is the maximum number of archives.
 func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) ([]Archive, error) {
 	return Load(ctx, d.Read, "listing audit archives", func(r *ReadTx) ([]Archive, error) {
 		return Select[Archive](r, archivesAfterQuery, seq, limit)
 	})
 }
 
-// CheckNotArchived returns a CodeGone problem if audit entry after+1 has been archived. Call it after
-// reading the entries from there, so that it also notices an archiving during that read.
+// CheckNotArchived returns a CodeGone problem if the audit entry with sequence number after+1 has been
+// archived. A caller that reads the log from that entry on should read first and check afterwards, so
+// that the check also notices entries that were archived during the read.
 func (d *DB) CheckNotArchived(ctx context.Context, after int64) error {
 	a, err := d.NewestArchive(ctx)
 	if err != nil {

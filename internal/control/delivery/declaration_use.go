@@ -13,7 +13,9 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// checkNotTaken rejects own resources that need a port or a disk of one of the node's placements in b.
+// checkNotTaken checks the resources that an operator declares directly on node n, which are given in
+// the argument own. It returns an error if one of them needs a port or a disk that one of the node's
+// placements in blueprint b uses.
 func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own) error {
 	disks, err := store.FindOwnDisks(t, n.ID, own)
 	if err != nil {
@@ -40,9 +42,10 @@ func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own)
 	return nil
 }
 
-// checkOwnDisks checks the data disks in d, a node's new own declaration. Each must name exactly one of the
-// node's disks, which must not be expunged or needed by another resource. A disk that the previous
-// declaration prev already named may be missing, so that a pulled disk does not block other changes.
+// checkOwnDisks checks the data disks in d, the resources that an operator is declaring directly on
+// node n. Each must name exactly one of the node's disks, which must not be expunged or needed by another
+// resource. A disk that the previous declaration prev already named may be missing, so that a pulled
+// disk does not block other changes.
 func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d resource.Declaration) error {
 	if !blueprint.Own(d.Resources).MountsDisks() {
 		return nil
@@ -79,7 +82,7 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		case record != nil && record.Policy == api.DiskPolicyExpunged:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s names disk %s, which is expunged; take the resource out, "+
 				"or give it the ID and identity of another disk (see muster disk ls)", n.Title(), r.Ref(), record.Disk.Name())
-		case wasDeclared, unreported:
+		case wasDeclared, unreported: // accept the disk without requiring that it is attached
 		case len(matches) > 1:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: the identity %q of %s names %d disks; use one of these: %s",
 				n.Title(), disk.Identity, r.Ref(), len(matches), strings.Join(matches, ", "))
@@ -91,7 +94,8 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 	return nil
 }
 
-// identitiesNamedBy returns the precise identity of each disk that a declared identity names.
+// identitiesNamedBy finds the attached disks that match an identity from a declaration, such as a
+// serial number. It returns the PreciseIdentity of each.
 func identitiesNamedBy(attached []disklayout.Attached, identity string) (all []string) {
 	for _, d := range attached {
 		if d.IsNamedBy(identity) {

@@ -8,13 +8,17 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// After a restore, a node's list of WireGuard peers may be the only remaining evidence that a peer was
-// revoked. So a node that has a list which the database lost is held, like a node with a lost declaration.
+// After the database is restored from a backup, a node may have a newer list of WireGuard peers than the
+// database. Sending it the older list could readmit a machine that was revoked after the backup. So
+// such a node is put on hold, like a node whose declaration the database has lost: it keeps its
+// workloads and is sent nothing.
 
-// peersDifference is the item of api.HeldNode.Change for a node whose peers differ.
+// peersDifference is the text that api.HeldNode.Change lists if a node's WireGuard peers differ from
+// those in the database.
 const peersDifference = resource.SharedPeers + " (may readmit a revoked machine)"
 
-// findPeersDigest returns the digest of the peers that the node would receive, or "" if it receives none.
+// findPeersDigest returns the digest of the list of WireGuard peers that the target blueprint gives the
+// node, or "" if it gives the node no such list.
 func (s *Service) findPeersDigest(from db.Querier, nodeID string) (string, error) {
 	_, b, err := s.FindTargetBlueprint(from)
 	if err != nil {
@@ -26,10 +30,13 @@ func (s *Service) findPeersDigest(from db.Querier, nodeID string) (string, error
 	return b.Shared[resource.SharedPeers].Digest, nil
 }
 
-// checkPeers looks at a node's first poll since a restore. If the node has a list of overlay peers that the
-// database lost, it lowers h.baseline so that the node will be held. checked is false if the poll does not
-// describe the node's peers, so that a later poll has to be checked.
+// checkPeers examines a node's first poll since the database was restored. If the node has a list of
+// WireGuard peers that the database has lost, checkPeers lowers h.baseline, which causes the node to be
+// put on hold and sent nothing. The result checked is false if the poll does not describe the node's
+// peers, so that a later poll has to be checked.
 func (s *Service) checkPeers(from db.Querier, h *hold, p api.LinkPoll) (checked bool, err error) {
+	// The peers do not matter if no loss is suspected, if the node is on hold already, or if the
+	// generation that it reports will put it on hold anyway.
 	if h.isIdle() || h.generation >= 0 || !h.isKnown(p.CurrentGeneration) {
 		return true, nil
 	}

@@ -90,12 +90,12 @@ func okCheck(format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckOK, Message: fmt.Sprintf(format, args...)}
 }
 
-// warningCheck returns a warning with a formatted message. next tells the operator what to do.
+// warningCheck returns a warning with a formatted message. The argument next tells the operator what to do.
 func warningCheck(next, format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckWarning, Message: fmt.Sprintf(format, args...), Next: next}
 }
 
-// failedCheck returns a failure with a formatted message. next tells the operator what to do.
+// failedCheck returns a failure with a formatted message. The argument next tells the operator what to do.
 func failedCheck(next, format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckFailed, Message: fmt.Sprintf(format, args...), Next: next}
 }
@@ -104,7 +104,7 @@ func failedCheck(next, format string, args ...any) api.DoctorCheck {
 const maxFindings = 3
 
 // summarize combines the findings of a check into one result, which has the status of the worst finding
-// and describes the maxFindings worst. It returns ok if there are no findings.
+// and describes up to maxFindings findings, worst first. Without findings, it returns the argument ok.
 func summarize(findings []api.DoctorCheck, ok api.DoctorCheck) api.DoctorCheck {
 	if len(findings) == 0 {
 		return ok
@@ -139,8 +139,8 @@ func formatSpan(d time.Duration) string {
 var doctorGauge = metrics.Gauge("muster_doctor_status",
 	"The result of a check of `muster doctor`, at most five minutes old: 0 is ok, 1 a warning and 2 failed.", "check")
 
-// doctorMetricsTTL is how long the results are cached for metrics. The checks write to the database
-// and list all blobs, which is too expensive for every scrape.
+// doctorMetricsTTL is how long the results of doctorChecks are cached for metrics. The checks write to
+// the database and list all blobs, which is too expensive for every scrape.
 const doctorMetricsTTL = 5 * time.Minute
 
 // newDoctorCollector returns a collector of the checks' results.

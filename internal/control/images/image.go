@@ -32,7 +32,8 @@ func (s *Service) HasBlob(ctx context.Context, digest string) (bool, error) {
 	if !image.ValidDigest(digest) {
 		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
-	// Check before taking a lease, so that asking for digests that do not exist writes nothing.
+	// keepBlob writes to the database to protect the blob. Check for the blob first, so that asking for
+	// digests that do not exist writes nothing.
 	exists, err := s.BlobExists(ctx, digest)
 	if err != nil {
 		return false, err
@@ -43,7 +44,8 @@ func (s *Service) HasBlob(ctx context.Context, digest string) (bool, error) {
 	return s.keepBlob(ctx, digest)
 }
 
-// PutBlob stores the size bytes of r as a blob, unless the blob is already stored.
+// PutBlob stores the content of r as the blob with the given digest and size, unless that blob is
+// already stored. In both cases it protects the blob from deletion for store.BlobGrace.
 func (op Operations) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	if !image.ValidDigest(digest) {
 		return api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
@@ -128,6 +130,7 @@ func (op Operations) AddImage(ctx context.Context, i api.Image, replace bool) (a
 		return api.Image{}, p
 	}
 	i.Digest = image.Digest(i)
+	// whileKept makes the write fail if one of the blobs has been deleted since the check above.
 	return op.SaveImage(whileKept(ctx, image.Files(i)...), op.Now(), op.by, i, replace)
 }
 
@@ -218,9 +221,9 @@ func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	return i, err
 }
 
-// SaveImage stores a manifest whose digest and blobs the caller has verified. With replace, the new
-// image takes over a name that is in use. Boot records and policies that name the old image keep it,
-// because they store its digest.
+// SaveImage stores a manifest whose digest and blobs the caller has verified. If the argument replace
+// is true, the new image may take over the name of an existing image. Boot records and policies that
+// refer to the old image keep using it, because they store its digest.
 func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image, replace bool) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
 		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
@@ -291,8 +294,8 @@ func checkImageName(t *store.Tx, i api.Image, replace bool) error {
 	return nil
 }
 
-// DeleteImage deletes every image with the given name, or else the one with that digest. It fails
-// if any of them is in use.
+// DeleteImage deletes every image with the given name. If no image has that name, it treats the name as
+// a digest, and deletes the image with that digest. It fails if an image to be deleted is in use.
 func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
 		deleted, err := db.Collect(t, imagesByNameQuery, []any{name}, store.ScanImage)
@@ -333,7 +336,7 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
-// findImageUsers returns a few of the policies, boot records and machines that use the image.
+// findImageUsers returns a few of the policies, rollouts, boot records and machines that use the image.
 func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 	p, err := store.FindBootPolicy(t)
 	if err != nil {

@@ -6,7 +6,8 @@ import (
 	"muster.internal/internal/control/core"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages images, agent packages and their blobs in one musterd process. It is safe for
+// concurrent use.
 type Service struct {
 	*core.Core
 }
@@ -16,11 +17,11 @@ func New(c *core.Core) *Service {
 	return &Service{Core: c}
 }
 
-// Operations are the operations of the service, on behalf of one caller.
+// Operations is a Service bound to one API caller. It has the methods that need to know who is calling.
 type Operations struct {
 	*Service
 	by api.Caller
 }
 
-// As returns the operations for a caller who has been authorized.
+// As binds the service to the given caller, whose request must already have been authorized.
 func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -22,8 +22,8 @@ const (
 
 // AdmitBooter checks every request of a booter before its handler runs. It sets *name to the name of
 // the caller's booter. It limits the size of *message, and removes or refuses whatever concerns networks
-// that the booter does not serve. subject is the UUID or MAC address in the request's path. A message of
-// an unknown type is refused.
+// that the booter does not serve. The argument subject is the UUID or MAC address in the request's path.
+// A message of an unknown type is refused.
 func (op Operations) AdmitBooter(ctx context.Context, name *string, subject string, message any) error {
 	if op.by.Booter == "" {
 		return api.Problemf(api.CodeForbidden, "key %s belongs to no booter", op.by.KeyID)
@@ -35,7 +35,7 @@ func (op Operations) AdmitBooter(ctx context.Context, name *string, subject stri
 	}
 	*name = op.by.Booter
 	if message == nil {
-		return nil // a request for the feed has no body, and BooterFeed hides other networks itself
+		return nil // only a call of BooterFeed has no body, and that handler hides other networks itself
 	}
 	if err := bounds.Bound(message); err != nil {
 		return err
@@ -59,8 +59,9 @@ func (op Operations) AdmitBooter(ctx context.Context, name *string, subject stri
 }
 
 // admit refuses a message about a machine or NIC of a network that the booter does not serve. From a
-// message that is a list, it only removes such entries: any device on the booter's network can cause
-// them, and must not be able to block the reports about other devices.
+// message that is a list, it removes the entries about such NICs instead of refusing the whole list. Any
+// device on the booter's network can cause such an entry, and must not be able to block the reports
+// about other devices.
 func (s booterScope) admit(subject string, message any) error {
 	switch m := message.(type) {
 	case *api.BooterStatus:
@@ -76,7 +77,7 @@ func (s booterScope) admit(subject string, message any) error {
 		if err != nil {
 			return err
 		}
-		// Only the booter that holds the machine's session may report that the session was lost.
+		// Only the booter to which the machine is connected may report that this connection was lost.
 		if m.Lost != "" && m.Lost == machine.session {
 			return s.checkAnnouncer(machine)
 		}
@@ -138,9 +139,9 @@ func (s booterScope) limitAddresses(b *api.BooterStatus) {
 	}
 }
 
-// admitSightings removes from *seen the sightings that came through a relay of another network, or whose
-// NIC belongs to another network. It returns the latter, because such a NIC may have been moved to one of
-// this booter's networks.
+// admitSightings filters *seen, the boot requests that a booter reports. It removes a request if its DHCP
+// relay or its NIC belongs to a network that the booter does not serve. It returns the requests that
+// were removed because of their NIC, since such a NIC may have been moved to one of this booter's networks.
 func (s booterScope) admitSightings(seen *[]api.Sighting) (foreignSightings []api.Sighting, err error) {
 	err = removeWhere(seen, func(v api.Sighting) (bool, error) {
 		if s.isForeign(hasRelay, v.Giaddr) {
@@ -160,7 +161,8 @@ func (s booterScope) admitSightings(seen *[]api.Sighting) (foreignSightings []ap
 	return foreignSightings, err
 }
 
-// isForeignSighting reports whether a NIC that the booter has seen belongs to another network.
+// isForeignSighting reports whether a NIC that the booter has seen belongs to a network that the
+// booter does not serve.
 func (s booterScope) isForeignSighting(mac string) (bool, error) {
 	b, err := store.FindBootRecord(s.from, mac)
 	if err != nil {
@@ -170,7 +172,7 @@ func (s booterScope) isForeignSighting(mac string) (bool, error) {
 	if b.Network != "" || b.ServerUUID != "" {
 		return s.isForeignNIC(mac)
 	}
-	// The NIC may still belong to a machine that has reported it, without being bound to that machine.
+	// The boot record names no machine, but a machine may have listed this NIC among its hardware.
 	owner, err := macOwner(s.from, mac)
 	if err != nil {
 		return false, err
@@ -179,9 +181,9 @@ func (s booterScope) isForeignSighting(mac string) (bool, error) {
 	return m.isForeign && m.state != api.AwaitingSetup, err
 }
 
-// checkConnection refuses a connection to the boot bus if its source address, NIC or machine belongs to
-// a network that the booter does not serve. A source outside all of the policy's networks is accepted,
-// because another DHCP server may assign the addresses.
+// checkConnection checks a new machine's connection to its booter. It returns an error if the source
+// address, the NIC or the machine belongs to a network that the booter does not serve. A source address
+// outside all networks of the boot policy is accepted, because another DHCP server may have assigned it.
 func (s booterScope) checkConnection(uuid, mac, source string) (scopedMachine, error) {
 	if at, err := netip.ParseAddrPort(source); err == nil {
 		source = at.Addr().String()

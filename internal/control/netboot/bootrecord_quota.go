@@ -30,7 +30,7 @@ WHERE `+unannouncedCondition+`
 GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
 )
 
-// NetworkUsage returns address usage for every admin network.
+// NetworkUsage returns how many addresses are in use in each network of the boot policy.
 func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 	var all []api.NetworkUsage
 	err := s.Snapshot(ctx, "counting addresses", func(r *db.ReadTx) error {
@@ -115,7 +115,8 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 			all = append(all, quota("NICs without an address", booter, used, maxDiscoveredNICsPerBooter, lifecycle.UnapprovedDeadline))
 		}
 		for _, booter := range slices.Sorted(maps.Keys(n.AllByBooter)) {
-			// This quota is listed only once it is well used, which takes a booter with very large networks.
+			// A booter's quota for NICs with or without an address is listed only once its use exceeds the
+			// smaller quota above. That happens only to a booter with very large networks.
 			if used := n.AllByBooter[booter]; used > maxDiscoveredNICsPerBooter {
 				all = append(all, quota(unannounced, booter, used, maxUnannouncedNICsPerBooter, lifecycle.UnannouncedDeadline))
 			}
@@ -161,8 +162,8 @@ func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int
 	return total, err
 }
 
-// deleteExpiredNICs deletes the boot records of those NICs that are still expired, writes one audit entry
-// for all of them, and returns their number.
+// deleteExpiredNICs checks again whether the boot record of each given NIC has expired, and deletes it if
+// so. It writes one audit entry for all deleted records, and returns their number.
 func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 	var deleted []string
 	freed := 0
@@ -185,7 +186,7 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 			Unwanted: !announced && !r.Touched,
 		})
 		if err != nil {
-			continue // the rules refuse the expiry, because the NIC was seen or modified after the query
+			continue // the NIC was seen, or its record was modified, after the caller found it expired
 		}
 		if next.State != lifecycle.Unseen {
 			continue
@@ -208,14 +209,14 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 // Quotas on the records that unapproved machines can create. They stop a flood of
 // spoofed addresses from filling the disk. All such records expire.
 const (
-	maxDiscoveredNICsPerBooter  = 5000  // discovered NICs per booter that first saw them
+	maxDiscoveredNICsPerBooter  = 5000  // NICs without an address, counted for the booter that first saw them
 	maxUnannouncedNICsPerBooter = 8000  // one booter's share of MaxUnannouncedNICs, which leaves some to others
 	MaxUnannouncedNICs          = 10000 // discovered or enrolling NICs with no identified machine
 	MaxUnapprovedMachines       = 10000 // machines in pending or awaiting_setup
 )
 
-// unannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
-// bound to no machine, and that no machine has reported.
+// unannouncedCondition is the SQL condition for a boot record that no operator has modified, that names
+// no machine, and whose MAC address no machine has listed among its hardware.
 const unannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
@@ -262,7 +263,8 @@ func (a *admission) unannouncedCounts() (*unannouncedCounts, error) {
 	return a.unannounced, nil
 }
 
-// takeNICQuota reports whether the quotas allow another NIC, and counts it if so.
+// takeNICQuota reports whether the quotas allow a boot record for one more unidentified NIC seen by
+// a.Booter. If they do, it adds that NIC to the counts.
 func (a *admission) takeNICQuota() (bool, error) {
 	n, err := a.unannouncedCounts()
 	if err != nil {

@@ -17,10 +17,10 @@ FROM registrations
 WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up')
 ORDER BY server_uuid`)
 
-// EndBusSession records that a machine's boot bus session ended. It cancels a setup
-// approval whose credential bundle was not fetched, since the bundle can no longer be
-// fetched. A setup that may be running continues until the machine reconnects or the
-// deadline passes.
+// EndBusSession records that the machine with the given UUID has lost its connection to its booter.
+// If its setup was approved, but it had not yet fetched its credentials, the approval is canceled,
+// because the credentials could be fetched only over that connection. A setup that may already be
+// running stays open until the machine reconnects or the setup's deadline passes.
 func EndBusSession(t *store.Tx, uuid, reason string) error {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -29,8 +29,9 @@ func EndBusSession(t *store.Tx, uuid, reason string) error {
 	return RecordSessionLoss(t, m, reason, db.Detail{"booter": m.Registration.Bus.Booter})
 }
 
-// RecordSessionLoss ends a machine's boot bus session. It cancels a setup approval
-// whose credential bundle was not yet fetched.
+// RecordSessionLoss is like EndBusSession, for a machine that is already loaded: it records that m has
+// lost its connection to its booter, and cancels an approved setup whose credentials m had not yet
+// fetched. It adds the reason to d, and writes d as the detail of the audit entry.
 func RecordSessionLoss(t *store.Tx, m *store.Machine, reason string, d db.Detail) error {
 	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(reason)
 	d["reason"] = m.Registration.Bus.EndReason
@@ -58,8 +59,8 @@ func AppendSetupMessage(t *store.Tx, m *store.Machine, text string) error {
 	return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Text: text}}, 0)
 }
 
-// OpenSession is a boot bus session that a machine announced itself on and that is
-// believed to be open.
+// OpenSession is a new machine's connection to its booter, over which the machine has announced
+// itself, and which the control plane believes to be still open.
 type OpenSession struct {
 	UUID    string // of the machine
 	Booter  string
@@ -67,14 +68,15 @@ type OpenSession struct {
 	Run     string // identifies the booter's process, so it changes when the booter restarts
 }
 
-// booterSessions returns the boot bus sessions announced through a booter up to a
-// change feed position.
+// booterSessions returns the connections of new machines to a booter that the database records as open.
+// It leaves out those that were announced after position upTo of the change feed, because a booter's
+// report from that position cannot list them yet.
 func booterSessions(t *store.Tx, booter string, upTo int64) ([]OpenSession, error) {
 	return db.Select[OpenSession](t, booterSessionsQuery, booter, upTo)
 }
 
-// reconcileBusSessions ends the boot bus sessions that are attributed to a booter but
-// missing from its status report.
+// reconcileBusSessions compares a booter's status report b with the connections that, according to the
+// database, new machines have to that booter. It records each connection that b does not list as lost.
 func reconcileBusSessions(t *store.Tx, b api.BooterStatus) error {
 	if b.Run == "" {
 		return nil // the report does not list sessions

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/control/quorums"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages the fleet's nodes in one musterd process. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	auth     *auth.Service
@@ -34,11 +34,11 @@ func New(
 	return &Service{Core: c, auth: auth, netboot: netboot, quorums: quorums, planning: planning, power: power, erasure: erasure}
 }
 
-// Operations are the operations of the service, on behalf of one caller.
+// Operations is a Service bound to one API caller. It has the methods that need to know who is calling.
 type Operations struct {
 	*Service
 	by api.Caller
 }
 
-// As returns the operations for a caller who has been authorized.
+// As binds the service to the given caller, whose request must already have been authorized.
 func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -41,8 +41,9 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 		}
 		s.MarkConnected(&n)
 		n.ApplyPower(power[n.ServerUUID])
-		// ResolveAddresses ignores a reserved loopback address, such as those of "muster dev", because
-		// other nodes cannot reach it. A tool on the same host can, so it serves as a fallback here.
+		// ResolveAddresses ignores the address reserved for a node if it is a loopback address, as in
+		// "muster dev", because other nodes cannot reach it. A tool on the same host can reach it, so
+		// the reserved address serves as a fallback here.
 		address := cmp.Or(addresses[i].Addr, state.Nodes[i].ReservedAddress)
 		all = append(all, api.NodeEndpoint{
 			ID:        n.ID,

@@ -24,7 +24,7 @@ type ReportedState struct {
 	Illumos  bool                 // the machine runs illumos, such as SmartOS
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received
-	Capacity *Capacity // nil if the sysinfo is missing or unreadable
+	Capacity *Capacity // nil if the machine's hardware description (sysinfo) is missing or unreadable
 
 	ReceivedAt time.Time // when any of the agent's reports last changed
 }
@@ -40,8 +40,9 @@ type Capacity struct {
 	CPUs, MemoryMiB, PoolMiB int64
 }
 
-// capacityFromLayout returns the pool capacity from a machine's setup plan, which layout holds as JSON. If
-// layout is nil, the capacity is zero, and the caller uses the size of the root file system instead.
+// capacityFromLayout returns a Capacity in which only PoolMiB, the size of the machine's storage pool, is
+// set. The argument layout is the machine's api.SetupPlan as JSON. If it is nil, PoolMiB is zero, and the
+// caller uses the size of the root file system instead.
 func capacityFromLayout(layout *string) (*Capacity, error) {
 	m := new(Capacity)
 	if layout == nil {
@@ -53,7 +54,8 @@ func capacityFromLayout(layout *string) (*Capacity, error) {
 	return m, err
 }
 
-// loadReports reloads the agent reports whose digests have changed.
+// loadReports sets the ReportedState of the given nodes from the cache. It first reloads each report whose
+// digest in the database differs from the cached digest. indexByID maps a node's ID to its index in all.
 func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	type reportKey struct{ node, kind string }
 	var outdated []reportKey
@@ -74,6 +76,7 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[s
 	}); err != nil {
 		return err
 	}
+	// The table node_mirrors holds the other kinds of documents that agents report.
 	if err := r.Each(fleetMirrorsQuery, nil, func(scan db.Scan) error {
 		var id, kind string
 		var digest []byte
@@ -110,7 +113,7 @@ func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 	reported := &f.cacheFor(node).reported
 	if kind == NewestReportSlot {
 		stored, err := FindReportOutline(r, node)
-		// The cache holds a report for every node, so the spare capacity that the decoder leaves is freed.
+		// Cloning frees the slice's spare capacity, which adds up in a cache with a report for every node.
 		stored.Report.Lines = slices.Clone(stored.Report.Lines)
 		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)

@@ -51,8 +51,8 @@ type refusals struct {
 	lastAt   time.Time
 }
 
-// refusalRetention is how long refusals are stored. They count for one bmc.LockoutWindow, and determine
-// refusals.outdated for a second window.
+// refusalRetention is how long the refused logins to a BMC are stored. For one bmc.LockoutWindow they
+// count toward the limit on attempts. For a second window they only determine refusals.outdated.
 const refusalRetention = 2 * bmc.LockoutWindow
 
 // findNameRefusals returns the refusals stored under one of an account's names. The counts are zero once
@@ -70,7 +70,8 @@ func findNameRefusals(from db.Querier, now time.Time, name string) (r refusals, 
 	return r, nil
 }
 
-// countRefusal adds a refusal under one name of an account.
+// countRefusal counts a refused login under one name of a BMC account (see accountNames). The argument
+// proven says that the login used the stored password, which had worked before.
 func countRefusal(t *store.Tx, name string, proven bool) error {
 	r, err := findNameRefusals(t, t.Now, name)
 	if err != nil {
@@ -93,7 +94,8 @@ func clearRefusals(t *store.Tx, names []string) error {
 	return nil
 }
 
-// findRefusals returns the highest count among the names of an account.
+// findRefusals returns the refused logins of a BMC account that has several names (see accountNames). It
+// takes them from the name with the highest count, and sets the field outdated if any name has it set.
 func findRefusals(from db.Querier, now time.Time, names []string) (most refusals, _ error) {
 	outdated := false
 	for _, name := range names {
@@ -118,20 +120,21 @@ func (r refusals) end() string { return r.lastAt.Add(bmc.LockoutWindow).UTC().Fo
 // by an accepted login, or after bmc.LockoutWindow without a refusal.
 //
 // An account has bmc.MaxRefusedLogins (two) attempts, which are shared out as follows:
-//   - Polls and health checks may use only the first attempt, so that the second remains for fencing.
+//   - Polls and health checks may use only the first attempt, so that the second remains for fencing,
+//     which is powering a node off to be sure that it has stopped.
 //   - If only other passwords than the stored one were refused, fencing gets an attempt beyond the limit. So
 //     an admin who mistypes a password cannot block fencing.
-//   - Once the stored password is outdated, it gets one attempt in each window. The other attempt remains for
-//     an admin who confirms the BMC with a new password.
+//   - Once the stored password has used up all attempts (see refusals.outdated), it gets only one attempt in
+//     each later window. The other attempt remains for an admin who enters a new password.
 type loginRecord struct {
 	s       *Service
 	account []string   // see accountNames
-	bmc     *store.BMC // nil during a confirmation
+	bmc     *store.BMC // nil while an admin's credentials are tested, in "muster machine bmc confirm"
 	isPoll  bool
 	isFence bool
 
 	seen     refusals // the account's refusals as of the last call of Check or Save
-	proven   bool     // the argument of the last call of Check
+	proven   bool     // the password of the current login has worked before, as passed to Check
 	paused   bool     // Check has waited for bmc.LoginPause since the last login
 	answered bool     // the BMC has accepted or refused a login since the last call of Check
 }
@@ -154,6 +157,10 @@ func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
 	}
 }
 
+// Check implements bmc.LoginRecord. It returns an error if this connection may not use another of the
+// account's login attempts; loginRecord describes the rules. The argument proven says that the password
+// has worked before. If such a password was just refused, the BMC may be starting, so Check waits for
+// bmc.LoginPause, and justRefused reports whether the refusal was less than bmc.StartTime ago.
 func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool, _ error) {
 	l.proven, l.answered = proven, false
 	exists := true
@@ -197,7 +204,7 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 			}
 		}
 		l.paused = true
-		return l.Check(ctx, proven)
+		return l.Check(ctx, proven) // the count may have changed during the pause
 	}
 	return age < bmc.StartTime, nil
 }
@@ -222,6 +229,7 @@ func (l *loginRecord) describeAttemptsLeft() string {
 	return fmt.Sprintf("no attempt is left until %s, to keep the account from being locked", l.seen.end())
 }
 
+// Save implements bmc.LoginRecord. It counts a refused login, or resets the count after an accepted one.
 func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	l.paused, l.answered = false, true
 	if accepted && l.seen.count == 0 && !l.seen.outdated {
@@ -235,6 +243,7 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	ctx, cancel := withTimeToSave(ctx)
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
+		// Delete the refusals of all accounts that are too old, or are dated too far in the future.
 		if _, err := t.Exec(expireRefusalsQuery, t.Now.Add(-refusalRetention), clock.Horizon(t.Now, 0)); err != nil {
 			return err
 		}

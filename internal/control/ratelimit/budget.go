@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// A Budget is an amount that callers borrow from, each up to a share.
+// A Budget limits how much of a resource is in use at once, both in total and by each caller.
 type Budget struct {
 	total, share int64
 
@@ -14,7 +14,8 @@ type Budget struct {
 	taken map[string]int64
 }
 
-// NewBudget returns a budget of total, of which one key may hold share.
+// NewBudget returns a Budget with the given total. The argument share is the most that one caller may
+// borrow at a time.
 func NewBudget(total, share int64) *Budget {
 	return &Budget{total: total, free: total, share: share, taken: map[string]int64{}}
 }
@@ -24,7 +25,8 @@ func (b *Budget) Describe(unit string) string {
 	return fmt.Sprintf("%d %s in total, and %d for each caller", b.total, unit, b.share)
 }
 
-// Take borrows n and reports whether that was possible.
+// Take borrows n units for the caller that key identifies. It returns false, and borrows nothing, if
+// that would exceed the total or the caller's share.
 func (b *Budget) Take(key string, n int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

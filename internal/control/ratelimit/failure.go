@@ -31,14 +31,15 @@ func (r Rate) Describe() string {
 // arrival time of the generic cell rate algorithm, whose arithmetic is exact.
 type ArrivalTime = time.Time
 
-// Wait returns how long it takes until one more event is allowed.
+// Wait returns how long it takes until one more event is allowed. Each recorded event puts d one
+// Interval further ahead of now, and a new event must not put it more than Burst intervals ahead.
 func (r Rate) Wait(d ArrivalTime, now time.Time) time.Duration {
 	backlog := max(0, d.Sub(now))
 	return max(0, backlog+r.Interval-time.Duration(r.Burst)*r.Interval)
 }
 
-// Add records an event and returns the new arrival time. The result is capped at one
-// full burst, so concurrent events do not lengthen the wait.
+// Add returns the ArrivalTime that follows d after one more event. The result is at most Burst
+// intervals ahead of now, so concurrent events that overshoot the limit do not lengthen the wait.
 func (r Rate) Add(d ArrivalTime, now time.Time) ArrivalTime {
 	backlog := max(0, d.Sub(now))
 	return now.Add(min(backlog+r.Interval, time.Duration(r.Burst)*r.Interval))
@@ -46,8 +47,9 @@ func (r Rate) Add(d ArrivalTime, now time.Time) ArrivalTime {
 
 // A FailureLimiter counts failures per source and in total, and throttles sources that
 // fail too often. For guessable secrets, call Reserve or Check before verifying the
-// secret. For unguessable ones, call Reject after verification fails. An IPv6 source is
-// its /64, since one attacker controls the whole prefix.
+// secret. For unguessable ones, call Reject after verification fails. A source is usually a
+// client's IP address. All IPv6 addresses in a /64 count as one source, since one attacker
+// controls the whole prefix.
 //
 // When the total limit is reached, the limiter by default throttles only sources that
 // failed recently, so that attackers cannot lock out legitimate callers. A strict
@@ -226,22 +228,23 @@ func (lim *FailureLimiter) evict(now time.Time) {
 	}
 }
 
-// KnownSources records, in memory, the addresses from which each operator has
-// succeeded, so that attacks from elsewhere cannot lock the operator out there. The
-// zero value is ready to use.
+// KnownSources records, in memory, the addresses from which each operator has authenticated
+// successfully, so that attacks from other addresses cannot lock the operator out of these. The zero
+// value is ready to use.
 type KnownSources struct {
 	mu    sync.Mutex
 	known map[[2]string]bool
 }
 
-// Contains reports whether name has succeeded from source.
+// Contains reports whether the named operator has authenticated successfully from the given address.
 func (k *KnownSources) Contains(name, source string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.known[[2]string{name, SourcePrefix(source)}]
 }
 
-// Add records that name has succeeded from source. A full set is cleared first.
+// Add records that the named operator has authenticated successfully from the given address. If k
+// already has maxSources entries, it forgets all of them first.
 func (k *KnownSources) Add(name, source string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

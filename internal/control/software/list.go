@@ -27,20 +27,22 @@ ON CONFLICT (node_id) DO UPDATE SET list_digest = excluded.list_digest, changed_
 var ErrNoList = api.Problemf(api.CodeNotFound, "the package list is not stored")
 
 // AddList stores the packages and updates of s under s.ListDigest. The control plane must have computed that
-// digest itself, because nodes share lists. Call UseList afterwards.
+// digest itself: all nodes with the same digest share one stored list, so a false digest from one node
+// would change what is shown for others. Call UseList afterwards.
 func AddList(t *store.Tx, s api.Software) error {
 	updates, err := json.Marshal(s.Updates)
 	if err != nil {
 		return err
 	}
 	var packages strings.Builder
-	// The separators are safe, because admitting the report has replaced any tabs and line breaks in it.
+	// No field contains a tab or a line break, because those were replaced when the agent's report arrived.
 	for _, p := range s.Packages {
 		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.SourceVersion + "\t" + p.Source + "\n")
 	}
 	if _, err := t.Exec(addListQuery, s.ListDigest, t.Now, string(updates), packages.String()); err != nil {
 		return err
 	}
+	// Record which packages in the stored images lack a security update that this list offers.
 	return markInsecure(t, s)
 }
 
@@ -67,7 +69,8 @@ func UseList(t *store.Tx, nodeID, digest string) error {
 	return err
 }
 
-// A storedList is a package list as the database has it. It can have megabytes, so it is decoded after the read.
+// A storedList is a package list as the database has it. It can have megabytes, so it is decoded only
+// after the database read has ended.
 type storedList struct{ updates, packages string }
 
 // findList returns the package list with the given digest. The result is empty if the list has been deleted.
@@ -107,7 +110,7 @@ func (stored storedList) decode(name string) (l api.PackageList, err error) {
 	return l, err
 }
 
-// updatesOf returns those of all the updates that are for one of the packages.
+// updatesOf filters a list of updates, and returns those that are for one of the given packages.
 func updatesOf(packages []api.InstalledPackage, all []api.PackageUpdate) (updates []api.PackageUpdate) {
 	names := map[string]bool{}
 	for _, p := range packages {

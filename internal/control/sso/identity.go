@@ -12,13 +12,13 @@ import (
 	"muster.internal/api"
 )
 
-// An Identity is a person whom the provider has authenticated.
+// An Identity is a person whom the OpenID Connect provider has authenticated.
 type Identity struct {
 	Issuer, Subject string
 	Username        string // not unique, and possibly chosen by the person
 	Groups          []string
 	Role            api.Role // empty if none of the groups has a role
-	Selector        string   // an api.NodeLimit, or ""
+	Selector        string   // the nodes that the person may access, as an api.NodeLimit; "" for no limit
 }
 
 // maxSubjectBytes is the limit in OpenID Connect Core, section 2.

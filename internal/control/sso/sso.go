@@ -5,8 +5,8 @@
 // that the caller keeps, so any replica can finish the login and anonymous callers cannot
 // fill memory or the database. The provider ensures that a code works only once.
 //
-// Errors wrap an *api.Problem for the anonymous caller. The provider's own response is
-// outside the problem, so it reaches only the log.
+// Errors wrap an *api.Problem, which is all that the anonymous caller is shown. The provider's
+// response appears only in the text of the wrapping error, so it reaches only the log.
 package sso
 
 import (
@@ -45,8 +45,8 @@ type Client struct {
 }
 
 // New validates cfg and reads its files. It does not contact the provider, so that
-// musterd starts while the provider is down. keys returns the 32-byte keys of handles, which
-// replicas must share; new handles use the first.
+// musterd starts while the provider is down. The function keys returns the 32-byte keys that encrypt
+// the state of logins in progress. All replicas must have the same keys; new logins use the first key.
 func New(cfg Config, keys func() [][]byte, now func() time.Time) (c *Client, err error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func New(cfg Config, keys func() [][]byte, now func() time.Time) (c *Client, err
 	return c, nil
 }
 
-// A provider is the result of discovery.
+// A provider is an OpenID Connect provider, as its discovery document describes it.
 type provider struct {
 	*oidc.Provider
 	oauth   oauth2.Config // without a redirect URL
@@ -119,7 +119,8 @@ func (c *Client) discover(ctx context.Context) (*provider, error) {
 			conf.Scopes = append(conf.Scopes, scope)
 		}
 	}
-	// The library would otherwise guess the style by sending each code twice.
+	// Say how to send the client's credentials. Package oauth2 would otherwise try both ways, and so
+	// send an authorization code twice.
 	conf.Endpoint.AuthStyle = oauth2.AuthStyleInParams
 	if c.secret != "" && (len(supported.AuthMethods) == 0 || slices.Contains(supported.AuthMethods, "client_secret_basic")) {
 		conf.Endpoint.AuthStyle = oauth2.AuthStyleInHeader
@@ -127,7 +128,8 @@ func (c *Client) discover(ctx context.Context) (*provider, error) {
 	return &provider{Provider: p, oauth: conf, expires: c.now().Add(discoveryTTL)}, nil
 }
 
-// providerError reports a failure that the person cannot correct.
+// providerError returns the error for a failure of the identity provider, which the person who is
+// logging in cannot correct. That person sees a fixed message; the step and the cause are for the log.
 func providerError(step string, cause error) error {
 	p := api.Problemf(api.CodeUnavailable, "single sign-on failed: the identity provider is unavailable or misconfigured; "+
 		"try again later or log in with a password (the musterd log has the cause)")

@@ -31,8 +31,8 @@ ORDER BY number`)
 // targetRef is the blueprint reference that selects the current target.
 const targetRef = "target"
 
-// FindTarget returns the reference to the target blueprint. Its ID is empty if there is
-// none.
+// FindTarget returns the row that says which blueprint is the target, the one currently in effect. The
+// ID in the result is empty if there is no blueprint yet.
 func FindTarget(from db.Querier) (api.BlueprintTarget, error) {
 	t, found, err := db.Get[api.BlueprintTarget](from, getTargetQuery)
 	if err != nil {
@@ -65,8 +65,8 @@ func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b
 }
 
 // findDocument returns the blueprint with this number and ID, which it rebuilds from stored deltas.
-// known is a blueprint that the caller already has, or nil. If it is an ancestor, only the deltas
-// since then are read.
+// The argument known is a blueprint that the caller already has, or nil. If it is an ancestor of the
+// requested blueprint, the deltas that precede it are not read.
 func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (*api.Blueprint, error) {
 	b := cmp.Or(known, new(api.Blueprint))
 	if b.ID == id {

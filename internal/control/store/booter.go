@@ -50,12 +50,12 @@ func findBooter(from db.Querier, q *db.Query, key string) (*Booter, error) {
 	return b, err
 }
 
-// FindBooter returns the booter with a name, or nil.
+// FindBooter returns the booter with the given name, or nil.
 func FindBooter(from db.Querier, name string) (*Booter, error) {
 	return findBooter(from, booterByNameQuery, name)
 }
 
-// FindBooterOfKey returns the booter that has a key, or nil.
+// FindBooterOfKey returns the booter whose KeyID or EnrollKeyID is the given ID, or nil.
 func FindBooterOfKey(from db.Querier, keyID string) (*Booter, error) {
 	return findBooter(from, booterByKeyQuery, keyID)
 }
@@ -81,7 +81,8 @@ func FindJoinedBooters(from db.Querier) ([]*Booter, error) {
 	return db.Collect(from, allBootersQuery, nil, scanBooter)
 }
 
-// SaveBooterNetworks replaces a booter's networks at the change feed position seq.
+// SaveBooterNetworks replaces the list of networks that are assigned to a booter. It records seq as the
+// position of this change in the change feed.
 func (t *Tx) SaveBooterNetworks(booter string, networks []string, seq int64) error {
 	encoded, err := json.Marshal(networks)
 	if err != nil {

@@ -37,7 +37,9 @@ type DeclarationRow struct {
 	api.NodeDeclaration
 	Digest []byte
 	Origin
-	sealedShare []byte // nil if the declaration has only the modules' resources
+	// sealedShare is an encrypted copy of the part of the declaration that modules contribute. It is nil
+	// if nothing is declared directly on the node.
+	sealedShare []byte
 }
 
 // FindLatestGeneration returns the generation of a node's latest declaration, or 0.
@@ -75,13 +77,13 @@ func ModuleVersions(parts []resource.Part) map[string]int64 {
 	return versions
 }
 
-// An Origin identifies the share that a declaration contains. A node's share is the part of a
-// blueprint that the node's modules contribute.
+// An Origin says which blueprint the module resources in a node's declaration come from. Those
+// resources are called the node's share of the blueprint.
 type Origin struct {
 	// Planned is the node's generation in the blueprint that the share comes from, or 0. The
 	// declaration's own generation is higher if it has been amended since.
 	Planned int64
-	// Lagging is set if the target had a newer share that could not be published.
+	// Lagging is set if the target blueprint had newer resources for the node, whose delivery had failed.
 	Lagging bool
 }
 
@@ -89,17 +91,18 @@ type Origin struct {
 type ComposedDeclaration struct {
 	resource.Declaration
 	Text     []byte                // its JSON encoding, without a generation
-	share    *resource.Declaration // nil if the node has no own declaration
-	conflict *blueprint.Conflict   // set if an own resource was left out
+	share    *resource.Declaration // the modules' resources alone; nil if nothing is declared directly on the node
+	conflict *blueprint.Conflict   // set if a directly declared resource was left out because of a conflict with a module
 }
 
+// shareOwner returns the string to which Tx.Seal binds the encrypted module resources of a declaration.
 func shareOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("share %s %d", nodeID, generation)
 }
 
-// ComposeDeclaration returns what a node's agent should receive. It merges share, which holds the
-// resources of the node's modules, with the node's own declaration and the changes to its storage
-// pool.
+// ComposeDeclaration returns what a node's agent should receive. It merges the argument share,
+// which holds the resources of the node's modules, with the resources declared directly on the node and
+// the changes to its storage pool.
 func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resource.Declaration) (c ComposedDeclaration, err error) {
 	own, err := FindOwnDeclaration(from, nodeID)
 	if err != nil {
@@ -112,8 +115,8 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 		if err != nil {
 			return c, err
 		}
-		// The own declaration's version is its time. The fallback of a reverted declaration is older,
-		// and gets version 0.
+		// The directly declared resources use the time of their declaration as their version. If the agent
+		// has reverted them, d is the earlier declaration that it last applied, which gets version 0.
 		version := own.DeclaredAt.UnixMicro()
 		if own.Reverted {
 			version = 0
@@ -125,6 +128,7 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 	return c, err
 }
 
+// declarationOwner returns the string to which Tx.Seal binds an encrypted declaration.
 func declarationOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("declaration %s %d", nodeID, generation)
 }
@@ -162,8 +166,9 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	return d, err
 }
 
-// PutDeclaration encrypts and stores c as the node's next generation after last, and records the
-// secrets and addresses that it uses. changes are listed in the audit entry.
+// PutDeclaration encrypts c and stores it as the node's next declaration, with a generation above the
+// argument last. It records the secrets and static addresses that c uses, deletes the oldest
+// declarations, and writes an audit entry that lists the given module changes.
 func (t *Tx) PutDeclaration(
 	nodeID string, last int64, c ComposedDeclaration, o Origin, changes ...audit.ModuleChange,
 ) (out api.NodeDeclaration, err error) {
@@ -254,9 +259,9 @@ func (m *Machine) CheckNodeActive() error {
 	return p
 }
 
-// NextGeneration returns the declaration generation that follows last. After a restore, the node may
-// have a newer declaration than the database. Once an admin has accepted its loss, the result is above
-// that declaration's generation too.
+// NextGeneration returns the generation for a node's next declaration, which is normally last+1. After
+// the database is restored, the node may run a newer declaration than the database has. Once an admin
+// has accepted the loss of that declaration, the result is above its generation too.
 func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
 	var accepted int64
 	_, err := t.Get(acceptedGenerationQuery, []any{nodeID}, &accepted)
@@ -277,9 +282,9 @@ func declarationDetail(d resource.Declaration, generation int64) db.Detail {
 	return detail
 }
 
-// AmendDeclaration publishes a new generation of a node's declaration after a change to its own
-// declaration, secrets, database credentials or pool members. The modules' part stays the same. It
-// returns the generation that carries the change.
+// AmendDeclaration publishes a new generation of a node's declaration after a change to the resources
+// declared directly on the node, or to its secrets, database credentials or pool members. The resources
+// from modules stay the same. It returns the generation that carries the change.
 //
 // If the target blueprint has an undelivered generation for the node, nothing is published, and the
 // change arrives with that generation. Publishing now would use up that generation's number and so
@@ -334,7 +339,8 @@ func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
 	return out.Generation, err
 }
 
-// openShare returns the modules' part of a declaration.
+// openShare returns the part of a declaration that modules contribute, decrypting it if it is stored
+// separately.
 func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err error) {
 	if d.sealedShare == nil {
 		return d.Declaration, nil

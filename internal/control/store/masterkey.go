@@ -82,9 +82,10 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 	return s.openQuorumKey(ctx)
 }
 
-// AdoptMasterKey switches the store to a new master key after the old one is lost. Open
-// approval codes and all encrypted data are lost with the old key. If that includes the CA's key,
-// it adds a version from createCA. It opens and closes the store itself.
+// AdoptMasterKey switches the store to a new master key after the old one is lost. Unused approval
+// codes and all encrypted data are lost with the old key. If the CA's private key is among the lost
+// data, AdoptMasterKey calls createCA for a new version of the CA, stores it, and returns true. It opens
+// and closes the store itself.
 func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(version int64) (Authority, error)) (newCA bool, err error) {
 	o.SkipMasterKeyCheck = true
 	s, err := Open(ctx, o, nil) // no guard is needed, because no machine or module is changed
@@ -96,6 +97,7 @@ func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller
 		if err != nil {
 			return err
 		}
+		// Keep the database's current master key if it is among the supplied keys.
 		key := cmp.Or(s.Vault.find(row.current), s.Vault.ring.Load().current)
 		for _, q := range []*db.Query{addFingerprintQuery, setFingerprintQuery} {
 			if _, err := t.Exec(q, key.fingerprint); err != nil {

@@ -11,7 +11,7 @@ import (
 
 var anyDesiredModuleQuery = db.Define("modules/any-desired", `SELECT 1 FROM modules WHERE desired LIMIT 1`)
 
-// TargetShare is the target blueprint's view of one node.
+// TargetShare holds what the target blueprint says about one node, and whether the planner is active.
 type TargetShare struct {
 	Planned  bool               // a target blueprint exists or is about to be created
 	Planning bool               // planning is enabled
@@ -19,15 +19,15 @@ type TargetShare struct {
 	target   *api.Blueprint
 }
 
-// TargetShares returns a function that looks up the target blueprint's view of a node.
+// TargetShares reads the target blueprint once, and returns a function that looks up a node in it.
 func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) TargetShare, err error) {
 	target, b, err := s.FindTargetBlueprint(from)
 	if err != nil {
 		return nil, err
 	}
 	planned := b != nil
-	// Without a target, the planner will create one if a module is desired or a quorum member is
-	// draining.
+	// If there is no target blueprint yet, the planner is about to create one if any module is to be
+	// deployed, or any member of a trust quorum is draining.
 	for _, q := range []*db.Query{anyDesiredModuleQuery, AnyDrainingMemberQuery} {
 		if planned {
 			break
@@ -42,11 +42,12 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 }
 
 // AllowsTransition reports whether the target blueprint allows the automatic event e of a node, such
-// as the end of its drain. The planner must have reached the same state, because only the blueprint
-// records what runs on the node. If there is no target, and none is about to be created, the node's
-// stored state alone decides.
+// as the end of its drain. The blueprint must already show the node in the state that e leads to, because
+// only the blueprint records what runs on the node. If there is no target blueprint, and none is about
+// to be created, the node's stored state alone decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
-	// A node that is being removed resumes only if the planner needs it to evacuate its placements.
+	// A drained node that is being removed returns to service only if the planner has put it back in
+	// service, so that its placements can hand over their data.
 	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove {
 		return s.share != nil && s.share.State == api.NodeInService
 	}

@@ -15,8 +15,8 @@ import (
 )
 
 // OwnershipOf returns SQL for the api.Ownership of the machine whose UUID is the SQL expression uuid.
-// Unless an operator has set it, it follows from the enrollment method. It is NULL for an unknown
-// machine.
+// Unless an operator has set the ownership, it is "fleet" for a machine that enrolled by network boot,
+// and "shared" for any other. It is NULL for an unknown machine.
 func OwnershipOf(uuid string) string {
 	return `COALESCE((SELECT o.ownership FROM machine_ownership o WHERE o.server_uuid = ` + uuid + `),
  (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
@@ -31,7 +31,7 @@ var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, sta
   (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
 FROM bmcs`
 
-// AllBMCsQuery is the query of FindBMCs for every BMC.
+// AllBMCsQuery selects every BMC. Pass it to FindBMCs.
 var AllBMCsQuery = db.Define("bmcs/all", SelectBMCs+` ORDER BY bmc_id`)
 
 var (
@@ -59,15 +59,18 @@ const (
 	actionPowerFailed    = "power_failed"
 )
 
-// A BMC is a machine's confirmed BMC, with the last observation and the latest operation.
+// A BMC is the stored record of a BMC whose address and credentials an admin has confirmed. It includes
+// the last observed power state and the latest power operation. ExpectedID is set if the BMC was
+// confirmed for an imported machine (api.ExpectedMachine). Sealed is the encrypted password.
 type BMC struct {
 	api.BMC
 	ID, ServerUUID, ExpectedID string
 	Sealed                     []byte
-	Hostname                   string        // read only
-	Ownership                  api.Ownership // read only; shared if an expected machine enrolled that way
+	Hostname                   string        // comes from other tables; PutBMC does not save it
+	Ownership                  api.Ownership // see OwnershipOf; PutBMC does not save it
 
-	// State was true no earlier than ObservedAt. Decisions must use StateAt or OffSince.
+	// State is the power state that the machine had at ObservedAt or shortly after. It may be outdated,
+	// so decisions must use StateAt or OffSince.
 	State      api.PowerState
 	ObservedAt time.Time
 	Error      string
@@ -75,7 +78,7 @@ type BMC struct {
 	Operation  *api.PowerOperation
 
 	DueAt, LeasedUntil time.Time
-	Polling            bool // the lease was taken for a poll, and not for an operation
+	Polling            bool // LeasedUntil reserves the BMC for reading its power state, not for an operation
 }
 
 // MachineID returns the ID by which the API names the BMC's machine.
@@ -96,7 +99,8 @@ func PowerSubject(machine string) string { return "power/" + machine }
 // Controllable reports whether muster may call the BMC. b may be nil.
 func (b *BMC) Controllable() bool { return b != nil && b.Ownership == api.FleetOwned }
 
-// StateAt returns the observed state, or unknown if it is too old. b may be nil.
+// StateAt returns the last observed power state. It returns api.PowerUnknown if the observation is too
+// old, or if muster may not call the BMC. b may be nil.
 func (b *BMC) StateAt(now time.Time) api.PowerState {
 	if !b.Controllable() || clock.Since(b.ObservedAt, now) > api.MaxPowerAge {
 		return api.PowerUnknown
@@ -104,9 +108,9 @@ func (b *BMC) StateAt(now time.Time) api.PowerState {
 	return b.State
 }
 
-// OffSince reports whether the machine was seen off at or after since, that observation
-// is still recent, and no action is pending. Any pending action counts, because even a
-// power-off may have replaced a power-on that is still in flight. b may be nil.
+// OffSince reports whether the BMC has reported the machine as powered off at or after the given time,
+// that observation is still recent, and no power action is pending. Even a pending power-off makes the
+// result false, because it may have replaced a power-on that is still in flight. b may be nil.
 func (b *BMC) OffSince(since, now time.Time) bool {
 	return b.StateAt(now) == api.PowerOff && !b.ObservedAt.Before(since) && !b.Operation.IsPending()
 }
@@ -122,7 +126,7 @@ func ScanBMC(scan db.Scan) (*BMC, error) {
 	return b, nil
 }
 
-// FindBMCs returns the BMCs that q selects with SelectBMCs.
+// FindBMCs returns the BMCs that the query q selects. Its SQL must begin with SelectBMCs.
 func FindBMCs(from db.Querier, q *db.Query, args ...any) ([]*BMC, error) {
 	return db.Collect(from, q, args, ScanBMC)
 }
@@ -132,7 +136,7 @@ func findOneBMC(from db.Querier, q *db.Query, id string) (*BMC, error) {
 	return b, err
 }
 
-// FindBMC returns the BMC of the machine with a server UUID, or nil.
+// FindBMC returns the BMC of the machine with the given server UUID, or nil.
 func FindBMC(from db.Querier, uuid string) (*BMC, error) {
 	return findOneBMC(from, bmcOfMachineQuery, uuid)
 }
@@ -163,7 +167,8 @@ func FindPowerStates(from db.Querier, now time.Time) (map[string]api.MachinePowe
 	return states, err
 }
 
-// FindExpectedBMC returns the BMC that was confirmed for an expected machine, or nil.
+// FindExpectedBMC returns the BMC that an admin confirmed for the imported machine (api.ExpectedMachine)
+// with the given ID, or nil.
 func FindExpectedBMC(from db.Querier, expectedID string) (*BMC, error) {
 	return findOneBMC(from, bmcOfExpectedQuery, expectedID)
 }
@@ -199,6 +204,7 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 
 // DeleteBMC deletes the row of b, and the BIOS settings and firmware versions that it has reported.
 func (t *Tx) DeleteBMC(b *BMC) error {
+	// Saving an empty inventory deletes the stored one.
 	if err := t.SaveBMCInventory(b.ServerUUID, map[string]string{}, []inventory.Firmware{}); err != nil {
 		return err
 	}
@@ -220,6 +226,7 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 		o.Outcome = api.PowerFailed
 		d["error"] = failure
 	}
+	// Attribute the audit entry to the request that queued the operation.
 	cause, err := db.FindCause(t, PowerSubject(b.MachineID()), ActionRequestPower, o.ID)
 	if err != nil {
 		return err
@@ -229,7 +236,8 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 	return err
 }
 
-// cancelFencingPowerOff cancels a pending power-off that no operator requested.
+// cancelFencingPowerOff cancels a machine's pending power-off if muster itself requested it, to make
+// sure that an expunged node has stopped. It leaves an operator's request alone.
 func (t *Tx) cancelFencingPowerOff(uuid string) error {
 	b, err := FindBMC(t, uuid)
 	if err != nil {
@@ -246,8 +254,9 @@ func (t *Tx) cancelFencingPowerOff(uuid string) error {
 	return t.PutBMC(b)
 }
 
-// attachExpectedBMC gives the BMC of an expected machine to the registration that matched it.
-// The registration must have the serial number and UUID that the BMC reported.
+// attachExpectedBMC is called when the real machine r has matched an imported row (api.ExpectedMachine).
+// If a BMC was confirmed for that row, it becomes the BMC of r, provided that r has the serial number
+// and UUID that the BMC reported.
 func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	b, err := FindExpectedBMC(t, expectedID)
 	if err != nil {
@@ -266,8 +275,8 @@ func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	if own != nil {
 		return t.RemoveBMC(b, "its machine already has a BMC")
 	}
-	// If the machine was registered before, its conditions were deleted with that registration. So read
-	// the BMC's event log again from the start.
+	// If the machine was registered before, the hardware faults recorded for it were deleted with that
+	// registration. Read the BMC's event log again from the start, to find them again.
 	if _, err := t.Exec(restartChecksQuery, b.ID); err != nil {
 		return err
 	}
@@ -275,8 +284,9 @@ func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	return t.PutBMC(b)
 }
 
-// endPowerControl removes the BMC of a machine that a transition deletes or removes gracefully,
-// because the machine may then belong to someone else. An expunged machine keeps its BMC, for fencing.
+// endPowerControl deletes the record of a machine's BMC if the change from state old to state next
+// deletes the machine's registration or gracefully removes its node. The machine may then belong to
+// someone else. An expunged machine keeps its BMC, so that muster can still power it off.
 func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 	deleted := old.Registration != lifecycle.NoRegistration && next.Registration == lifecycle.NoRegistration
 	removed := old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned && next.NodePolicy != api.PolicyExpunged
@@ -308,22 +318,23 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 	if b == nil {
 		return nil
 	}
-	if expired && b.ExpectedID != "" { // the BMC returns to the expected machine for which it was confirmed
+	if expired && b.ExpectedID != "" { // keep the BMC for the imported row for which it was confirmed
 		b.ServerUUID = ""
 		return t.PutBMC(b)
 	}
 	return t.RemoveBMC(b, reason)
 }
 
-// openFence starts the wait for evidence that a node has stopped.
+// openFence sets n.Fence to pending, which records that muster is waiting for evidence that the node has
+// stopped running its workloads.
 func (t *Tx) openFence(n *api.Node) error {
 	n.Fence = &api.Fence{Evidence: api.FencePending, Since: t.Now}
 	return t.UpdateOne(openFenceQuery, n.ID, t.Now)
 }
 
-// recordRevokedKey copies a machine's agent key to the table revoked_keys, where it can still confirm
-// that the machine's node has stopped. The machine's earlier revoked keys lose that ability, because
-// they may have been revoked after a leak.
+// recordRevokedKey copies a machine's agent key to the table revoked_keys. The agent can then still use
+// the key for one purpose: to confirm that its node has stopped. The machine's earlier revoked keys can
+// no longer be used for that, because they may have been revoked after a leak.
 func (t *Tx) recordRevokedKey(m *Machine) error {
 	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
 		return err

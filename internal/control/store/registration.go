@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// registrationColumns lists the columns in scan and write order. $1 is the key and $2
-// the revision.
+// registrationColumns lists the columns of the table registrations, in the order that scanRegistration
+// and rowValues use. In the queries that write a row, $1 is therefore server_uuid and $2 is rev.
 const registrationColumns = `server_uuid, rev, state, enrollment_method, hostname, manufacturer, product, serial, macs, node_id,
  registered_at, last_seen, approved_at, refreshed_at,
  code_hash, code_expires, code_used, poll_hash, key_id, credential,
@@ -73,18 +73,18 @@ type Registration struct {
 	ReportedHostname string
 
 	AnnouncedMAC  string
-	SessionID     string     // the open boot bus session of the machine's last announcement
+	SessionID     string     // identifies the machine's open connection to its booter; "" if it has none
 	SourceAddress string     // the machine's network address
 	AnnouncedKey  string     // the public key that the machine announced
-	Bus           BusSession // the booter that holds or held the session
+	Bus           BusSession // the booter at the other end of the current or last connection
 
-	SetupSession   string // the boot bus session that the setup approval is bound to
-	SetupKey       string // the public key that the credential bundle is encrypted to
+	SetupSession   string // the SessionID of the only connection for which the setup approval is valid
+	SetupKey       string // the public key with which the machine's new credentials are encrypted
 	ProofHash      string
 	SurveySession  string
 	AgentVersion   string
-	wasDisabled    bool // disabled since an operator last approved it
-	admitted       bool // it was a node, or its setup was approved, when the row was read
+	wasDisabled    bool // the machine has been disabled since an operator last approved it
+	admitted       bool // when the row was read, the machine was a node or was being set up
 	Seq            int64
 	StoredEvidence string // last stored hardware identifiers, for change detection
 }
@@ -165,8 +165,8 @@ func FindRegistration(from db.Querier, uuid string) (*Registration, error) {
 	return r, err
 }
 
-// PutRegistration inserts a new registration, or updates the revision that was read. prev is the state
-// in which the registration is currently stored.
+// PutRegistration inserts a new registration, or updates an existing one. An update fails if the row has
+// changed since r was read, or if its stored state is not prev.
 func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error {
 	if err := t.saveEvidence(r); err != nil {
 		return err
@@ -207,8 +207,8 @@ func imageRefOrNil(name, digest string) *api.ImageRef {
 	return &api.ImageRef{Name: name, Digest: digest}
 }
 
-// PublicRegistration returns the registration's API form, including heartbeats that are not yet
-// flushed.
+// PublicRegistration returns the registration's API form. Its LastSeen includes heartbeats that have
+// not yet been written to the database.
 func (s *Store) PublicRegistration(r *Registration) api.Registration {
 	p := r.Registration
 	if at, ok := s.LastHeartbeat(p.ServerUUID); ok && at.After(p.LastSeen) {
@@ -217,8 +217,8 @@ func (s *Store) PublicRegistration(r *Registration) api.Registration {
 	return p
 }
 
-// Elapsed reports whether the given duration has elapsed since at. It reports true if at
-// is nil.
+// Elapsed reports whether now is at least the given duration later than the time *at. It reports true
+// if the pointer is nil.
 func Elapsed(now time.Time, at *time.Time, within time.Duration) bool {
 	return at == nil || !now.Before(at.Add(within))
 }
@@ -261,8 +261,9 @@ func RegistrationNotFound(uuid string) error {
 	return api.Problemf(api.CodeNotFound, "no machine with UUID %s is registered", uuid)
 }
 
-// EndWithReason applies an event that ends a machine's setup or revokes its key. The reason is
-// kept until the next approval. It is idempotent.
+// EndWithReason applies an event that ends a machine's setup or revokes its key, and audits the reason.
+// If a setup was running, the reason also becomes the machine's LastSetupError. If the event changes
+// nothing, EndWithReason does nothing.
 func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason string) error {
 	next, changed, err := m.Transition(e, f)
 	if err != nil {
@@ -291,8 +292,8 @@ func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason st
 	return t.SaveMachine(m, next, seq)
 }
 
-// TicketOwner returns the owner string to which Tx.Seal binds a machine's encrypted
-// secret.
+// TicketOwner returns the string to pass to Tx.Seal when encrypting a machine's secret for the given
+// purpose. The same string is needed to decrypt the secret.
 func TicketOwner(uuid, purpose string) string { return uuid + "/" + purpose }
 
 // ValidateLines validates that each value is a single short printable line. Its arguments
@@ -306,7 +307,7 @@ func ValidateLines(pairs ...string) error {
 	return nil
 }
 
-// FindAllRegistrations returns every registration with its tombstone.
+// FindAllRegistrations returns every registration. Those of expunged machines have Tombstone set.
 func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, err error) {
 	expunged := tombstones{}
 	if err := from.Each(allTombstonesQuery, nil, expunged.add); err != nil {

@@ -22,7 +22,8 @@ type Query struct {
 	// Actor selects what this actor did, and what was done at the actor's request.
 	Actor string
 	// People selects what operators did. Together with Subjects, it also selects what was done at an
-	// operator's request. Without Subjects, the many entries of one rollout would hide all others.
+	// operator's request. It does not do so without Subjects, because the many entries of one requested
+	// rollout would then crowd out all others.
 	People       bool
 	Kind, Text   string
 	Since, Until time.Time // Until is exclusive
@@ -31,7 +32,7 @@ type Query struct {
 
 // Matches reports whether q selects e.
 func (q Query) Matches(e api.AuditEntry) bool {
-	subjectType, action, _ := strings.Cut(q.Kind, ".")
+	subjectType, action, _ := strings.Cut(q.Kind, ".") // q.Kind is TYPE or TYPE.ACTION
 	switch {
 	case len(q.Subjects) > 0 && !slices.Contains(q.Subjects, e.Subject),
 		q.Actor != "" && !q.matchesActor(e),
@@ -51,11 +52,11 @@ func (q Query) matchesActor(e api.AuditEntry) bool {
 	if e.Actor == q.Actor {
 		return true
 	}
-	if !hasRequester(e, escape(q.Actor)+`"`) {
+	if !hasRequester(e, escape(q.Actor)+`"`) { // with the closing quote, the whole name must match
 		return false
 	}
-	// The database has no index of the requesters of module changes, so those count only in a query
-	// that names its subjects.
+	// The match may be the requester of the entry itself, or of a module change listed in its detail. The
+	// database has no index of the latter, so they count only in a query that names its subjects.
 	return len(q.Subjects) > 0 || CauseOf(e).By == q.Actor
 }
 
@@ -77,8 +78,9 @@ func typeOf(e api.AuditEntry) string {
 	return subjectType
 }
 
-// mentions reports whether e's actor, action, subject or detail contains text, which must be in lower
-// case. It also searches the action's phrase, so that "drain" finds the action quiesce.
+// mentions reports whether e's actor, action, subject or detail contains the given text, which must be in
+// lower case. It also searches the words in which the action is shown to people, so that "drain" finds
+// the action quiesce.
 func mentions(e api.AuditEntry, text string) bool {
 	return strings.Contains(strings.ToLower(e.Actor+"\n"+e.Action+"\n"+e.Subject+"\n"+phraseOf(e)), text) ||
 		bytes.Contains(bytes.ToLower(e.Detail), []byte(escape(text)))

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Change compares a request's recorded outcome with the current decision.
+// A Change compares the answer that a past boot request got with the answer that a booter would give now.
 type Change struct {
 	MAC     string           `json:"mac"`
 	At      time.Time        `json:"at"`
@@ -17,7 +17,7 @@ type Change struct {
 	Was     string           `json:"was"`
 	Now     string           `json:"now"`
 	Changed bool             `json:"changed"`
-	Then    *api.BootVerdict `json:"then,omitempty"` // nil for a capture, which has no recorded decision
+	Then    *api.BootVerdict `json:"then,omitempty"` // the past decision; nil for a request from a packet capture
 	Verdict api.BootVerdict  `json:"verdict"`
 }
 
@@ -29,18 +29,19 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 		return nil
 	}
 	out := []Change{}
-	// A booter applies the quirks of a DHCP request to the downloads that follow it.
+	// Quirks are workarounds for a machine's firmware. A booter chooses them for a DHCP request, and also
+	// applies them to the downloads that follow that request.
 	var quirks boot.Quirks
 	for i := range steps {
 		s := &steps[i]
 		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: s.BootVerdict}
-		if !isInvalid(s) {
+		if !isInvalid(s) { // a malformed request would be refused again, so it keeps its recorded decision
 			d, ok := decideAgain(m, s, quirks, site(s))
 			if !ok {
 				continue
 			}
 			c.Verdict = d.Verdict()
-			if d.Sight {
+			if d.Sight { // the booter would record this request, and with it the quirks
 				quirks = d.Quirks
 			}
 		}
@@ -61,7 +62,8 @@ func summarizeWithQuirks(v api.BootVerdict) string {
 	return SummarizeVerdict(v) + prefixed(", quirk ", DescribeQuirks(v))
 }
 
-// DescribeQuirks returns the names and effects of the quirks that applied, or "".
+// DescribeQuirks returns the names and effects of the firmware workarounds that were applied in the boot
+// decision v, or "".
 func DescribeQuirks(v api.BootVerdict) string {
 	if v.QuirkEffects == "" {
 		return v.Quirk
@@ -93,7 +95,9 @@ func decideAgain(m dhcp.MAC, s *api.ExplainedStep, quirks boot.Quirks, site Site
 	return boot.Decision{}, false
 }
 
-// ReplayWire compares the answers in a capture with muster's current decisions.
+// ReplayWire compares the answers to the boot requests in a packet capture with muster's current
+// decisions. A request counts as changed if it was answered and muster would not answer it, or the
+// reverse. The contents of the answers are not compared.
 func ReplayWire(w Wire) []Change {
 	out := []Change{}
 	for _, a := range w.Attempts {
@@ -112,8 +116,8 @@ func ReplayWire(w Wire) []Change {
 	return out
 }
 
-// answerTo describes a server's answer to the request in line i of an attempt. It looks no further than the
-// machine's next request.
+// answerTo describes a server's answer to the request a.Lines[i] in a captured boot attempt. It looks no
+// further than the machine's next request.
 func answerTo(a *Attempt, i int) (text string, answered bool) {
 	for _, l := range a.Lines[i+1:] {
 		if l.Server == "" {

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file shows operators the rollouts and the budget as the planner sees them.
+// This file shows operators the rollouts and the disruption budget as the planner sees them.
 
 // DescribeRollout returns the progress of rollout r in the target blueprint, and what the next plan
 // reports about it. If the blueprint no longer has r, the result has no details. r may also be a
@@ -29,7 +29,7 @@ func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
 
 // DescribeUnrecorded describes a module that was removed and then deployed again, and so has
 // returned to its old placements without a rollout. The result looks like a completed rollout
-// without an ID. found is false if the named module is not in that situation.
+// without an ID. The result found is false if the named module is not in that situation.
 func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	mod := p.moduleStates[name]
@@ -99,7 +99,8 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		if !mod.isUpdated(pl) || progress == api.ProgressDeferred {
 			continue
 		}
-		// A resource that the agent leaves different from its declaration needs a person.
+		// Kept means that the agent has deliberately left a resource different from its declaration.
+		// Only an operator can resolve that, so it is listed as a refusal.
 		if seen := n.currentReport(placement.at); seen != nil && seen.Kept {
 			d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
 		}
@@ -108,8 +109,8 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	return d
 }
 
-// placementProgress returns how far one placement is in the rollout of revision mod.target. reason
-// says why it is not up or is deferred.
+// placementProgress returns how far one placement is in the rollout of revision mod.target. The
+// result reason says why the placement is unavailable, or why the rollout skips it for now.
 func (p *plan) placementProgress(mod *moduleState, r placementRef) (progress api.PlacementProgress, reason string) {
 	n, pl := p.resolve(r)
 	m := p.versionOf(pl)
@@ -170,8 +171,8 @@ func DescribeBudget(in Input) api.BudgetStatus {
 	return s
 }
 
-// DescribeOwnConflicts returns a refusal for each node whose declaration omits one of the node's own
-// resources because a placement conflicts with it. Conflicts are normally prevented, but can arise
+// DescribeOwnConflicts returns a report line for each node that does not get a resource declared directly
+// on it, because a placement conflicts with that resource. Conflicts are normally prevented, but can arise
 // if an operator declares resources while a plan is running, or restores a blueprint. Finding them
 // means rendering each node's placements, which is too slow to do in every plan.
 func DescribeOwnConflicts(in Input) (all []api.PlanLine) {

@@ -8,20 +8,23 @@ import (
 )
 
 // A node can report any number of interruptions of a placement, and each could create a blueprint.
-// So the planner counts every interruption that changes the blueprint: a new healthy period during
-// verification, a locked disk, a held node, and a removal from DNS. After the second interruption it
+// So the planner counts every interruption that changes the blueprint: a placement that becomes healthy
+// anew while a rollout verifies it, an encrypted disk that is locked, a node that is put on hold, and a
+// placement's removal from DNS. After the second interruption the planner
 // ignores the placement's recovery for minFlapDelay. Each further interruption doubles that delay,
 // up to maxFlapDelay.
 const (
 	minFlapDelay = 15 * time.Second
 	maxFlapDelay = 16 * time.Minute
-	// flapMemory is how long after that delay a placement must stay up for its count to be reset.
+	// flapMemory is how long a placement must stay up, after its flapDelay has passed, for its count of
+	// interruptions to be reset.
 	flapMemory = 10 * time.Minute
 	// flappingCount is the number of interruptions from which a placement is shown as flapping.
 	flappingCount = 3
 )
 
-// flapDelay returns how long after the last interruption a recovery is ignored. f may be nil.
+// flapDelay returns how long after a placement's last interruption the planner ignores that it is
+// healthy again. f counts the placement's interruptions, and may be nil.
 func flapDelay(f *api.Flaps) time.Duration {
 	if f == nil || f.Count < 2 {
 		return 0
@@ -29,7 +32,8 @@ func flapDelay(f *api.Flaps) time.Duration {
 	return backoff.Delay(minFlapDelay, maxFlapDelay, f.Count-2)
 }
 
-// countFlap records an interruption of a placement.
+// countFlap records an interruption of the placement with the given index on node n. The count starts
+// again at 1 if the previous interruption was long ago.
 func (p *plan) countFlap(n *node, at int) {
 	pl, count := n.editPlacement(at), 1
 	if f := pl.Flaps; f != nil && p.input.CreatedAt.Sub(f.At) <= flapDelay(f)+flapMemory {
@@ -44,8 +48,9 @@ func (p *plan) isDamped(pl *api.BlueprintPlacement) bool {
 	return delay > 0 && !p.input.previewSkipsWaits && !p.hasPassed(pl.Flaps.At.Add(delay))
 }
 
-// flappingUntil returns until when a placement is shown as flapping, or zero if it is not. That is
-// twice its flapDelay, so that the status lasts until the next interruption can be counted.
+// flappingUntil returns until when a placement is shown as flapping, or zero if it is not. The status
+// lasts for twice the flapDelay after the last interruption. No new interruption can be counted during
+// the first flapDelay, so a shorter status would lapse even for a placement that keeps failing.
 func flappingUntil(pl *api.BlueprintPlacement) time.Time {
 	if pl.Flaps == nil || pl.Flaps.Count < flappingCount || !pl.Declared() {
 		return time.Time{}

@@ -17,7 +17,8 @@ import (
 // placement only through a live migration (migration.go), or once all its placements are confirmed
 // gone.
 
-// loadGuests copies the parent blueprint's guests, so that steps can change them.
+// loadGuests copies the virtual machines (guests) of the parent blueprint, so that this pass can change
+// them without modifying the parent.
 func (p *plan) loadGuests() {
 	if p.input.Parent == nil {
 		return
@@ -58,7 +59,8 @@ func (s nodePlacement) hasEnded() bool {
 // isGone reports whether the placement has ended, and is known not to run.
 func (s nodePlacement) isGone() bool { return s.n == nil || s.placement().Gone() }
 
-// isRetained reports whether the placement was removed with its module, and may still return.
+// isRetained reports whether the placement's data was kept when its module was removed, so that the
+// placement returns if the module is deployed again.
 func (s nodePlacement) isRetained() bool { return s.n != nil && s.placement().Retained }
 
 // seen returns the latest report on the placement, of any age, or nil.
@@ -69,8 +71,8 @@ func (s nodePlacement) seen() *SeenPlacement {
 	return s.n.seen().findPlacement(s.placement().ID, s.at)
 }
 
-// guestState returns the state of the guest as its node reports it. The state is unknown if the
-// report predates the placement's current revision, or the outcome of a migration.
+// guestState returns the state of the placement's virtual machine, as its node reports it. The state is
+// unknown if the report predates the placement's current revision, or may predate the end of a migration.
 func (s nodePlacement) guestState() resource.GuestState {
 	seen := s.n.currentReport(s.at)
 	if seen == nil || seen.Guest == nil {
@@ -127,8 +129,8 @@ func (p *plan) subjectOfGuest(g *api.Guest) subject {
 	return subject{module: g.Module}
 }
 
-// changeGuest calls change, which modifies g. It then gives a new generation to each node whose
-// declaration of the guest has changed as a result.
+// changeGuest calls the given function, which modifies guest g. For each node whose declaration of the
+// guest has changed as a result, it then increments the generation, so that the node gets the change.
 func (p *plan) changeGuest(g *api.Guest, change func()) {
 	before := *g
 	change()
@@ -162,9 +164,9 @@ func (p *plan) followGuests() {
 	}
 }
 
-// retireGuests retires the guests of removed modules, unless their placement is retained. It then
-// drops each retired guest whose placements are all gone. Until then the guest stays in the
-// blueprint, so that its name and disks are not reused.
+// retireGuests marks the guests of removed modules as retired, unless their placement is kept with its
+// data in case the module returns. It then drops from the blueprint each retired guest whose placements
+// are all known to have stopped. Until then the guest stays, so that its name and disks are not reused.
 func (p *plan) retireGuests() {
 	p.guests = slices.DeleteFunc(p.guests, func(g *api.Guest) bool {
 		mod, owner := p.moduleState(g.Module), p.ownerOf(g)
@@ -192,6 +194,8 @@ func (p *plan) retireGuest(g *api.Guest, reason string) {
 // guests whose placement has ended, and moves those that must leave their node.
 func (p *plan) placeGuests(mod *moduleState) {
 	for _, g := range mod.guests {
+		// After a restore of the database, a node may turn out to have the guest. acceptClaim assigns the
+		// guest to that node if an admin is accepting the node, and the guest is then not lost.
 		if !g.Retired && !p.acceptClaim(mod, g) && !g.IsMigrating() {
 			p.markIfLost(mod, g)
 		}
@@ -200,7 +204,7 @@ func (p *plan) placeGuests(mod *moduleState) {
 	p.retireGuests() // again, so that addGuests can reuse the names of those that have just been retired
 	for _, g := range mod.guests {
 		switch owner := p.ownerOf(g); {
-		case g.Retired || g.IsMigrating():
+		case g.Retired || g.IsMigrating(): // retireGuests and followGuests handle these
 		case g.Lost != "":
 			p.refuseGuest(g, subject{module: mod.name},
 				"%s was lost %s, and so were its local disks; "+
@@ -279,7 +283,8 @@ func (p *plan) removeSurplusGuests(mod *moduleState) {
 	}
 }
 
-// addGuests creates the missing guests.
+// addGuests creates and places guests until the module has its desired number of replicas. Each gets the
+// lowest unused number. It stops at the first guest that cannot be created yet, and reports why.
 func (p *plan) addGuests(mod *moduleState) {
 	want := mod.desired.Place.Replicas
 	taken := map[int]bool{} // guest numbers
@@ -296,7 +301,7 @@ func (p *plan) addGuests(mod *moduleState) {
 	if p.blockedByDependency(mod.desired, subject{module: mod.name}, missing) {
 		return
 	}
-	c, users := p.guestChooser(mod, mod.startVersion, nil), p.cephImageUsers()
+	nodeChooser, users := p.guestChooser(mod, mod.startVersion, nil), p.cephImageUsers()
 	for number := 1; len(mod.guests) < want; number++ {
 		if taken[number] {
 			continue
@@ -315,15 +320,15 @@ func (p *plan) addGuests(mod *moduleState) {
 				return
 			}
 		}
-		i, ok := c.next()
+		i, ok := nodeChooser.next()
 		if !ok {
 			p.reportRefusal(subject{module: mod.name},
-				"%s has %d/%d guests; %s", mod.name, len(mod.guests), want, c.explainShortage())
+				"%s has %d/%d guests; %s", mod.name, len(mod.guests), want, nodeChooser.explainShortage())
 			return
 		}
 		p.guests, mod.guests = append(p.guests, g), append(mod.guests, g)
 		s := p.assignGuest(mod, g, i, mod.startVersion, false)
-		c.commitChoice()
+		nodeChooser.commitChoice()
 		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s: one of %s%s",
 			g.Name, s.n.title(), api.Count(want, "guest"), s.n.encryptionNote(s.placement()))
 	}
@@ -366,13 +371,15 @@ func (p *plan) addGuestPlacement(
 ) nodePlacement {
 	template.Guest, template.Name, template.Number = g.ID, g.Name, g.Number
 	pl := p.createPlacement(i, mod, m, template)
-	// Agents use this ID to identify a migration attempt, so it must never repeat. The node's ID counter
-	// goes back when the database is restored, but the blueprint's ID is always new.
+	// Agents use the placement's ID to identify a migration attempt, so it must never repeat. The ID from
+	// createPlacement uses a counter of the node, which goes back when the database is restored. Derive
+	// the ID from the blueprint's ID instead, which is always new.
 	pl.ID = deriveID(p.input.Seed, 0, p.input.ID+"/"+g.ID)
 	return nodePlacement{&p.nodes[i], len(p.nodes[i].planned.Placements) - 1}
 }
 
-// assignGuest gives g to a new placement on node i, which runs it unless stopped is set.
+// assignGuest creates a placement of version m on node i, and makes it the one that may run guest g. If
+// the argument stopped is true, the placement does not start the guest.
 func (p *plan) assignGuest(mod *moduleState, g *api.Guest, i int, m *module.Module, stopped bool) nodePlacement {
 	var template api.BlueprintPlacement
 	if stopped {
@@ -385,8 +392,9 @@ func (p *plan) assignGuest(mod *moduleState, g *api.Guest, i int, m *module.Modu
 	return s
 }
 
-// guestChooser returns a chooser of nodes for a guest of version m. reject is nil for a new guest.
-// For an existing guest, the chooser skips disconnected nodes and the nodes that reject refuses.
+// guestChooser returns a chooser of nodes for a guest of module version m. The function reject is nil for
+// a new guest. For an existing guest it must not be nil, and the chooser skips disconnected nodes as well
+// as the nodes for which reject returns a reason.
 func (p *plan) guestChooser(mod *moduleState, m *module.Module, reject func(*node) rejection) *chooser {
 	var staying []placementRef
 	for _, r := range mod.placements {
@@ -403,7 +411,7 @@ func (p *plan) guestChooser(mod *moduleState, m *module.Module, reject func(*nod
 // already.
 func (p *plan) guestStartBlocker(mod *moduleState, g *api.Guest) startWait {
 	pl := api.BlueprintPlacement{Placement: api.Placement{Module: mod.name}, Guest: g.ID, Number: g.Number}
-	return p.startBlocker(mod, &node{}, &pl)
+	return p.startBlocker(mod, &node{}, &pl) // ask about a made-up placement on no particular node
 }
 
 // restartGuest gives a new placement to a guest whose placement has ended, but whose disks have
@@ -417,6 +425,7 @@ func (p *plan) restartGuest(mod *moduleState, g *api.Guest) {
 		p.reportStartWait(about, w, "%s cannot restart on another node yet", g.Name)
 		return
 	}
+	// A function that rejects no node still makes the chooser skip disconnected nodes, unlike nil.
 	c := p.guestChooser(mod, mod.startVersion, func(*node) rejection { return nil })
 	i, ok := c.next()
 	if !ok {
@@ -450,7 +459,7 @@ func (p *plan) keepOrMove(mod *moduleState, g *api.Guest, owner nodePlacement) {
 	stopped := pl.IsSuspended() || owner.guestState() == resource.GuestStopped
 	switch {
 	case reason == noDeparture:
-	case stopped && reason == nodeDrained:
+	case stopped && reason == nodeDrained: // a stopped guest can stay on the node during a drain
 		n.stoppable = append(n.stoppable, pl.ID)
 	case n.isStoppedByOperator(pl) && g.Booted && mod.desired.Guest().HasLocalDisks():
 		p.refuseGuest(g, about,
@@ -491,15 +500,16 @@ func (n *node) leavingGuest() string {
 	return ""
 }
 
-// hypervisorReason returns why node n cannot run the guest of m, or nil. from is the
-// hypervisor that the guest migrates from, or nil.
+// hypervisorReason returns why node n cannot run the virtual machine of module m, or nil if it can. For a
+// migration, the argument from describes the source node's hypervisor. Otherwise it is nil.
 func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) rejection {
 	hypervisor, vm := n.input.Seen.Profile.Hypervisor, m.Guest()
 	if hypervisor == nil {
 		return libvirtMissing
 	}
 
-	// The name of the bridge may come from the node's labels or values.
+	// The name of the network bridge may be a template that uses the node's labels or values. Expand it,
+	// so that it can be compared with what the hypervisor offers.
 	nodeVariable := func(name string) (string, bool) {
 		value := n.input.Labels[strings.TrimPrefix(name, module.LabelPrefix)]
 		if valueName, isValue := strings.CutPrefix(name, module.ValuePrefix); isValue {

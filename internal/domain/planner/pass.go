@@ -26,9 +26,10 @@ func (planner *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 	return planner.planUntilStable(in, maxPasses)
 }
 
-// planUntilStable runs a pass, and repeats it on its own result until nothing changes, at most limit
-// times in all. Repeating helps because a late step can unblock an earlier one. For example, it
-// frees part of the disruption budget, or removes the last user of a dependency.
+// planUntilStable runs a pass, and repeats it on its own result until nothing changes. The
+// argument limit is the maximum number of passes. Repeating helps because a late step can unblock an
+// earlier one, for example by freeing part of the disruption budget, or by removing the last user of a
+// dependency.
 //
 // A repetition has the same time and the same reports from the nodes, so it is exactly the plan that
 // would follow at once if the result were stored. The budget that earlier passes have used is
@@ -39,7 +40,7 @@ func (planner *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 // plan continues from it.
 func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanReport) {
 	b, report := planner.firstPass(in)
-	if report.Blueprint == "" {
+	if report.Blueprint == "" { // the pass changed nothing
 		return b, report
 	}
 	for pass := 2; pass <= limit; pass++ {
@@ -50,9 +51,10 @@ func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api
 		if later.Blueprint == "" {
 			return b, report
 		}
-		// The control plane checks the result against in.Parent alone. After several passes, that comparison
-		// may no longer show why some data may be given up, and the control plane would refuse every plan.
-		// In that case, stop here, so that the intermediate blueprint is stored first.
+		// The control plane refuses a blueprint that gives up data without permission, and checks that by
+		// comparing it with in.Parent alone. After several passes, the permission may be visible only in
+		// an intermediate blueprint, and the control plane would refuse every plan. In that case, stop
+		// here, so that the intermediate blueprint is stored first.
 		if len(blueprint.DataGivenUp(in.Parent, &next)) > 0 {
 			return b, report
 		}
@@ -92,7 +94,8 @@ func mergeLines[K comparable](earlier, later []api.PlanLine, keyOf func(api.Plan
 	return append(kept, later...)
 }
 
-// runPass runs the phases of one pass. found reports whether it discovered new invalid declarations.
+// runPass runs the phases of one pass. The result found is true if the new blueprint would give a node an
+// invalid declaration, so that the pass must be attempted again; see findInvalid.
 func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
 	p := loadPlan(in, invalid)
 	p.settleDesired()
@@ -121,8 +124,8 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	}
 
 	// loadModules needs the rollouts, which say which version stays in use if the desired one is
-	// rejected. It must precede the guests and nodes: they create states for modules that are no longer
-	// desired, which do not belong in p.order.
+	// rejected. It must precede loadGuests and loadNodes, which also create a moduleState for removed
+	// modules. loadModules would otherwise put those modules into p.order.
 	p.loadRollouts()
 	p.loadModules()
 	p.loadGuests()
@@ -134,8 +137,8 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.assignOverlayAddresses()
 
 	// confirmProgress may drop placements, which shifts their indexes, so it runs before they are
-	// indexed. It also finds which placements are up. handleExpunged corrects that before
-	// indexPlacements counts them.
+	// indexed. It also finds which placements are available. handleExpunged then ends the placements on
+	// expunged nodes and disks, before indexPlacements counts the available ones.
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		p.confirmProgress(n)
@@ -147,8 +150,9 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.noteDisputed()
 	p.noteBelowMinimum()
 
-	// Reboots and withdrawals from DNS use the fleet's budget, so countUnavailable needs them.
-	// avoidFaulty in turn needs the size of the fleet, which countUnavailable finds.
+	// Nodes that are rebooting or being withdrawn from DNS use the fleet's disruption budget, so
+	// markRebooting and loadZone precede countUnavailable. avoidFaulty, which keeps new placements off
+	// nodes with hardware faults, needs the size of the fleet, which countUnavailable finds.
 	p.markRebooting()
 	p.loadZone()
 	p.countUnavailable()
@@ -159,9 +163,10 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 // settleDesired is the second phase. It decides which placements and guests still belong to a desired
 // module, and which revision each module runs. It needs the health and the counts of loadPlan.
 func (p *plan) settleDesired() {
-	// holdBackAccepted stops the placements that placeModules must then check before it starts them
-	// again. An operator's decision to abandon data must be withdrawn, if it is obsolete, before any
-	// removal can use it.
+	// After a restore of the database, holdBackAccepted declares placements as stopped if another node
+	// may be running a copy of them. placeModules starts them again once that is safe.
+	// withdrawAbandonments cancels an operator's obsolete permissions to give up data, and must do so
+	// before any removal can use them.
 	p.holdBackAccepted()
 	p.withdrawAbandonments()
 
@@ -171,9 +176,9 @@ func (p *plan) settleDesired() {
 	p.removeUnwanted()
 	p.retireGuests()
 
-	// restoreRetained recognizes a module that is deployed again by its lack of a rollout, so it
-	// precedes beginRollouts. beginRollouts also needs to know for which modules removeUnwanted is still
-	// waiting, because they keep their rollouts.
+	// restoreRetained brings back the placements of a module that was removed and is deployed again. It
+	// recognizes such a module by its lack of a rollout, so it precedes beginRollouts. beginRollouts also
+	// needs to know which modules removeUnwanted could not remove yet, because they keep their rollouts.
 	p.restoreRetained()
 	p.beginRollouts()
 }
@@ -194,9 +199,9 @@ func (p *plan) placeModules() {
 }
 
 // disrupt is the fourth phase. It offers what is left of the disruption budget to reboots, then
-// drains and removals, then updates, then requested restarts, and then changed variables. It needs
-// placeModules to have marked the replicas that move and the guests that cannot, because a drain
-// stops only what does not move.
+// drains and removals, then updates, then requested restarts, and then restarts for changed template
+// variables. It needs placeModules to have marked the replicas that move to another node and the virtual
+// machines that cannot move, because a drain stops only what does not move.
 func (p *plan) disrupt() {
 	p.advanceReboots()
 	for _, i := range p.inRequestOrder() {
@@ -210,28 +215,31 @@ func (p *plan) disrupt() {
 	p.updatePlacements()
 	p.restartRequested()
 
-	// This runs a second time because the removals since may have completed a scale-down. The replicas that
-	// remain must be protected again before refreshInputs can change the path of their data.
+	// settleDesired has already called this, but the removals above may have completed a scale-down. The
+	// operator's permission to give up the data of the remaining replicas must then be canceled, before
+	// refreshInputs can change the path of that data.
 	p.withdrawAbandonments()
 
-	// refreshInputs needs the nodes' current variables, and member lists that are final only now.
+	// refreshInputs restarts the placements whose template variables have changed. It needs the nodes'
+	// current variables, and the lists of each module's members, which are final only now.
 	p.updateVariables()
 	p.refreshInputs()
 }
 
-// recordOutcome is the fifth phase. It records the tasks for the modules' commands, the progress of
-// rollouts, and deadlines. All stops and starts of this pass must have happened, and it makes none
-// itself.
+// recordOutcome is the fifth phase. It records which module commands the agents must run, the progress
+// of rollouts, and deadlines. It must run after all steps that stop or start placements, and stops or
+// starts none itself.
 func (p *plan) recordOutcome() {
-	// A stop invalidates the results of the commands of the module's other placements, so tasks are
-	// requested only now.
+	// Stopping a placement invalidates the results of the commands that the module's other placements
+	// have run, so the commands are requested only now, after all stops.
 	p.updateTasks()
 
 	// Placements of DNS servers may have been added or removed since loadZone. The deadlines below allow
 	// for the servers that remain, and finishZone keeps a zone only if there are any.
 	p.findServers()
 
-	// A stalled rollout and an overdue placement quote the waits that the steps before them have reported.
+	// These run last, because they explain a stalled rollout or an overdue placement by quoting the waits
+	// that the earlier steps have reported.
 	p.finishRollouts()
 	p.reportLostSpread()
 	p.trackPhases()

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/membership"
 )
 
-// quorumBlocker returns why the trust quorum of node n would have too few members without n, or "".
+// quorumBlocker returns why node n must not be disrupted now, or "" if it may be. The reason is that its
+// trust quorum, the group of nodes that together unlock encrypted disks, would have too few members left.
 // Members that are drained or rebooting do not count, and neither do those for which isDown returns
 // true. isDown may be nil. Unlike the fleet's budget, this check also applies if no other node is
 // unavailable, or if n is already drained, because a member may have failed by itself.
@@ -37,8 +38,9 @@ func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 	if err := check(false); err != nil {
 		return err.Error()
 	}
-	// A member that died a moment ago still counts as connected, so require fresh probes from enough
-	// members.
+	// A member that died a moment ago still counts as connected. So check again, counting only the members
+	// whose agents have recently answered a request for health checks. If those are too few, ask all
+	// reachable members for an answer.
 	if p.input.previewSkipsWaits || check(true) == nil {
 		return ""
 	}
@@ -65,9 +67,10 @@ func (p *plan) agentRestartBlocker(mod *moduleState, n *node) string {
 	})
 }
 
-// quorumWait returns what node n waits for to leave its trust quorum if leaving is true, or else to
-// join it. It returns "" if there is no such wait. A preview does not simulate changes of
-// membership, and so never waits.
+// quorumWait returns what a change of node n's membership in its trust quorum is waiting for, or "". If
+// the argument leaving is true, it considers only a node that is being removed and must leave the quorum.
+// Otherwise it considers only the other nodes, which may be waiting to join. A preview does not simulate
+// changes of membership, and so never waits.
 func (p *plan) quorumWait(n *node, leaving bool) string {
 	if p.input.previewSkipsWaits || leaving != (n.input.Policy == api.PolicyGracefulRemove) {
 		return ""
@@ -96,7 +99,7 @@ func quorumImpacts(
 	return all
 }
 
-// QuorumImpacts returns the impact of stopping nodes at once on their trust quorums.
+// QuorumImpacts returns how the trust quorums would be affected if the given nodes all stopped at once.
 func QuorumImpacts(in Input, nodeIDs []string) []api.Impact {
 	return quorumImpacts(&in, setOf(nodeIDs), (*membership.Quorum).Impacts)
 }

@@ -19,8 +19,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// ErrReboot is returned by Run when the machine must reboot. A script exited with
-// setup.ExitReboot, and its reply, with status 0, was delivered a second earlier.
+// ErrReboot is returned by Run when a script has requested a reboot by exiting with setup.ExitReboot.
+// Before Run returns it, the script's result is sent to the booter with exit status 0.
 var ErrReboot = errors.New("the script requested a reboot")
 
 // MaxOutput is the maximum number of bytes of each output stream in a reply. Longer
@@ -43,16 +43,17 @@ type Reply struct {
 	Stderr     string
 }
 
-// An Agent serves the boot bus until its context ends or a script requests a reboot.
-// Zero durations default to those of the stock SmartOS agent.
+// An Agent keeps a new machine connected to its booter over AMQP (the boot bus), and runs the scripts
+// that the booter sends. It runs until its context ends or a script requests a reboot. Zero durations
+// default to those of the agent that comes with SmartOS, whose protocol this one speaks.
 type Agent struct {
 	Options
 	// Sysinfo returns the machine's description. It is called each time the machine
 	// announces itself to the booter.
 	Sysinfo func(ctx context.Context) (json.RawMessage, error)
-	// SysinfoChanged, which may be nil, causes an announcement before the next one is due.
+	// SysinfoChanged may be nil. A value on it makes the agent send Sysinfo to the booter at once.
 	SysinfoChanged <-chan struct{}
-	// Handle runs a script. As with the stock agent, calls may be concurrent.
+	// Handle runs a script. Calls may be concurrent.
 	Handle func(ctx context.Context, m Message) Reply
 	Log    *slog.Logger
 
@@ -69,9 +70,9 @@ type Agent struct {
 	work        sync.WaitGroup
 }
 
-// A reply is kept after sending, in case the booter lost it. Each new connection
-// resends the last few with their original IDs, and the booter ignores duplicates. The
-// stock agent does not do this.
+// A reply is a script's encoded result, with its AMQP routing key. It is kept after sending, in case it
+// did not reach the booter. Each new connection resends the last few replies with their original IDs,
+// and the booter ignores duplicates. SmartOS's own agent does not resend replies.
 type reply struct {
 	key  string
 	body []byte
@@ -81,7 +82,7 @@ type reply struct {
 const (
 	keptReplies = 4
 	keptIDs     = 64
-	maxReply    = 5 << 20
+	maxReply    = 5 << 20 // bytes in one encoded reply, and in all retained replies together
 )
 
 // Run connects and reconnects until ctx ends or a script requests a reboot (ErrReboot).
@@ -171,7 +172,8 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 }
 
 // receivedRequests encodes the IDs of recent and running requests. a.mu must be held.
-// It is called at the start of a connection, when the previous connection can deliver nothing more.
+// It is called at the start of a connection, when the previous connection can deliver nothing more, so
+// the booter can conclude that a request which is not listed was lost.
 func (a *Agent) receivedRequests() []byte {
 	ids := slices.Clone(a.seen)
 	for _, id := range a.running {
@@ -197,7 +199,7 @@ func (a *Agent) announce(ctx context.Context, c *Conn, key string) error {
 	return c.Publish(key, info)
 }
 
-// handleDelivery processes one message. Like the stock agent, it ignores messages that
+// handleDelivery processes one message from the booter. Like SmartOS's own agent, it ignores messages that
 // are malformed or addressed to another machine.
 func (a *Agent) handleDelivery(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, d Delivery) error {
 	words := strings.SplitN(d.Key, ".", 4) // ur.ACTION.TARGET, and optionally .ID
@@ -280,8 +282,8 @@ func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc,
 	})
 }
 
-// retainReply marks script id as finished and keeps its reply for resending. It returns the latest
-// connection.
+// retainReply marks the script with the given ID as finished, and keeps its reply for resending. It
+// returns the latest connection to the booter.
 func (a *Agent) retainReply(id string, r reply) *Conn {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -321,7 +323,8 @@ func (a *Agent) awaitDelivery(ctx context.Context, r reply) {
 	a.Log.Warn("boot bus: rebooting, although the booter may not have received the reply", "reply", r.key)
 }
 
-// encodeReply encodes a reply within the size limit, keeping the end of long output.
+// encodeReply encodes a reply in at most maxReply bytes, keeping the end of long output. JSON escapes can
+// multiply the size of the output, so it halves the amount that it keeps until the result fits.
 func encodeReply(r Reply) []byte {
 	for limit := MaxOutput; ; limit /= 2 {
 		r.Stdout, r.Stderr = lastBytes(r.Stdout, limit), lastBytes(r.Stderr, limit)

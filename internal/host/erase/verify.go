@@ -20,7 +20,8 @@ const (
 	maxBadMarkers = 8         // how many markers may be unwritable
 )
 
-// markerOffsets returns evenly spaced offsets that include the first and the last block.
+// markerOffsets returns the byte offsets at which to write marker blocks on a disk of the given size.
+// They are evenly spaced, and include the first and the last block.
 func markerOffsets(size int64) (all []int64) {
 	last := size/blockSize - 1
 	gaps := min(maxMarkers-1, max(1, size/markerSpacing))
@@ -35,8 +36,8 @@ func (j *job) marker(off int64) []byte {
 	return bytes.Repeat([]byte(line), blockSize/len(line)+1)[:blockSize]
 }
 
-// writeMarkers writes the markers and reads them back. It skips a few bad sectors, which the
-// drive's own erasure may remap.
+// writeMarkers writes blocks of known text across the disk before it is erased, reads them back, and
+// records their offsets in j.Markers. It skips a few bad sectors, which the drive's own erasure may remap.
 func (j *job) writeMarkers(ctx context.Context) error {
 	j.Markers = nil
 	offsets := markerOffsets(j.disk.Size)
@@ -84,8 +85,8 @@ func (j *job) markersAreGone() bool {
 	return true
 }
 
-// verify reads the whole disk. The markers must be gone, and every block must hold zeros, or the same
-// kind of content that the drive has put in place of the markers.
+// verify reads the whole disk after its erasure. The marker blocks that writeMarkers wrote must be gone,
+// and every block must hold zeros, or the same kind of content that the drive has put in their place.
 func (j *job) verify(ctx context.Context) error {
 	d, v := j.disk, &j.Result.Verification
 	*v = api.ErasureVerification{Markers: len(j.Markers)}
@@ -130,6 +131,7 @@ func (j *job) verify(ctx context.Context) error {
 		}
 	}
 
+	// A disk that the drive has filled with anything but zeros would not look empty to the inventory.
 	if expected.random || len(expected.patterns) > 0 {
 		if err := d.blankEnds(); err != nil {
 			return err
@@ -203,7 +205,7 @@ func (f *fill) String() string {
 }
 
 // looksRandom reports whether b has nearly as many different byte values as random data. Among
-// 4,096 random bytes, 16 values are missing with a probability below 1e-80.
+// 4,096 random bytes, the probability that 16 of the 256 values are missing is below 1e-80.
 func looksRandom(b []byte) bool {
 	var seen [256]byte
 	for _, c := range b {

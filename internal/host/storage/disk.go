@@ -24,7 +24,7 @@ import (
 )
 
 // DataDisks finds, unlocks and mounts the machine's declared disks, and moves the agent's state
-// off them.
+// directory off a disk that is to be unmounted.
 type DataDisks struct {
 	*hardware.System
 	// Keys supplies the keys of encrypted disks. It is nil in a process that is not a member of the trust
@@ -35,11 +35,11 @@ type DataDisks struct {
 // DiskDriver manages declared data disks. It formats only blank disks, and disks that
 // it had already started to format.
 type DiskDriver struct {
-	Remarks tool.Remarks // by mount point
+	Remarks tool.Remarks // notes on what was done to each disk, by mount point
 
 	m *DataDisks
-	// stateDir is the agent's state directory, which holds the markers for formatting
-	// in progress.
+	// stateDir is the agent's state directory. It holds a file for each disk whose formatting is
+	// unfinished; see formatMark.
 	stateDir string
 	// stateOn is the mount point of a disk that should be unmounted but holds the
 	// agent's state.
@@ -111,6 +111,7 @@ func (m *DataDisks) sysDir(d api.Disk) string {
 // Read returns the state of the disk that is mounted at a path, or nil. If the agent has moved its state
 // directory off that disk, Read fails until the old copy is erased, so that the disk does not count as released.
 func (k *DiskDriver) Read(at string) (resource.State, error) {
+	// The file movedMark exists while the old copy of a moved state directory remains to be erased.
 	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
 		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; " +
 			"muster-host run will erase it")
@@ -141,7 +142,7 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		return nil, api.Disk{}, err
 	}
 	mount := all[len(all)-1]
-	if holdsDevice(mount) {
+	if holdsDevice(mount) { // a disk for Ceph's BlueStore has no file system, so a tmpfs stands for it
 		mount.Filesystem = resource.BlueStore
 	}
 	s := resource.State{
@@ -152,6 +153,7 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 	}
 	mapping, encrypted := m.mappingOf(mount)
 	if encrypted {
+		// This directory exists only while the encrypted disk is mounted.
 		_, err := os.Stat(m.mountedMark(mapping.ID))
 		s[resource.FieldEncrypted] = resource.Yes
 		s[resource.FieldUnlocked] = resource.YesNo(err == nil)
@@ -176,6 +178,7 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		if err != nil {
 			return s, d, err
 		}
+		// The disk of a BlueStore mount may have been pulled, and another may have taken its name.
 		if mount.Filesystem == resource.BlueStore && !providesDevice(at, s[resource.FieldID], f) {
 			s[resource.FieldID] = resource.Gone
 		}
@@ -187,7 +190,8 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 	return s, api.Disk{}, nil
 }
 
-// Put mounts a disk, formatting it first if it is blank.
+// Put mounts a declared disk, formatting it first if it is blank. The argument current is the state of
+// whatever is mounted at the declared path, or nil.
 func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error {
 	switch {
 	case current[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
@@ -248,7 +252,8 @@ func missingDisk(want *resource.DataDisk) error {
 
 // ensureFilesystem ensures that the disk has the declared file system. f is the
 // exclusively opened disk. It is closed before formatting, because mkfs needs exclusive
-// access; a second descriptor keeps the device name from being reused meanwhile.
+// access. A second, non-exclusive descriptor stays open while mkfs runs, so that the kernel cannot give
+// the device's name to another disk.
 func (k *DiskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
 	interrupted, err := k.wasFormatting(want, d)
 	if err != nil {
@@ -296,8 +301,9 @@ func (k *DiskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 	return k.makeFilesystem(want, hold)
 }
 
-// mayFormat reports whether a disk with the contents found may be formatted. The disk must be blank. If the
-// agent's own formatting of it was interrupted, it may also hold the unrecognizable data that this left.
+// mayFormat reports whether a disk with the given contents may be formatted. The disk must be blank,
+// unless the agent's own formatting of it was interrupted. In that case it may hold unrecognizable data,
+// which the interrupted mkfs can have left.
 func mayFormat(found []api.Content, interrupted bool) bool {
 	isUnrecognizable := len(found) == 1 && found[0].Kind == "unknown"
 	return len(found) == 0 || interrupted && isUnrecognizable
@@ -394,6 +400,7 @@ func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) e
 		return safepath.WrapErrno("open", want.Path, err)
 	}
 	defer unix.Close(at)
+	// Mount on the open directory, so that nobody can replace the path with a symbolic link first.
 	target := fmt.Sprintf("/proc/self/fd/%d", at)
 	if want.Filesystem == resource.BlueStore {
 		err = mountDevice(want, device, target)
@@ -477,6 +484,6 @@ func (k *DiskDriver) unmount(at string, flags int) error {
 }
 
 func removeMountPoint(at string) {
-	setImmutable(at, false)
-	_ = unix.Rmdir(at) // fails if the directory is not empty
+	setImmutable(at, false) // an empty mount point may be immutable, to keep anyone from writing into it
+	_ = unix.Rmdir(at)      // fails if the directory is not empty
 }

@@ -33,8 +33,8 @@ type poolEditor interface {
 	// detach takes the member m of the group g out of service, and reattach returns a detached member to the pool.
 	detach(g *inventory.PoolGroup, m *inventory.PoolMember) error
 	reattach(m *inventory.PoolMember) error
-	// replace replaces member m with disk d. stale means that d holds an older part of
-	// this same pool.
+	// replace replaces member m with disk d. The argument stale says that d was once a member of this
+	// same pool, and still holds the pool's outdated data.
 	replace(m *inventory.PoolMember, d api.Disk, stale bool) error
 	// rebalance restores redundancy for data that was written while a disk was missing.
 	rebalance() error
@@ -74,8 +74,8 @@ func (m *PoolManager) poolDisks(kind, guid string) (*poolDisks, error) {
 	return &poolDisks{m, all, kind, guid}, err
 }
 
-// diskAt returns the disk that the pool knows as name, and whether that disk belongs to
-// this pool. Another disk may have been plugged in at the same path.
+// diskAt returns the disk at the given device name or path, which comes from the pool's status. It also
+// reports whether that disk belongs to this pool, because another disk may have been plugged in there.
 func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
 	if !strings.HasPrefix(name, "/") {
 		name = path.Join(k.m.Dev, name)
@@ -110,7 +110,8 @@ func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 	}), err
 }
 
-// partitionOf reports whether name is a partition of disk, such as sda1 or nvme0n1p1.
+// partitionOf reports whether the first device path is a partition of the second, as sda1 is of sda. If a
+// disk's name ends in a digit, a "p" precedes the partition number, as in nvme0n1p1.
 func partitionOf(name, disk string) bool {
 	rest, ok := strings.CutPrefix(name, disk)
 	if last := disk[len(disk)-1]; ok && last >= '0' && last <= '9' {
@@ -142,7 +143,8 @@ type sharedSlot struct {
 	depth, children int
 }
 
-// These match the scan line of `zpool status`. A sequential resilver names its group.
+// These match the scan line of `zpool status`. For a sequential resilver, that line includes the name of
+// the group of disks, in parentheses.
 var (
 	resilverRunning = regexp.MustCompile(`^resilver (\(\S+\) )?in progress`)
 	resilverFailed  = regexp.MustCompile(`^resilver.* with ([1-9]\d* errors)`)
@@ -299,8 +301,8 @@ func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
 	}
 }
 
-// identifyMembers sets the identity of each member. A member that matches no disk but
-// that the pool still counts on was pulled without the pool noticing, and is marked
+// identifyMembers sets the disk identity of each member of pool p. If a member's disk is not found, and the
+// pool does not show it as offline, the disk was pulled without the pool noticing. That member is marked
 // absent.
 func (k *poolDisks) identifyMembers(p *inventory.Pool) {
 	for i := range p.Groups {
@@ -328,7 +330,7 @@ func (z *zfs) status() (*inventory.Pool, error) {
 		return nil, nil // no pool is imported
 	}
 	if !z.m.ownsStamp(z.readStamp()) {
-		return nil, nil
+		return nil, nil // the pool does not carry this machine's UUID
 	}
 	p, err := z.readStatus()
 	if err != nil {
@@ -348,7 +350,7 @@ func (z *zfs) status() (*inventory.Pool, error) {
 func (z *zfs) readStatus() (inventory.Pool, error) {
 	args := []string{"status"}
 	if !z.fuse {
-		args = append(args, "-P")
+		args = append(args, "-P") // print the full paths of the devices
 	}
 	text, err := z.m.run("zpool", append(args, api.PoolName)...)
 	return parseStatus(text), err
@@ -384,10 +386,11 @@ func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	return err
 }
 
-// cancelReplacement detaches an incoming disk, so that the original stays. ZFS detaches
+// cancelReplacement detaches m, a new disk that is replacing another, so that the original stays. ZFS detaches
 // the original by itself when the resilver ends, which may be at any moment, and detaching
 // the new disk after that would shrink its mirror. A resilver cannot end while the new
-// disk is offline, so the status is read again in that state.
+// disk is offline. So cancelReplacement first takes the new disk offline, and then checks that the
+// replacement is still unfinished.
 func (z *zfs) cancelReplacement(m *inventory.PoolMember) error {
 	if m.State != inventory.MemberOffline {
 		if _, err := z.m.run("zpool", "offline", "-t", api.PoolName, m.Name); err != nil {
@@ -426,7 +429,7 @@ func (z *zfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 // rebalance does nothing, because ZFS resilvers by itself.
 func (z *zfs) rebalance() error { return nil }
 
-// backgroundWait is how long to wait for a background operation before returning.
+// backgroundWait is how long startBackground waits for its tool to finish.
 const backgroundWait = 15 * time.Second
 
 var errCopyInProgress = errors.New("data is still being copied between disks; will check again")

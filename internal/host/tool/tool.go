@@ -115,9 +115,9 @@ func (t *Tail) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
 	if excess := len(t.b) - t.Limit; excess > 0 {
 		if t.droppedError == "" {
-			// Search the lines that are being dropped for an error. The search extends to the end of the
-			// last of them. It never includes an incomplete line, in which a partial secret could not be
-			// redacted.
+			// Search the bytes that are being dropped for an error message. If the cut falls inside a line,
+			// extend the search to the end of that line, or else leave the line out. An incomplete line
+			// could end in part of a secret, which redaction would not recognize.
 			const maxLine = 512
 			searched := t.b[:min(excess+maxLine, len(t.b))]
 			end := bytes.LastIndexByte(searched, '\n')

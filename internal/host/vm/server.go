@@ -22,7 +22,7 @@ const (
 
 // An Agent is what migrations need from the rest of the agent. Its functions must not block.
 type Agent struct {
-	// Identity returns the node's current certificate, and the authorities of all nodes.
+	// Identity returns the node's current certificate, and the CAs that verify other nodes' certificates.
 	Identity func() (*tls.Certificate, *x509.CertPool, error)
 	// Changed is called when a guest's Status has changed.
 	Changed func()
@@ -40,12 +40,12 @@ type server struct {
 	watching sync.Once // see watchAddresses
 
 	listening sync.Mutex
-	listener  net.Listener                  // nil unless a guest is expected
-	expected  map[string]resource.Migration // by the guest's name
+	listener  net.Listener                  // nil unless a guest is migrating to this node
+	expected  map[string]resource.Migration // the incoming migrations, by the guest's name
 }
 
-// Serve lets the host take part in migrations until stop is called, and continues the hand-overs
-// that an earlier process began. Call it before any other method.
+// Serve lets the host take part in migrations until stop is called, and resumes the handling of
+// migrations that an earlier agent process began. Call it before any other method.
 func (h *Host) Serve(ctx context.Context, a Agent) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	s := &server{Host: h, Agent: a, ctx: ctx, expected: map[string]resource.Migration{}}
@@ -55,6 +55,7 @@ func (h *Host) Serve(ctx context.Context, a Agent) (stop func()) {
 		if err != nil {
 			a.Log(err.Error())
 		} else if r.Step != "" {
+			// The guest has a migration. Let its source connect if necessary, and continue the work.
 			s.expect(name, &r)
 			s.wake(h.guest(name))
 		}
@@ -133,7 +134,8 @@ func (s *server) work(g *guest) {
 	}
 }
 
-// keepWorking reports whether the guest was woken. If not, the next call of wake starts a new goroutine.
+// keepWorking reports whether a signal is pending on g.wake, so that the guest's goroutine must go on.
+// If none is, that goroutine must exit, and the next call of server.wake starts a new one.
 func (g *guest) keepWorking() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -145,7 +147,8 @@ func (g *guest) keepWorking() bool {
 func (s *server) advance(g *guest) error {
 	g.changing.Lock()
 	r, err := s.settleAndReport(g)
-	// Send changes only this copy of the record, so here and below it just asks whether sending is due.
+	// r.Send reports whether this node may begin to copy the guest. It also modifies r, but r is a copy that
+	// is never saved, so both calls only test that condition.
 	if err == nil && r.Send() {
 		s.send(g)
 		r, err = s.settleAndReport(g)
@@ -157,13 +160,14 @@ func (s *server) advance(g *guest) error {
 	case r.Send():
 		return errors.New("cannot record the start of the migration")
 	case r.Step == resource.MigrationReleased && r.Instruction != nil:
-		return s.repeatRelease(&r)
+		return s.repeatRelease(&r) // tell the destination again that this node has given the guest up
 	}
-	return s.emptyTrash(&r)
+	return s.emptyTrash(&r) // delete the stale or incomplete copies of the guest's disks
 }
 
-// settleAndReport calls settle, fails an attempt that cannot continue, and notifies the agent of the
-// guest's new status. The caller must hold g.changing.
+// settleAndReport brings the guest's libvirt domain into the state that its record requires (see settle).
+// It marks a migration attempt as failed if it cannot continue, and notifies the agent of the guest's
+// new status. The caller must hold g.changing.
 func (s *server) settleAndReport(g *guest) (record, error) {
 	// A transfer holds g.changing, so none is running now. If the record still shows one, that transfer
 	// ended without being able to record its outcome.
@@ -187,7 +191,8 @@ func (s *server) settleAndReport(g *guest) (record, error) {
 	return r, err
 }
 
-// reportCrash asks for an apply, which boots the guest again.
+// reportCrash asks the agent to apply the declaration, which boots the guest again. It asks at most once
+// per crashInterval.
 func (s *server) reportCrash(g *guest) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -197,8 +202,9 @@ func (s *server) reportCrash(g *guest) {
 	}
 }
 
-// beginTransfer returns a context that ends when the attempt fails or its time is up. The caller
-// must hold guest.changing. It must record the start of the transfer only after this call.
+// beginTransfer returns the context for copying the guest in the migration attempt that r describes. The
+// context ends when the attempt fails or its time is up. The caller must hold g.changing, and must save
+// the start of the transfer in the guest's record only after this call.
 func (g *guest) beginTransfer(ctx context.Context, r *record) (_ context.Context, end func()) {
 	limit := r.VM.MigrationDuration()
 	ctx, stop := context.WithTimeoutCause(ctx, limit, fmt.Errorf("it did not finish within %v; raise migration_timeout, or reduce the guest's load", limit))
@@ -217,7 +223,7 @@ func (g *guest) beginTransfer(ctx context.Context, r *record) (_ context.Context
 	}
 }
 
-// endWith makes the guest's current transfer end with the connection to p.
+// endWith arranges for the guest's current transfer to be canceled when the connection to p ends.
 func (g *guest) endWith(p *peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -234,8 +240,8 @@ func (g *guest) interrupt(cause error) {
 	}
 }
 
-// step advances a migration by applying take to the guest's record and saving the result. It fails if
-// attempt is no longer the record's attempt, or if take reports that its step is not possible.
+// step advances a migration by calling the function take on the named guest's record, and saving the
+// result. It fails if the record no longer describes the given attempt, or if take returns false.
 func (s *server) step(name, attempt string, take func(*record) bool) (record, error) {
 	taken := false
 	r, err := s.update(name, func(r *record) { taken = r.Migration.Attempt == attempt && take(r) })
@@ -248,7 +254,8 @@ func (s *server) step(name, attempt string, take func(*record) bool) (record, er
 	return r, nil
 }
 
-// endAttempt fails an attempt whose transfer has ended with err, and tells the other end why.
+// endAttempt marks a migration attempt as failed because its transfer has ended with err. It sends the
+// reason to p, the other node of the migration, unless p is nil.
 func (s *server) endAttempt(ctx context.Context, name, attempt string, p *peer, err error) {
 	if s.ctx.Err() != nil {
 		err = errors.New("the agent was stopped")

@@ -1,6 +1,6 @@
-// Package amqp implements the subset of AMQP 0-9-1 that the boot bus needs. It converts
-// between bytes and frames, methods and events. It supports both directions, because
-// the booter is a server and the agent is a client.
+// Package amqp implements the subset of AMQP 0-9-1 that a new machine's connection to its booter
+// (the boot bus) needs. It converts between bytes and frames, methods and events. It supports both
+// directions, because the booter is a server and the agent is a client.
 //
 // Its input comes from an untrusted network, so it must never panic or exceed its
 // memory limits. It does no I/O, reads no clock and starts no goroutines.
@@ -107,8 +107,8 @@ func AppendFrame(dst []byte, f Frame) []byte {
 }
 
 // ParseFrame parses the frame at the start of b and returns its length. A length of 0
-// with a nil error means that more bytes are needed. A payload larger than max is an
-// error, detected from the first seven bytes.
+// with a nil error means that more bytes are needed. A payload larger than the argument max
+// is an error, detected from the first seven bytes.
 func ParseFrame(b []byte, max int) (Frame, int, error) {
 	if len(b) < frameHeader {
 		return Frame{}, 0, nil

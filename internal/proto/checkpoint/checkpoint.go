@@ -37,8 +37,9 @@ const (
 type Checkpoint struct {
 	Seq  int64  // sequence number of an entry; 0 for an empty log
 	Hash string // that entry's hash
-	// Incarnation increases each time an admin accepts that the database went back in time. A
-	// checkpoint of an earlier incarnation may name an entry that was lost then.
+	// Incarnation increases each time an admin accepts that the database has returned to an earlier
+	// state, as in a restore. A checkpoint with a lower Incarnation may name an entry that was lost
+	// in that event.
 	Incarnation int64
 	At          time.Time // when the checkpoint was signed, to the second
 }
@@ -131,7 +132,8 @@ func (v Verifier) Verify(signed string) (Checkpoint, error) {
 	return c, nil
 }
 
-// isSignedText reports whether signed is a note with a valid signature and exactly this text.
+// isSignedText reports whether the first argument is a signed note with a valid signature and exactly the
+// given text.
 func (v Verifier) isSignedText(signed, text string) bool {
 	n, err := note.Open([]byte(signed), v.verifiers)
 	if err != nil {

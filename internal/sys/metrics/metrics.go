@@ -86,8 +86,9 @@ func (Collector) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector. The registry calls it in a goroutine of its own.
 func (c Collector) Collect(out chan<- prometheus.Metric) { safego.Do(func() { c(out) }) }
 
-// AddCounts adds a sample for each state in counts, with the state as its label. It adds a zero for
-// each of states that counts lacks, so that a series does not vanish when its count drops to zero.
+// AddCounts adds a sample for each state in counts, with the state as its label. The variadic
+// arguments list the states that must always appear. Each of them that is missing from the map gets a
+// sample of 0, so that a series does not vanish when its count drops to zero.
 func AddCounts[S ~string](s Scrape, f Family, counts map[string]int, states ...S) {
 	for state, n := range counts {
 		s.Add(f, float64(n), state)

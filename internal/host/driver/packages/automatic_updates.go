@@ -42,6 +42,7 @@ func (p *Driver) findUnattendedUpgrades(m *manager, s *api.Software) {
 	// These are the settings and defaults of apt.systemd.daily. An interval can have a unit, or be "always".
 	settings := map[string]string{"ENABLE": "1", "INTERVAL": "0"}
 	command := []string{"apt-config", "shell", "ENABLE", "APT::Periodic::Enable", "INTERVAL", "APT::Periodic::Unattended-Upgrade"}
+	// apt-config prints a line such as ENABLE='1' for each of these options that is set.
 	err := p.query(m, command, "=", func(f []string) { settings[f[0]] = strings.Trim(f[len(f)-1], "'") })
 	if err != nil {
 		s.Unchecked = append(s.Unchecked, "automatic updates: "+err.Error())
@@ -52,8 +53,9 @@ func (p *Driver) findUnattendedUpgrades(m *manager, s *api.Software) {
 	}
 }
 
-// findDnfAutomatic sets s.AutomaticUpdates if dnf-automatic installs updates. By default it only
-// downloads them, unless it is started by the timer dnf-automatic-install.
+// findDnfAutomatic sets s.AutomaticUpdates if dnf-automatic installs updates. It does so if the timer
+// dnf-automatic-install starts it, or if apply_updates is set in its configuration. Otherwise it only
+// downloads them.
 func (p *Driver) findDnfAutomatic(s *api.Software) {
 	const applies pattern = `(?mi)^apply_updates\s*=\s*(yes|true|on|1)\s*$`
 	configuration, _ := os.ReadFile(filepath.Join(p.root, "etc/dnf/automatic.conf"))
