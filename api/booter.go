@@ -8,25 +8,26 @@ import (
 	"time"
 )
 
-// BooterSilence is how long a running booter may go without reporting. After that it is shown as silent,
-// and its boot bus sessions count as lost. It is three report intervals.
+// BooterSilence is how long a running booter may go without reporting its status, and equals three
+// report intervals. After that the booter is shown as silent, and the connections that new machines
+// have to it (its boot bus sessions) count as lost.
 const BooterSilence = 45 * time.Second
 
 // BooterAdminService adds, lists and removes booters. Running booters call BooterService.
 type BooterAdminService interface {
 	// Booters returns every booter that has joined, with its last status if it has reported one.
 	Booters(ctx context.Context) ([]BooterStatus, error)
-	// RemoveBooter revokes the keys of a retired booter, and withdraws what the booter reported. It
-	// refuses to remove a booter that is still reporting. Revoking one of a booter's keys has the
-	// same effect, and works even while the booter is reporting.
+	// RemoveBooter revokes the API keys of a retired booter, and withdraws what the booter reported.
+	// It refuses if the booter is still reporting. To remove such a booter anyway, revoke one of its
+	// API keys, which also removes it.
 	RemoveBooter(ctx context.Context, name string) error
 	// SetBooterNetworks replaces the networks that a booter serves.
 	SetBooterNetworks(ctx context.Context, name string, n BooterNetworks) error
 	// IssueBooterToken creates a token with which one booter can join. Only this response contains
 	// the token.
 	IssueBooterToken(ctx context.Context, n BooterNetworks) (BooterToken, error)
-	// JoinBooter is called with the key from a BooterToken. It revokes that key, creates a booter
-	// that serves the token's networks, and returns the new booter's two keys.
+	// JoinBooter must be authenticated with the API key from a BooterToken. It revokes that key,
+	// creates a booter that serves the token's networks, and returns the new booter's two API keys.
 	JoinBooter(ctx context.Context, r JoinRequest) (BooterKeys, error)
 }
 
@@ -75,15 +76,15 @@ type BooterToken struct {
 	Networks  []string  `json:"networks,omitempty"` // the networks that the booter will serve
 }
 
-// A JoinRequest names the booter that joins. No other booter may have that name.
+// A JoinRequest holds the name that a new booter chooses for itself. The name must not be in use.
 type JoinRequest struct {
 	Booter string `json:"booter" maxLength:"64"`
 }
 
 // BooterKeys are the secrets of a booter's two API keys.
 type BooterKeys struct {
-	Booter string `json:"booter_key"` // scope booter
-	Enroll string `json:"enroll_key"` // scope ur_enroll
+	Booter string `json:"booter_key"` // the key with the scope "booter", for most of BooterService
+	Enroll string `json:"enroll_key"` // the key with the scope "ur_enroll", for reports about new machines
 }
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope ur_enroll
@@ -91,14 +92,14 @@ type BooterKeys struct {
 // else. The key identifies the calling booter. A request may therefore leave out the booter's name;
 // it is refused if it names a different booter.
 type BooterService interface {
-	// Feed returns the changes to boot records, the boot policy and approved setups that follow the
-	// change feed position after. If there are none, it waits up to wait for a change. Position 0
-	// returns everything.
+	// Feed returns the changes to boot records, the boot policy and approved setups that the booter
+	// has not seen. The argument after is the Seq of the previous response, or 0 to get everything.
+	// If nothing has changed, Feed waits for a change, for at most the given duration.
 	Feed(ctx context.Context, booter string, after int64, wait time.Duration) (BooterFeed, error)
 	// ReportSightings reports boot requests seen on the network and returns the resulting boot
 	// records.
 	ReportSightings(ctx context.Context, booter string, s []Sighting) ([]BootRecord, error)
-	// ReportBooter reports the booter's status, including its staged images.
+	// ReportBooter reports the booter's status, including the images that it has downloaded.
 	ReportBooter(ctx context.Context, s BooterStatus) error
 	// ReportTraces replaces this booter's stored boot traces (recent DHCP, TFTP and
 	// HTTP exchanges) for the given machines.
@@ -107,14 +108,15 @@ type BooterService interface {
 	ImageByDigest(ctx context.Context, digest string) (Image, error)
 	// Blob opens the blob with this digest. The caller must close it.
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
-	// Announce reports a machine that announced itself on the boot bus.
+	// Announce reports a new machine that has introduced itself on the boot bus, the booter's AMQP
+	// service for machines that have no credentials yet.
 	Announce(ctx context.Context, a Announcement) (Announced, error)
 	// Survey reports the result of a read-only inspection of a machine's disks.
 	Survey(ctx context.Context, serverUUID string, s Survey) error
 	// ReportBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
 	ReportBurnIn(ctx context.Context, serverUUID string, r BusBurnInReport) error
-	// SessionChanged reports that a machine's boot bus session ended, or that another
-	// connection took, or tried to take, the machine's AMQP queue name.
+	// SessionChanged reports that a new machine's AMQP connection to the booter has ended, or that
+	// another connection took, or tried to take, the name of the machine's AMQP queue.
 	SessionChanged(ctx context.Context, serverUUID string, c SessionChange) error
 	// TakeBundle returns the script and encrypted credential bundle of an approved
 	// setup. It succeeds only once per approval.
@@ -128,9 +130,10 @@ type BooterService interface {
 	// TakeRootPassword returns the crypt(3) hash of a machine's root password, for one
 	// network boot from an enrolled NIC. Each nonce works once.
 	TakeRootPassword(ctx context.Context, mac string, q BootSecretRequest) (BootSecret, error)
-	// RegisterErasureKey stores the hash of the erasure key for a machine that boots from the NIC
-	// mac in order to erase its disks. It replaces the key of an earlier boot, and returns what the
-	// machine needs to contact the control plane.
+	// RegisterErasureKey is called when a machine boots in order to erase its disks, from the NIC
+	// with the given MAC address. It stores the hash of the key with which the machine will report
+	// on the erasure, in place of any key from an earlier boot. It returns what the machine needs to
+	// contact the control plane.
 	RegisterErasureKey(ctx context.Context, mac string, r ErasureKeyRequest) (ErasureContact, error)
 }
 
@@ -161,8 +164,8 @@ var (
 		ID: "booter-status", Summary: "Report the booter's status and staged images",
 		Limits: Limits{Body: DefaultBodyLimit, Stores: "the newest status of each booter, of at most 256 KiB"},
 	}
-	// The limits of OpReportTraces are above the size of the largest batch. Each trace has up to 16
-	// steps, each with a decision and two base64-encoded packets of 640 bytes.
+	// The limits of OpReportTraces leave room for the largest request that a booter sends: 128 traces
+	// of 16 steps, each step with a boot decision and two base64-encoded packets of 640 bytes.
 	OpReportTraces = &Operation{
 		Route: "POST /v1/booter/traces", Actions: []Action{ActBooterFeed},
 		ID: "booter-traces", Summary: "Report the booter's recent exchanges with machines",
@@ -237,14 +240,15 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
-	// BurnIns is the complete list of the pending and running burn-ins of machines that are
-	// connected to the boot bus.
+	// BurnIns is the complete list of the pending and running burn-ins (hardware stress tests) of
+	// new machines that are connected to a booter and await setup.
 	BurnIns []BusBurnIn `json:"burn_ins,omitempty"`
-	// Prefetch is the complete list of images that unfinished rollouts will assign. A
-	// rollout waits until the booters have staged its image.
+	// Prefetch is the complete list of images that unfinished rollouts will assign to machines. A
+	// rollout waits until the booters have downloaded its image.
 	Prefetch []ImageRef `json:"prefetch,omitempty"`
-	// Checkpoint is a signed position in the audit log that covers this response. The booter
-	// keeps it and sends it back; see CheckpointHeader.
+	// Checkpoint is a signed position in the audit log, no older than the changes in this response.
+	// The booter sends it back in CheckpointHeader, which lets the control plane notice if its
+	// database has been rolled back since.
 	Checkpoint string `json:"checkpoint,omitempty"`
 }
 
@@ -268,8 +272,8 @@ type Sighting struct {
 type BooterStatus struct {
 	Booter   string           `json:"booter,omitempty"`  // name of the booter
 	Address  string           `json:"address,omitempty"` // the booter's address on the boot network; never leased to a machine
-	Seq      int64            `json:"seq"`               // change feed position that the booter has applied
-	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
+	Seq      int64            `json:"seq"`               // the Seq of the last BooterFeed that the booter has applied
+	Staged   []string         `json:"staged"`            // manifest digests of the images that the booter has downloaded and can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
 	// StagingErrors repeats those Errors that concern an image, by the image's manifest digest.
@@ -284,15 +288,17 @@ type BooterStatus struct {
 	// Offline is set while the booter has no working interface and address, and so serves no
 	// machine. The first entry of Errors gives the reason.
 	Offline bool `json:"offline,omitempty"`
-	// CA is the CAConfirmation of the certificates that the booter has saved.
+	// CA confirms which of the control plane's CA certificates the booter has saved. It is the result
+	// of CAConfirmation, and so is empty unless there are several, as during a rotation of the CA.
 	CA string `json:"ca,omitempty" maxLength:"64"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
 	// SignedLoaders is set if the booter has shim and GRUB for x64, which Secure Boot requires.
 	SignedLoaders bool `json:"signed_loaders,omitempty"`
-	// Run identifies this booter process. Sessions lists the process's open boot bus sessions as of
-	// Seq. A session that is not listed, or that belongs to an earlier process, has ended.
-	// Operators see only SessionCount.
+	// Run identifies this booter process. Sessions lists the IDs of the connections that new machines
+	// had open to the process when it had applied the change feed up to Seq. A connection that is not
+	// listed, or that belongs to an earlier process, has ended. Operators are shown only the number
+	// of connections, in SessionCount.
 	Run          string   `json:"run,omitempty"`
 	Sessions     []string `json:"sessions,omitempty"`
 	SessionCount int      `json:"bus_sessions,omitempty"`
@@ -320,9 +326,10 @@ func (b *BooterStatus) Addresses() []string {
 	return append([]string{b.Address}, b.OtherAddresses...)
 }
 
-// IsElsewhere reports whether a booter has no part in booting a machine. served names the booter's
-// networks, and networks names those of the machine's boot records. If the machine has no boot
-// record, or one without a network, any booter may be involved, and the result is false.
+// IsElsewhere reports whether a booter has no part in booting a machine. The first argument lists the
+// networks that the booter serves, and the others are the networks of the machine's boot records. If
+// the machine has no boot record, or a record without a network, any booter may be involved, and the
+// result is false.
 func IsElsewhere(served []string, networks ...string) bool {
 	if len(networks) == 0 {
 		return false
@@ -369,13 +376,12 @@ type LoopingMachine struct {
 	Until time.Time `json:"until"` // when serving resumes
 }
 
-// An Announcement is the system description (sysinfo) that a machine without
-// credentials sent on the boot bus. The booter validates it, and the control plane
-// validates it again.
+// An Announcement is the description of itself (sysinfo) that a new machine without credentials has
+// sent to its booter over AMQP. The booter validates it, and the control plane validates it again.
 type Announcement struct {
 	ServerUUID string          `json:"server_uuid"` // taken from the AMQP routing key
 	MAC        string          `json:"mac"`         // taken from the AMQP queue name
-	Session    string          `json:"session"`     // identifies one boot bus connection
+	Session    string          `json:"session"`     // identifies the machine's connection to the booter
 	Source     string          `json:"source"`      // remote address of the connection
 	PublicKey  string          `json:"public_key,omitempty"`
 	Booter     string          `json:"booter,omitempty"`
@@ -386,7 +392,7 @@ type Announcement struct {
 // Announced is the response to an Announcement.
 type Announced struct {
 	State  RegistrationState `json:"state"`
-	Survey bool              `json:"survey"` // the booter should inspect the machine's disks over this boot bus session
+	Survey bool              `json:"survey"` // the booter should inspect the machine's disks over the connection that sent the Announcement
 }
 
 // A Survey is the result of a read-only inspection of a machine's disks.
@@ -399,8 +405,8 @@ type Survey struct {
 	Warnings []InventoryWarning `json:"warnings,omitempty"`
 }
 
-// A SessionChange reports that a machine's boot bus session ended or was contested by
-// another connection.
+// A SessionChange reports that a new machine's connection to its booter (its session) has ended, or
+// that another connection has tried to act as the same machine.
 type SessionChange struct {
 	Session   string `json:"session"`        // the new session; empty if there is none, or if it was rejected
 	Lost      string `json:"lost,omitempty"` // the session that ended; empty if none did

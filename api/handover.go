@@ -11,13 +11,14 @@ import (
 // succeeded.
 type Evacuation struct {
 	StartedAt time.Time `json:"started_at"` // when the evacuation began, or when it was canceled
-	// Request is the resource.TaskID.Request of the module's evacuate or cancel command. It is 0
-	// until the planner can ask the agent to run the command.
+	// Request identifies the request to run the module's evacuate or cancel command. It is the
+	// generation of the node's declaration that first contained the request (see resource.TaskID), or
+	// 0 until the planner can ask the agent.
 	Request  int64 `json:"request,omitempty"`
 	Canceled bool  `json:"canceled,omitempty"`
 	// Outdated means that the situation has changed since the request, for example because another
-	// placement of the module has gone. The command keeps running, but its result does not count,
-	// and the planner asks again.
+	// placement of the module has gone. The evacuate command keeps running, but its result does not
+	// count, and the planner makes a new request.
 	Outdated bool `json:"outdated,omitempty"`
 }
 
@@ -33,22 +34,24 @@ type StopCheck struct {
 	Leaving bool `json:"leaving,omitempty"`
 }
 
-// A Forget records that the module's forget command has yet to succeed for a placement that
-// has ended. The placement stays in the blueprint until then, so its name is not reused.
+// A Forget records that a placement has ended, and that the module's forget command, which tells the
+// remaining placements so, has yet to succeed. The ended placement stays in the blueprint until the
+// command succeeds, so that its name is not reused.
 type Forget struct {
 	EndedAt time.Time `json:"ended_at"`
 	// Hostname and Address are those that the placement's node had when the placement ended.
 	Hostname string `json:"hostname,omitempty"`
 	Address  string `json:"address,omitempty"`
-	// Survivor is the ID of a remaining placement of the module, on whose node the command runs. It
-	// is empty if there is none. Attempts counts the survivors that were asked.
+	// Survivor is the ID of a remaining placement of the module, on whose node the forget command
+	// runs. It is empty if none remains. Attempts counts the survivors that were asked to run it.
 	Survivor string    `json:"survivor,omitempty"`
 	Request  int64     `json:"request,omitempty"`
 	AskedAt  time.Time `json:"asked_at,omitzero"`
 	Attempts int       `json:"attempts,omitempty"`
 }
 
-// A TaskResult is the latest result of a resource.Task.
+// A TaskResult is the latest result of a module command that an agent was asked to run (a
+// resource.Task), such as evacuate or ok_to_stop.
 type TaskResult struct {
 	resource.TaskID
 	// OK is true if the command succeeded. The agent keeps repeating evacuate and ok_to_stop, and

@@ -14,7 +14,7 @@ import (
 // upload of each kind.
 type Document string
 
-// The documents, with their types.
+// The kinds of document, each with the Go type of its content.
 const (
 	ReportDocument   Document = "report"   // resource.Report
 	HealthDocument   Document = "health"   // []PlacementHealth
@@ -25,16 +25,16 @@ const (
 	ServicesDocument Document = "services" // Services
 )
 
-// A StoredQuery asks which documents the control plane has.
+// A StoredQuery is an agent's question which of its uploads the control plane has stored.
 type StoredQuery struct {
 	// Starting is set on the first query after an agent has started. The control plane then records
 	// that the machine was seen, as it does for a RefreshRequest.
 	Starting bool `json:"starting,omitempty"`
 }
 
-// StoredDocuments describes what the control plane has stored for a node. The digests cover the
-// stored content. If the control plane altered a document on arrival, its digest therefore differs
-// from that of the document that the agent sent.
+// StoredDocuments holds a digest of each upload that the control plane has stored from a node's agent.
+// The digests are computed from the stored content. If the control plane altered an upload on arrival,
+// the digest therefore does not match what the agent sent.
 type StoredDocuments struct {
 	Digests map[Document]string `json:"digests,omitempty"` // as from DocumentDigest
 }
@@ -84,9 +84,9 @@ func nonNil[T any](list []T) []T {
 }
 
 // ReportDigest returns the SHA-256 digest of a report without its times and trigger, so that
-// repeated applies with the same result have the same digest. It also calls use with the JSON
-// encoding of each of the report's lines. use must not keep the slice, which is reused.
-func ReportDigest(r resource.Report, use func(line []byte)) ([]byte, error) {
+// applying a declaration again with the same result yields the same digest. It also calls onLine with
+// the JSON encoding of each of the report's lines. onLine must not keep the slice, which is reused.
+func ReportDigest(r resource.Report, onLine func(line []byte)) ([]byte, error) {
 	var text bytes.Buffer
 	sum, encoder := sha256.New(), json.NewEncoder(&text)
 	for i := range r.Lines {
@@ -95,7 +95,7 @@ func ReportDigest(r resource.Report, use func(line []byte)) ([]byte, error) {
 			return nil, err
 		}
 		sum.Write(text.Bytes())
-		use(text.Bytes())
+		onLine(text.Bytes())
 	}
 	r.Lines = nil // they were hashed above
 	r.Started, r.Finished = time.Time{}, time.Time{}

@@ -17,8 +17,8 @@ type MachineService interface {
 	// TransitionMachine resolves an identity conflict with the event accept, separate, move_nic or
 	// forget.
 	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
-	// SharedIdentities returns one page of the values that do not identify a machine,
-	// built-in ones first.
+	// SharedIdentities returns one page of the UUIDs, serial numbers and MAC addresses that many
+	// machines have in common, and that therefore identify none. The built-in values come first.
 	SharedIdentities(ctx context.Context, f SharedIdentityFilter) (Page[SharedIdentity], error)
 	// AddSharedIdentity stops a UUID, serial number or MAC address from being used to
 	// identify machines.
@@ -87,15 +87,15 @@ type Machine struct {
 	ServerUUID string `json:"server_uuid,omitempty"`
 
 	// Identity evidence, as last reported by the machine.
-	UUID    string   `json:"uuid"` // hardware UUID, or the assigned one
+	UUID    string   `json:"uuid"` // the firmware's UUID, or the UUID that muster has assigned in its place
 	Serial  string   `json:"serial,omitempty"`
 	MACs    []string `json:"macs,omitempty"`
 	Disks   []string `json:"disks,omitempty"` // see Disk.Identity
 	KeyID   string   `json:"key_id,omitempty"`
 	Product string   `json:"product,omitempty"`
 
-	// Case is the name of the identity anomaly, Reason explains it, and Actions lists
-	// the events that resolve it.
+	// Case names the kind of identity conflict that the machine is in, such as "nic_moved". Reason
+	// explains the conflict, and Actions lists the events of TransitionMachine that resolve it.
 	Case    string   `json:"case,omitempty"`
 	Reason  string   `json:"reason,omitempty"`
 	Actions []string `json:"actions,omitempty"`
@@ -114,7 +114,7 @@ type Machine struct {
 	Kept Kept `json:"kept,omitzero"`
 }
 
-// Kept holds the name and labels that a machine had when its node ended. They have no effect by
+// Kept holds the name and labels that a machine had when it stopped being a node. They have no effect by
 // themselves. The plan of the machine's next setup offers them, and they apply again only if an
 // operator approves that plan.
 type Kept struct {
@@ -125,9 +125,10 @@ type Kept struct {
 // IsZero reports whether nothing was kept. Checking the name is enough, because every node has one.
 func (k Kept) IsZero() bool { return k.Hostname == "" }
 
-// OfferedLabels returns the labels that the machine's next setup offers. imported holds the labels
-// from the import of expected machines, which apply only if nothing was kept. The kept labels
-// already include every change that an import has made.
+// OfferedLabels returns the labels to propose in the plan of the machine's next setup: those of its
+// former node or, if k is zero, the argument. The argument holds the labels that an operator has
+// imported for the machine. The two sets need no merging, because the former node's labels already
+// include every change that an import has made.
 func (k Kept) OfferedLabels(imported map[string]string) map[string]string {
 	if k.IsZero() {
 		return imported
@@ -146,8 +147,8 @@ type MachineFilter struct {
 type SharedKind string
 
 const (
-	SharedUUID   SharedKind = "uuid"   // a vendor's default
-	SharedSerial SharedKind = "serial" // a placeholder
+	SharedUUID   SharedKind = "uuid"   // a default UUID that a vendor gives many boards
+	SharedSerial SharedKind = "serial" // placeholder text in place of a serial number
 	SharedMAC    SharedKind = "mac"    // the address of a dock or dongle, or a prefix of whole octets
 )
 
@@ -160,7 +161,7 @@ type SharedIdentity struct {
 	Kind    SharedKind `json:"kind"`
 	Value   string     `json:"value"`
 	Vendor  string     `json:"vendor,omitempty"`
-	Comment string     `json:"comment,omitempty"` // for a built-in value, the source of that knowledge
+	Comment string     `json:"comment,omitempty"` // for a built-in value, how it is known that many machines share it
 	Builtin bool       `json:"builtin,omitempty"`
 	AddedBy string     `json:"added_by,omitempty"`
 	AddedAt *time.Time `json:"added_at,omitempty"`

@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// PowerService controls machines through their BMCs. A machine is named by its server UUID,
-// or by its expected machine's ID.
+// PowerService controls machines through their BMCs. A machine is named by its server UUID.
+// A machine that an operator has imported, but that has not booted yet, is named by the ID of its
+// ExpectedMachine.
 type PowerService interface {
 	// PowerStates returns one page of the machines that have a confirmed BMC.
 	PowerStates(ctx context.Context, f PowerFilter) (Page[MachinePower], error)
@@ -30,7 +31,8 @@ type PowerService interface {
 	// ConfirmBMC logs in to a BMC, checks that it belongs to the machine, and stores it. It
 	// replaces any BMC that the machine had before.
 	ConfirmBMC(ctx context.Context, machine string, r ConfirmBMCRequest) (MachinePower, error)
-	// RemoveBMC ends power control. It succeeds if the machine has no BMC.
+	// RemoveBMC deletes the machine's stored BMC, so that muster no longer controls its power. It is
+	// not an error if the machine has no BMC.
 	RemoveBMC(ctx context.Context, machine string) error
 }
 
@@ -76,9 +78,11 @@ var (
 type Ownership string
 
 const (
-	// FleetOwned is the default for expected machines and those that enrolled by network boot.
+	// FleetOwned lets muster power and erase the machine. It is the default for machines that an
+	// operator has imported, and for machines that enrolled by network boot.
 	FleetOwned Ownership = "fleet"
-	// SharedMachine is the default for machines that enrolled with their own operating system.
+	// SharedMachine forbids muster to power or erase the machine. It is the default for machines that
+	// enrolled with their own operating system.
 	SharedMachine Ownership = "shared"
 )
 
@@ -90,7 +94,7 @@ const MaxPowerAge = 3 * time.Minute
 
 // MachinePower is what muster knows about a machine's power.
 type MachinePower struct {
-	// ID is the server UUID, or the ID of an expected machine that has not appeared.
+	// ID is the server UUID, or the ExpectedMachine ID of an imported machine that has not booted yet.
 	ID        string    `json:"id"`
 	Name      string    `json:"name"`
 	Ownership Ownership `json:"ownership"`
@@ -161,15 +165,16 @@ func SplitBMCAddress(address string) (host, port string, err error) {
 	return host, port, nil
 }
 
-// A BMC is a confirmed baseboard management controller. It never contains the password.
+// A BMC describes a baseboard management controller that an operator has confirmed as a machine's
+// (see PowerService.ConfirmBMC). It never contains the password.
 type BMC struct {
 	Protocol          BMCProtocol `json:"protocol"`
 	Address           string      `json:"address"`
 	Username          string      `json:"username"`
 	Fingerprint       string      `json:"fingerprint,omitempty"`  // hex SHA-256 of the pinned certificate
-	CipherSuite       int         `json:"cipher_suite,omitempty"` // the IPMI suite that worked at confirmation
+	CipherSuite       int         `json:"cipher_suite,omitempty"` // the IPMI cipher suite that worked when the BMC was confirmed
 	AllowCipherSuite3 bool        `json:"allow_cipher_suite_3,omitempty"`
-	// SystemPath is the path of the machine's Redfish system resource. Sessions is set if muster
+	// SystemPath is the URL path of the machine's Redfish ComputerSystem. Sessions is set if muster
 	// must log in with Redfish sessions, because the BMC lacks Basic authentication.
 	SystemPath string `json:"system_path,omitempty"`
 	Sessions   bool   `json:"sessions,omitempty"`
@@ -230,8 +235,8 @@ type ConfirmBMCRequest struct {
 	Password string      `json:"password"`
 	// Fingerprint is the certificate to pin. Redfish requires it.
 	Fingerprint string `json:"fingerprint,omitempty"`
-	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17. With Redfish,
-	// it applies to the serial console.
+	// AllowCipherSuite3 permits IPMI cipher suite 3, which uses SHA-1, for a BMC that lacks suite 17.
+	// For a Redfish BMC it affects only the serial console, which uses IPMI.
 	AllowCipherSuite3 bool `json:"allow_cipher_suite_3,omitempty"`
 	// AcceptIdentity confirms a BMC that does not report the machine's UUID or serial number. A
 	// request without it is refused with TypeUnacceptedIdentity, and that problem lists the values
@@ -287,7 +292,8 @@ type PowerRequest struct {
 	// Force cuts the power of nodes that are not drained, regardless of the disruption budget.
 	Force  bool   `json:"force,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Confirm names the modules whose Impact is accepted.
+	// Confirm names the modules for which the caller accepts the harm that the action would do, such
+	// as interrupting their placements. See Impact.
 	Confirm []string `json:"confirm,omitempty"`
 }
 
@@ -302,7 +308,7 @@ type PowerOutcome string
 
 const (
 	PowerPending   PowerOutcome = "pending"
-	PowerSucceeded PowerOutcome = "succeeded" // its effect was read back
+	PowerSucceeded PowerOutcome = "succeeded" // the BMC was read afterward, and showed the action's effect
 	PowerFailed    PowerOutcome = "failed"
 )
 
@@ -314,7 +320,7 @@ type PowerOperation struct {
 	Force       bool         `json:"force,omitempty"`
 	RequestedBy string       `json:"requested_by"`
 	StartAt     time.Time    `json:"start_at"`             // when it was requested, plus any stagger
-	OffAt       time.Time    `json:"off_at,omitzero"`      // when a cycle saw the machine off
+	OffAt       time.Time    `json:"off_at,omitzero"`      // for PowerActionCycle, when the BMC reported the machine as off
 	FinishedAt  time.Time    `json:"finished_at,omitzero"` // zero while it is pending
 	Outcome     PowerOutcome `json:"outcome"`
 	Error       string       `json:"error,omitempty"`

@@ -8,17 +8,20 @@ import (
 	"time"
 )
 
-// QuorumService manages the trust quorums, whose secrets encrypt adopted disks. A name parameter is
-// a quorum's name, or its label value if no other quorum has that value.
+// QuorumService manages the trust quorums. A trust quorum is a group of nodes that share a secret,
+// from which they derive the keys of their encrypted disks. An epoch is one version of that secret and
+// of the group's membership. Where a method takes a quorum's name, it also accepts the quorum's
+// LabelValue if no other quorum has that value.
 type QuorumService interface {
 	// QuorumStatus returns the policy and the quorums.
 	QuorumStatus(ctx context.Context, f QuorumFilter) (QuorumStatus, error)
 	// SetQuorumPolicy changes the settings that c names, and keeps the others.
 	SetQuorumPolicy(ctx context.Context, c QuorumPolicyChange) (QuorumPolicy, error)
 	// RotateQuorum proposes an epoch with a new secret and the policy's recovery key. It returns
-	// CodeConflict if that epoch could not commit.
+	// CodeConflict if the proposed epoch would be unable to take effect (to commit).
 	RotateQuorum(ctx context.Context, name string, r RotateQuorumRequest) (Quorum, error)
-	// AbortQuorumEpoch gives up an unfinished epoch, and delays the next automatic attempt.
+	// AbortQuorumEpoch gives up an epoch that is proposed but not committed, and delays the control
+	// plane's next automatic proposal.
 	AbortQuorumEpoch(ctx context.Context, name string, r AbortEpochRequest) (Quorum, error)
 	// QuorumCertificate returns the certificate of the committed epoch. With the private
 	// recovery key, it yields the key of every disk of the quorum.
@@ -108,7 +111,7 @@ type QuorumFilter struct {
 // MaxQuorumWaiting limits QuorumStatus.Waiting.
 const MaxQuorumWaiting = 50
 
-// A QuorumStatus is the policy and its effect.
+// A QuorumStatus holds the quorum policy, the quorums, and the nodes that are waiting to join one.
 type QuorumStatus struct {
 	Policy  QuorumPolicy `json:"policy"`
 	Quorums []Quorum     `json:"quorums"` // sorted by name, without the closed ones
@@ -138,16 +141,17 @@ type Quorum struct {
 	// Retiring lists the replaced epochs whose secret could still be reconstructed, because enough
 	// of their shares may remain on members.
 	Retiring    []uint64       `json:"retiring,omitempty"`
-	RecoveryKey string         `json:"recovery_key,omitempty"` // the public recovery key of Epoch
+	RecoveryKey string         `json:"recovery_key,omitempty"` // the public key to which Epoch's secret is encrypted for recovery
 	Members     []QuorumMember `json:"members"`                // includes the nodes that are joining
 	// Next says what the quorum is waiting for, or what an operator should do.
 	Next string `json:"next,omitempty"`
 }
 
-// HasMargin reports whether Margin has a meaning.
+// HasMargin reports whether Margin is worth showing: the quorum is not closed, and its members need
+// each other to unlock their disks.
 func (q *Quorum) HasMargin() bool { return q.Threshold > 1 && !q.Closed }
 
-// LockedDisks counts the disks that wait for the quorum.
+// LockedDisks counts the members' encrypted disks that the quorum has yet to unlock.
 func (q *Quorum) LockedDisks() (n int) {
 	for _, m := range q.Members {
 		n += len(m.Locked)
@@ -155,7 +159,7 @@ func (q *Quorum) LockedDisks() (n int) {
 	return n
 }
 
-// DescribeEpoch returns the committed and the pending epoch.
+// DescribeEpoch describes the committed epoch and any pending one, as in "3, preparing 4".
 func (q *Quorum) DescribeEpoch() string {
 	text := fmt.Sprint(q.Epoch)
 	if q.Epoch == 0 {
@@ -212,24 +216,25 @@ func (m *QuorumMember) describeDisks(format func(state string, disks []string) s
 	return strings.Join(parts, "; ")
 }
 
-// A PendingEpoch is neither committed nor aborted.
+// A PendingEpoch is a proposed new secret and membership of a quorum, which has been neither committed
+// nor aborted yet.
 type PendingEpoch struct {
 	Epoch     uint64    `json:"epoch"`
 	Size      int       `json:"size"`
 	Threshold int       `json:"threshold"`
-	Deadline  time.Time `json:"deadline"` // when it is aborted
+	Deadline  time.Time `json:"deadline"` // when the epoch is aborted unless it has been committed
 }
 
 // A QuorumMember is a node's part in a quorum.
 type QuorumMember struct {
 	NodeID string      `json:"node_id"`
-	Node   string      `json:"node"` // human-readable
+	Node   string      `json:"node"` // the node's name, for display
 	Quorum string      `json:"quorum,omitempty"`
 	State  MemberState `json:"state"`
 	Detail string      `json:"detail,omitempty"`
 	// Locked names the disks that wait for the quorum to unlock them. NotRekeyed names the disks
 	// that still open with the key of an older epoch. Unencrypted names the disks that were adopted
-	// while the policy was off.
+	// while the quorum policy was not enabled.
 	Locked      []string `json:"locked_disks,omitempty"`
 	NotRekeyed  []string `json:"not_rekeyed_disks,omitempty"`
 	Unencrypted []string `json:"unencrypted_disks,omitempty"`
@@ -238,12 +243,12 @@ type QuorumMember struct {
 // MemberState is what a node contributes to its quorum.
 type MemberState string
 
-// The states. Locked and unlocked members count toward the margin.
+// The states of a member. Only locked and unlocked members count as working in Quorum.Margin.
 const (
 	MemberJoining      MemberState = "joining" // not in the committed epoch yet
 	MemberUnlocked     MemberState = "unlocked"
 	MemberLocked       MemberState = "locked"      // has its share of the secret, and waits for its peers' shares
-	MemberCatchingUp   MemberState = "catching-up" // lacks its share
+	MemberCatchingUp   MemberState = "catching-up" // lacks its share of the committed epoch's secret
 	MemberDisconnected MemberState = "disconnected"
 	MemberRevoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
 	MemberRemoved      MemberState = "removed" // has left the quorum, but not the fleet yet
@@ -251,8 +256,9 @@ const (
 
 // A RotateQuorumRequest has the options of a new epoch.
 type RotateQuorumRequest struct {
-	// Force commits the epoch as soon as its threshold of members has prepared, without waiting for
-	// a margin of further members. It also allows a removal that leaves only two members.
+	// Force commits the epoch as soon as Threshold members have saved their shares of the new secret.
+	// Normally half of the other members must have saved theirs too. Force also allows removing
+	// members so that only two remain.
 	Force bool `json:"force,omitempty"`
 	// Revoke lists the node IDs of members to revoke. It is for nodes that cannot be expunged,
 	// because the database lost them when it was restored.
@@ -266,7 +272,7 @@ type AbortEpochRequest struct {
 }
 
 // A QuorumCertificate is the certificate of a quorum's committed epoch. It holds only hashes and
-// ciphertext, which the private recovery key opens.
+// encrypted secrets. The private recovery key decrypts those secrets.
 type QuorumCertificate struct {
 	Quorum      string          `json:"quorum"`
 	Epoch       uint64          `json:"epoch"`

@@ -9,14 +9,15 @@ import (
 // caller read it.
 const TypeStale = "urn:muster:problem:stale"
 
-// ExpectSeq returns the value for a request's Seq field that makes the request fail unless its
-// object still has the Seq seq. That is seq itself, with one exception: an object that was never
-// stored has the Seq 0, which in a request means "unconditional", and so is expected as -1.
+// ExpectSeq takes the sequence number (Seq) of an object that the caller has read. It returns the value
+// to put in a request's Seq field, so that the request fails if the object has changed since. That is
+// the same number, except that 0 becomes -1: an object that was never stored has the Seq 0, but in a
+// request 0 would turn the check off.
 func ExpectSeq(seq int64) int64 { return cmp.Or(seq, -1) }
 
 // CheckSeq returns a CodeConflict problem of TypeStale if an object has changed since the caller
-// read it. expected is the request's Seq, where 0 skips the check; see ExpectSeq. current is the
-// object's Seq, and object names it in the message.
+// read it. Its arguments are the object's name for the message, the request's Seq, and the object's
+// present Seq. A request with the Seq 0 is not checked; see ExpectSeq.
 func CheckSeq(object string, expected, current int64) error {
 	if expected == 0 || expected == ExpectSeq(current) {
 		return nil

@@ -25,8 +25,8 @@ const (
 	TicketLog      TicketKind = "log"
 	TicketMetadata TicketKind = "metadata"
 	TicketMove     TicketKind = "move"
-	// TicketConsole opens a guest's serial console. It is signed with the log key, and is never issued to a
-	// caller: it only travels to the agent with a LogRequest.
+	// TicketConsole opens a guest's serial console. It is signed with the machine's key for
+	// TicketLog. It is never issued to a caller, and only travels to the agent with a LogRequest.
 	TicketConsole TicketKind = "console"
 )
 

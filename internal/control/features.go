@@ -33,7 +33,7 @@ import (
 	"muster.internal/internal/control/webhooks"
 )
 
-// Features are the services of the control plane over one store. A service may use only the services
+// Features are the services of the control plane, which share one store. A service may use only the services
 // that are listed before it.
 type Features struct {
 	Core *core.Core
@@ -103,11 +103,13 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.BurnIn, f.Nodes, f.Delivery)
 	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
 	f.Confinement = confinement.New(c, f.Planning)
+	// Services reach Status through this function, because it is created after them.
 	c.Views = func(by api.Caller) core.Views { return f.Status.As(by) }
 	return f
 }
 
-// These aliases let the struct operations embed many types that are all named Operations or Service.
+// These aliases give distinct names to the types that the struct below embeds, which are all named
+// Operations or Service.
 type (
 	replicasOperations     = *replicas.Service
 	authOperations         = auth.Operations

@@ -71,8 +71,8 @@ func restoreCommand(_ context.Context, e *env) error {
 	case o.Origin != resource.OriginAdopted:
 		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}
-	// If the declaration says "take", the operator's choice must overrule it, or the next apply would
-	// change the resource again.
+	// The declaration may say "resolve: take", which lets the agent overwrite the resource. Mark that as
+	// overruled by the operator, or the next apply would undo the restore.
 	if h, err := s.loadState(); err != nil {
 		o.Overruled = true // the saved declaration is unreadable and might resolve the conflict with "take"
 	} else if h.Declaration != nil {
@@ -87,7 +87,7 @@ func restoreCommand(_ context.Context, e *env) error {
 	// With either flag, Remove could return without restoring the original.
 	o.Exclusive, o.GivenUp = false, false
 	line := agent.Remove(o, drivers, false)
-	if line.CanGiveUp {
+	if line.CanGiveUp { // Remove sets this if it has failed
 		return fmt.Errorf("%s: %s", ref, line.Reason)
 	}
 	// From now on the resource is unmanaged, whatever is declared.
@@ -100,8 +100,9 @@ func restoreCommand(_ context.Context, e *env) error {
 	return e.print(line, func(out io.Writer) { fmt.Fprintf(out, "restored the original %s; it is no longer managed\n", ref) })
 }
 
-// adoptCommand records an operator's resolution of a conflict, then applies the
-// declaration.
+// adoptCommand implements "muster-host adopt resolve". When an existing resource conflicts with its
+// declaration, the operator chooses whether the agent overwrites it (take) or leaves it (keep). The command
+// then applies the declaration with that choice.
 func adoptCommand(_ context.Context, e *env) error {
 	dir, file := stateDir, ""
 	switch {
@@ -136,8 +137,9 @@ func adoptCommand(_ context.Context, e *env) error {
 	return e.applyAndPrint(dir, w)
 }
 
-// resolutionWork checks that ref has a conflict, and returns the apply that will resolve it. That applies
-// the local declaration in file or, if file is "", the control plane's declaration.
+// resolutionWork checks that ref has a conflict, and returns the work that the agent must do to resolve
+// it. The work is to apply the local declaration in the named file or, if the name is "", the control
+// plane's declaration.
 func (e *env) resolutionWork(s *store, ref resource.Ref, file string) (agent.Work, error) {
 	w := agent.Work{Trigger: "local", Version: api.Build, Local: file != ""}
 	if o, known := s.ledger.Get(ref); !known || (!o.Conflict && o.Resolved == "") {

@@ -80,7 +80,8 @@ func terminalOf(stream any) (fd int, ok bool) {
 	return 0, false
 }
 
-// recoverCommand implements "muster-host quorum recover". It unlocks the running agent with the recovery key.
+// recoverCommand implements "muster-host quorum recover". It uses the recovery key to give the running
+// agent the quorum's secret, with which the agent opens the node's encrypted disks.
 func recoverCommand(ctx context.Context, e *env) error {
 	var flags recoveryFlags
 	if err := e.parseFlags("quorum recover", flags.define); err != nil {
@@ -124,7 +125,8 @@ func diskKeyCommand(e *env) error {
 		return fmt.Errorf("cannot read the quorum's certificate: %w; "+
 			"pass one with --certificate, as described by `muster-host quorum disk-key -h`", err)
 	}
-	// A certificate unlocks the keys of its own epoch and of all earlier ones.
+	// Each source names a quorum and an epoch from whose secret a key of the disk is derived. Find one that
+	// the certificate covers: it holds the encrypted secrets of its own epoch and of all earlier ones.
 	i := slices.IndexFunc(sources, func(s storage.KeySource) bool {
 		return s.Quorum == certificate.Quorum && quorum.Epoch(s.Epoch) <= certificate.Epoch
 	})

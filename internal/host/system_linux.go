@@ -55,8 +55,9 @@ func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }
 // linuxSystem implements system for Linux.
 type linuxSystem struct{ *linux.Machine }
 
-// Devices lists the disks without reading them. Like Disks, its result is used to identify the machine, so it
-// omits the serial numbers and WWNs of disks that other machines may also see. Survey includes them.
+// Devices lists the disks without reading their contents. The control plane identifies the machine by this
+// list, so the list omits the serial numbers and WWNs of disks that other machines may also see. The method
+// Disks omits them too, and only Survey includes them.
 func (m linuxSystem) Devices() ([]api.Disk, error) {
 	disks, err := hardware.ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
@@ -80,8 +81,8 @@ var _ stateRecoverer = linuxSystem{}
 
 func (m linuxSystem) RecoverState(state string) error { return m.DataDisks.RecoverState(state) }
 
-// Foreign returns nil. On Linux, the agent's main loop reports unmanaged workloads
-// instead, because telling them from managed ones needs its ledger of owned resources.
+// Foreign would list the workloads that muster does not manage, but on Linux it returns nil. There the
+// agent's main loop reports those workloads, because only the loop has the record of what the agent manages.
 func (m linuxSystem) Foreign() []api.ForeignName { return nil }
 
 func (m linuxSystem) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }

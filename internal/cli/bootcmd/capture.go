@@ -96,6 +96,7 @@ func readCapture(ctx context.Context, a *cmdutil.App, o explainFlags) (explain.W
 // captureServers returns the addresses of all DHCP servers in a capture. Without the control plane
 // there is no way to tell which servers are booters, so the caller treats every server as a booter.
 func captureServers(f capture.File) []netip.Addr {
+	// An empty Site will do, because only the list of servers is used, and not the boot decisions.
 	wire := explain.ReadWire(f, func(string) explain.Site { return explain.Site{} })
 	var addresses []netip.Addr
 	for _, s := range wire.Servers {
@@ -115,7 +116,8 @@ type bootConfig struct {
 }
 
 // loadBootConfig fetches the boot policy, the booters, and the images that the booters have
-// downloaded. It applies quirks to its own copy of the policy only.
+// downloaded. It adds the firmware workarounds (quirks) from the command line to the fetched copy of
+// the policy, without changing the control plane's policy.
 func loadBootConfig(ctx context.Context, a *cmdutil.App, f api.Fleet, quirks quirkFlags) (*bootConfig, error) {
 	c := &bootConfig{a: a, images: map[string]*api.Image{}}
 	var err error
@@ -148,10 +150,10 @@ func loadBootConfig(ctx context.Context, a *cmdutil.App, f api.Fleet, quirks qui
 }
 
 // siteFor returns the inputs to boot.Decide for r, as seen by a booter that has
-// downloaded every image.
+// downloaded every image that any booter has.
 func (c *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	s := explain.Site{Now: c.a.Now(), Policy: c.policy, Image: func(digest string) *api.Image { return c.images[digest] }}
-	if !r.Synthesized {
+	if !r.Synthesized { // for a NIC that it has never seen, the API makes up a record
 		s.Record = &r
 	}
 	for _, b := range c.booters {
@@ -260,7 +262,8 @@ func printBootAttempt(a *cmdutil.App, w io.Writer, attempt explain.Attempt) {
 }
 
 // describeIfAdmitted describes the response that a machine would get if the boot policy
-// admitted it. It omits the address and the image "any", which the evaluation made up as stand-ins.
+// admitted it. It omits the address, and an image named "any", because both are placeholders that
+// were made up to compute v.
 func describeIfAdmitted(v api.BootVerdict) string {
 	v.Address = ""
 	if v.Image != nil && v.Image.Name == "any" {

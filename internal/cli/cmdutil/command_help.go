@@ -14,8 +14,8 @@ const RareSection = "Rarely Needed"
 // Rare returns the help section that lists commands as rarely needed.
 func Rare(commands ...*cobra.Command) Section { return NewSection(RareSection, commands...) }
 
-// WithRare moves the existing subcommands of group under the heading "Everyday", adds the commands
-// in rare under the heading RareSection, and returns group.
+// WithRare moves the existing subcommands of a command group under the heading "Everyday", adds the
+// given commands under the heading RareSection, and returns the group.
 func WithRare(group *cobra.Command, rare ...*cobra.Command) *cobra.Command {
 	everyday := slices.Clone(group.Commands())
 	group.RemoveCommand(everyday...)
@@ -35,15 +35,15 @@ func SuggestEverywhere(c *cobra.Command, words ...string) *cobra.Command {
 	return c
 }
 
-// suggestedFor returns the paths of the commands below parent that SuggestEverywhere has declared
-// for word. current is the group after which the user typed word. The path of a command below
-// current is relative to current, and any other path is complete.
-func suggestedFor(parent, current *cobra.Command, word string) (found []string) {
+// suggestedFor searches the command tree below parent, and returns the paths of the commands for which
+// the given word was passed to SuggestEverywhere. typedGroup is the command group after which the user
+// typed the word. The paths of commands below typedGroup are relative to it, and all others are complete.
+func suggestedFor(parent, typedGroup *cobra.Command, word string) (found []string) {
 	for _, c := range parent.Commands() {
-		if c != current && slices.Contains(strings.Fields(c.Annotations[keywordsAnnotation]), word) {
-			found = append(found, strings.TrimPrefix(c.CommandPath(), current.CommandPath()+" "))
+		if c != typedGroup && slices.Contains(strings.Fields(c.Annotations[keywordsAnnotation]), word) {
+			found = append(found, strings.TrimPrefix(c.CommandPath(), typedGroup.CommandPath()+" "))
 		}
-		found = append(found, suggestedFor(c, current, word)...)
+		found = append(found, suggestedFor(c, typedGroup, word)...)
 	}
 	return found
 }

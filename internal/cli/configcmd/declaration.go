@@ -1,4 +1,5 @@
-// Package configcmd implements the commands for a node's own configuration, "muster machine config".
+// Package configcmd implements "muster machine config". These commands manage a node's own declaration:
+// the resources and values that an operator declares directly on the node, and not through a module.
 package configcmd
 
 import (
@@ -88,6 +89,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				a.Warn(a.Stderr, "comparing with a declaration that the agent reverted because it failed or was not confirmed; "+
 					"its remaining changes will be retried")
 			}
+			// When the selected nodes are changed one at a time, each must report its result before the next.
 			isConnected := n.Link != nil && n.Link.Linked
 			if selected != nil && selected.Paced && !isConnected {
 				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Name()),
@@ -130,7 +132,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				isApplied = valuesAreApplied
 			}
 			return a.PrintResultAndWait(c.Context(), updated, isApplied(f, n, updated.Generation), func(w io.Writer) {
-				defer WarnHeld(a, n)
+				defer WarnHeld(a, n) // a node whose registration is pending or disabled receives no changes
 				if len(changes) == 0 && cmdutil.OrZero(updated.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Name()))
 					return
@@ -143,7 +145,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 	}
 }
 
-// declarationImpact returns the impact of changing a node's own resources.
+// declarationImpact returns the impact of changes to the resources that are declared directly on node n.
 func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.ImpactPreview) {
 	i := api.NodeImpact{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID)}
 	for _, c := range changes {
@@ -177,7 +179,8 @@ func readDeclaration(a *cmdutil.App, file string) (d resource.Declaration, from 
 }
 
 // unwrapOwnDeclaration returns the text of the declaration in d. If d is the JSON or YAML output of
-// "muster machine config show", that is its field own.declaration. Otherwise it is all of d.
+// "muster machine config show", which is recognized by its field node_id, the declaration is in the
+// field own.declaration. Otherwise all of d is the declaration.
 func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	var shown struct {
 		NodeID string `json:"node_id"`
@@ -201,9 +204,9 @@ func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	return d.Unwrap("own.declaration", shown.Own.Declaration)
 }
 
-// ownDeclarationIsApplied is like generationIsApplied, but also fails if the control plane has marked
-// the node's own declaration as reverted. The agent's report may no longer show the revert, because
-// a later generation can have replaced the reverted generation.
+// ownDeclarationIsApplied is like generationIsApplied, but also fails if the control plane has recorded
+// that the agent reverted the resources declared directly on the node. The agent's latest report is not
+// enough to tell, because it may be about a later generation, and so no longer show the revert.
 func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	applied := generationIsApplied(f, n, generation)
 	return func(ctx context.Context) (string, error) {
@@ -299,8 +302,9 @@ With --all, show everything that the agent receives, including the modules' reso
 	return c
 }
 
-// printOwnDeclaration prints a node's own declaration as YAML. Who declared it and other notes are YAML
-// comments, so that the output remains valid input for "muster machine config set".
+// printOwnDeclaration prints, as YAML, what is declared directly on a node and not by its modules. Notes,
+// such as the author, are printed as YAML comments, so that the output remains valid input for
+// "muster machine config set".
 func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) error {
 	own := resource.Declaration{Resources: []resource.Resource{}}
 	if d.Own == nil {
@@ -325,6 +329,7 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	name := n.Name()
 	return func(ctx context.Context) (string, error) {
+		// If the wait is long, show the operator the command to use for a node that is lost.
 		cmdutil.NoteExit(ctx, work.LostNodeExit(n.Ref()))
 		r, err := f.NodeReport(ctx, n.ID)
 		switch {

@@ -44,8 +44,8 @@ func checkServer(a *cmdutil.App) error {
 	return nil
 }
 
-// missingPrerequisite returns err with a hint. A dry run only warns, so that the plan can be read before
-// anything is installed.
+// missingPrerequisite returns err with a hint. In a dry run it prints a warning and returns nil instead,
+// so that the user can see what "muster init" would do before installing anything.
 func missingPrerequisite(a *cmdutil.App, err error, hint string) error {
 	if a.Flags.DryRun {
 		a.Warn(a.Stderr, "%v; %s", err, hint)
@@ -73,7 +73,7 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 		}
 		f.files[name] = string(text)
 	}
-	f.readReach(ctx, a, o)
+	f.readReach(ctx, a, o) // facts for the warnings about network access, such as whether IP forwarding is on
 	if o.token != nil {
 		return f, nil // with --join, the control plane is on another server
 	}
@@ -88,7 +88,7 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 func (f *facts) readOffers(ctx context.Context, a *cmdutil.App, o options) (err error) {
 	fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
 	f.offers, err = probeDHCP(ctx, o.iface)
-	if err != nil && o.dhcp == "" { // with --dhcp, the plan does not depend on the result
+	if err != nil && o.dhcp == "" { // with --dhcp, the user has chosen the mode, so a failed search is harmless
 		return cmdutil.WithHint(fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err),
 			"pass --dhcp proxy if the network has one, and otherwise --dhcp server")
 	}
@@ -182,7 +182,7 @@ func checkBootInterface(name string, link *netlink.LinkAttrs) error {
 // because other machines cannot use the loopback address of systemd-resolved itself.
 func readResolvers() (all []netip.Addr) {
 	for _, file := range []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"} {
-		text, _ := os.ReadFile(file) // the plan warns if no resolver is found
+		text, _ := os.ReadFile(file) // init warns later if no resolver is found at all
 		for line := range strings.Lines(string(text)) {
 			if words := strings.Fields(line); len(words) > 1 && words[0] == "nameserver" {
 				if a, err := netip.ParseAddr(words[1]); err == nil {
@@ -250,10 +250,12 @@ func fetchBootPolicy(ctx context.Context, a *cmdutil.App) (api.BootPolicy, error
 
 const localControlHint = "check that this server can reach the address in " + controlEnv + ", and see journalctl -u musterd"
 
-// checkLocal returns an error if the CLI is set to use a control plane whose CA is not the one on this
-// server. That keeps init from changing another site, to which the user may be logged in.
+// checkLocal returns an error if the CLI is set to use a control plane whose CA differs from the CA on
+// this server. That keeps "muster init" from changing another installation of muster, to which the user
+// may be logged in.
 func checkLocal(a *cmdutil.App, o options) error {
-	// The error is ignored here, because Connect reports it later. Without a URL there is no other site.
+	// An error is ignored here, because Connect reports it later. If no URL is configured, the CLI is
+	// not set to use any other control plane.
 	c, _ := a.ResolveConnection()
 	if c.URL == "" {
 		return nil
@@ -310,8 +312,8 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 	discover.SetMAC(dhcp.MAC(iface.HardwareAddr))
 	discover.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
 	buf := make([]byte, 1<<16)
-	// The two attempts together must outlast dnsmasq, which pings an address for three seconds before it
-	// offers that address.
+	// The two attempts together must wait longer than three seconds, because dnsmasq pings an address
+	// for that long before it offers the address.
 	const attempts, replyTimeout, maxServers = 2, 2500 * time.Millisecond, 8
 	for range attempts {
 		if len(servers) > 0 || ctx.Err() != nil {

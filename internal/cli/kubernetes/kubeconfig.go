@@ -9,8 +9,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// Open returns a client for a context of a kubeconfig file, or for its current context
-// if context is empty. Tokens, client certificates and exec credential plugins work as
+// Open returns a client for the named context of a kubeconfig file, or for the file's current context
+// if the name is empty. Tokens, client certificates and exec credential plugins work as
 // in kubectl. Plain HTTP and insecure-skip-tls-verify are rejected.
 func Open(file, context string) (*Cluster, error) {
 	if _, err := os.ReadFile(file); err != nil {

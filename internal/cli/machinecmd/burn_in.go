@@ -62,6 +62,7 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 			runs, refused := cmdutil.Perform(a, c, &change, func(ctx context.Context) ([]api.BurnIn, error) {
 				return startBurnIns(ctx, f, targets, api.BurnInRequest{Seconds: int(duration)})
 			})
+			// Both results can be set, if some machines have started and others have not.
 			if len(runs) == 0 {
 				return refused
 			}
@@ -118,11 +119,13 @@ func startBurnIns(
 	return runs, nil
 }
 
-// awaitBurnIns waits until all runs have ended, and updates them.
+// awaitBurnIns waits until all the given burn-ins have ended, and replaces each element of runs with its
+// final state. runs must not be empty.
 func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []api.BurnIn) error {
 	var conditions []cmdutil.Condition
 	for i, was := range runs {
 		conditions = append(conditions, func(ctx context.Context) (string, error) {
+			// If the wait is long, show the operator the command that ends the burn-in.
 			cmdutil.NoteExit(ctx, work.BurnInExit(was.ServerUUID))
 			b, err := f.BurnIn(ctx, was.ServerUUID)
 			switch {

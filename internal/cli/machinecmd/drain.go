@@ -44,8 +44,8 @@ has on_drain: stop. Undo with uncordon.`,
 	return c
 }
 
-// addForceFlag adds --force to c, and makes it require --reason. c must be a disruptive command, because
-// those get the --reason flag automatically.
+// addForceFlag adds --force to c, and makes it require --reason. c must be annotated with
+// trait.Disruptive, because that annotation gives a command its --reason flag.
 func addForceFlag(c *cobra.Command, o *api.Override) {
 	c.Flags().BoolVar(&o.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
@@ -57,9 +57,11 @@ func addForceFlag(c *cobra.Command, o *api.Override) {
 	}
 }
 
-// followDrain prints the result of a drain or removal, along with the claims and holds that can delay it.
-// With --wait, it then waits for done. was is the node before the change, and n is the node after it.
-func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.Node, n *api.Node, done cmdutil.Condition,
+// followDrain prints the result of a request to drain or remove a node. It adds what can delay the work:
+// other schedulers that still use the node (workload claims), and a registration that is pending or
+// disabled. With --wait, it then waits until the condition done is met. The argument before is the node
+// as it was before the request, and n is the node after it.
+func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, before api.Node, n *api.Node, done cmdutil.Condition,
 	printResult func(io.Writer)) error {
 	claims, err := api.All(ctx, f.Claims, api.ClaimFilter{NodeID: n.ID})
 	if err != nil {
@@ -67,7 +69,7 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.N
 	}
 	var disks []api.NodeDisk
 	if len(claims) > 0 {
-		// The disks only supply names for the claims. If the request fails, their IDs are printed instead.
+		// The list is needed only for the names of claimed disks. On an error, their IDs are printed instead.
 		disks, _ = api.All(ctx, f.Disks, api.DiskFilter{NodeID: n.ID})
 	}
 	return a.PrintResultAndWait(ctx, n, done, func(w io.Writer) {
@@ -76,7 +78,7 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.N
 			a.Warn(w, "%s", warning)
 		}
 		if n.State != api.NodeDecommissioned {
-			configcmd.WarnHeld(a, was)
+			configcmd.WarnHeld(a, before)
 		}
 		modulecmd.PrintClaims(a, w, claims, disks...)
 		a.PrintProgressHint(api.SubjectNode, n.Ref())

@@ -25,7 +25,7 @@ type Set struct {
 	Errors []api.FieldError
 
 	sources map[string]source // by path in the configuration, such as "modules[2]"
-	defined map[string]source // by kind and name
+	defined map[string]source // by kind and name, such as "module web"; detects duplicate definitions
 }
 
 // A source records where in a file one object is defined.
@@ -86,6 +86,7 @@ func (s *Set) addDocument(at source) {
 		s.addModule(at, text)
 	case has(api.ObjectNode):
 		var n api.NodeLabels
+		// Each of these three checks adds its own errors to s.Errors. The last one rejects a duplicate.
 		if s.decode(at, text, &n) && s.require(at, fields, "labels") && s.define(at, "node "+strings.ToLower(n.Node)) {
 			s.checkLabels(at, n.Labels)
 			s.sources[fmt.Sprintf("nodes[%d]", len(s.Nodes))] = at
@@ -141,7 +142,8 @@ func (s *Set) decode(at source, text []byte, into any) bool {
 	return len(errs) == 0
 }
 
-// require reports whether fields has a value for each of names, and adds an error for each missing value.
+// require reports whether a decoded object has all the named fields, and adds an error to s.Errors for
+// each field that is missing or null.
 func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 	before := len(s.Errors)
 	for _, name := range names {
@@ -166,6 +168,7 @@ func (s *Set) define(at source, name string) bool {
 func (s *Set) checkLabels(at source, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := api.ValidateLabel(key, labels[key]); err != nil {
+			// ValidateLabel's error is always a Problem with one field error.
 			s.reportf(at, "labels."+key, "%s", err.(*api.Problem).Errors[0].Message)
 		}
 	}

@@ -36,7 +36,7 @@ can end a claim held by someone else, with "muster module claim release --force"
 	return c
 }
 
-// describeClaimTarget names the node or disk that workload claim c is held on.
+// describeClaimTarget names the node or disk that another scheduler has claimed with c.
 func describeClaimTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, c api.Claim) string {
 	if c.DiskID != "" {
 		found, _ := f.Disks(ctx, api.DiskFilter{Search: c.DiskID}) // on an error, the disk's ID is shown instead
@@ -45,7 +45,7 @@ func describeClaimTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, c
 	return "node " + a.NodeTitle(ctx, f, c.NodeID)
 }
 
-// claimedDisk returns the name of the disk that c is held on, or its ID if it is not among disks.
+// claimedDisk returns the name of the disk that c claims, or the disk's ID if the given list lacks it.
 func claimedDisk(c api.Claim, disks []api.NodeDisk) string {
 	for _, d := range disks {
 		if d.ID == c.DiskID {
@@ -64,7 +64,8 @@ func formatClaimEnd(a *cmdutil.App, c api.Claim) string {
 }
 
 // formatClaimRemaining returns the time left on a workload claim's lease, after a prefix such as "in ".
-// If the lease has run out, it describes the claim's grace period, or returns "now" if there is none.
+// If the lease has run out, but the control plane has extended it because of a recent restart, the
+// result gives the time left of that extension. If no time is left at all, the result is "now".
 func formatClaimRemaining(a *cmdutil.App, c api.Claim, prefix string) string {
 	switch remaining := c.Deadline(a.Now()).Sub(a.Now()); {
 	case remaining <= 0:
@@ -219,7 +220,7 @@ func claimPrinter(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) func(api
 	}
 }
 
-// printClaim prints a claim's state in one line. on names the claimed node or disk.
+// printClaim prints a claim's state in one line. The last argument names the claimed node or disk.
 func printClaim(a *cmdutil.App, w io.Writer, k api.Claim, on string) {
 	switch {
 	case !k.Live():
@@ -288,7 +289,7 @@ and a reason, which the holder can see.`,
 }
 
 // PrintClaims prints the external schedulers' workload claims that block, or would
-// block, the removal of a node or disk. It takes the names of claimed disks from disks.
+// block, the removal of a node or disk. The list of disks is used only to look up their names.
 func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim, disks ...api.NodeDisk) {
 	claimed := func(k api.Claim) string {
 		if k.DiskID != "" {
@@ -325,6 +326,7 @@ func checkHolder(ctx context.Context, f cmdutil.Fleet, holder string) error {
 }
 
 func completeClaims(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
+	// Claims that have ended are offered only to commands that change nothing.
 	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: req.ReadOnly})
 	return cmdutil.Candidates(all, func(c api.Claim) (string, string) {
 		return c.ID, c.Holder + " on " + api.ShortID(cmp.Or(c.DiskID, c.NodeID))

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// newDeviceToken returns a device token for a client that has just received the login token.
+// newDeviceToken returns a device token for a client that has just logged in. The device token's ID
+// is derived from the given login token.
 //
 // A device token proves that a client has logged in with an operator's current password. Its only
 // effect is that the client's failed logins are counted separately, so attackers cannot lock the
@@ -36,8 +37,8 @@ func (s *Service) isKnownDevice(ctx context.Context, operator, device string) (k
 	}
 	err = s.Read(ctx, "checking a device token", func(r *db.ReadTx) error {
 		_, hash, _, err := findOperator(r, operator)
-		// An unknown operator or a single sign-on operator has no bcrypt hash, so anyone could
-		// compute the signature.
+		// An unknown operator or a single sign-on operator has no bcrypt hash, which would begin with
+		// "$2". The signing key is then no secret, so no device token is accepted.
 		hasPassword := strings.HasPrefix(hash, "$2")
 		known = hmac.Equal([]byte(device), []byte(signDevice(hash, id))) && hasPassword
 		return err

@@ -33,14 +33,15 @@ var (
 	errCrowdedOut = fmt.Errorf("all BMCs together sent over %d MiB at once, and this one the most; try again", TotalMemory>>20)
 )
 
-// A memoryPool is the memory that the budgets of all connections share. When it is full, it ends the
-// largest budget. So a hostile BMC cannot starve a power action on another BMC, which needs little memory.
+// A memoryPool limits the memory that all Redfish connections use together. When the limit is exceeded,
+// it cancels the connection that uses the most. So a hostile BMC cannot starve a power action on another
+// BMC, which needs little memory.
 type memoryPool struct {
 	limit      int
 	decodeTurn chan struct{} // a semaphore, held while a large response is decoded
 
 	mu   sync.Mutex
-	used int             // the sum of kept
+	used int             // the sum of the values in the map below
 	kept map[*budget]int // the bytes of memory that each budget uses
 }
 
@@ -71,8 +72,8 @@ func (p *memoryPool) newBudget() *budget {
 // err returns the reason why b has ended, or nil.
 func (b *budget) err() error { return context.Cause(b.ended) }
 
-// end ends b and returns its memory to the pool. The result is reason, or the earlier reason if b had
-// already ended.
+// end cancels b, so that its connection sends no more requests, and gives its memory back to the pool.
+// It returns the given error or, if b had already ended, the error that ended it.
 func (b *budget) end(reason error) error {
 	b.pool.mu.Lock()
 	defer b.pool.mu.Unlock()
@@ -87,7 +88,8 @@ func (p *memoryPool) remove(b *budget, reason error) {
 	delete(p.kept, b)
 }
 
-// enforceLimits is called after b has grown. It ends b if b is over its own limits, and ends the largest
+// enforceLimits is called after b's counters have grown. It ends b if they exceed TaskMemory or
+// TaskBytes. Otherwise it records b's memory in the pool, and ends the largest
 // budgets while the pool is over its limit. It returns an error if b has ended.
 func (b *budget) enforceLimits() error {
 	kept, p := b.body+b.decoded, b.pool
@@ -143,11 +145,12 @@ func (b *budget) decode(ctx context.Context, body []byte, into any) error {
 	if shape.depth > maxDepth {
 		return errNotRedfish
 	}
+	// Assume that each array element is decoded into a resource or, in a page of a log, into a logEntry.
 	itemSize := reflect.TypeFor[resource]().Size()
 	if _, isLog := into.(*logPage); isLog {
 		itemSize = reflect.TypeFor[logEntry]().Size()
 	}
-	// Items count twice, because a slice and its copy both exist while the slice grows.
+	// Array elements count twice, because a slice and its copy both exist while the slice grows.
 	worstCase := len(body) + shape.items*2*int(itemSize) + shape.objects*objectCost + shape.properties*propertyCost
 	if b.decoded+worstCase > TaskMemory {
 		return b.end(errOverBudget)
@@ -181,7 +184,7 @@ func measureJSON(text []byte) (s jsonShape) {
 	for i := 0; i < len(text) && s.depth <= maxDepth; i++ {
 		switch c := text[i]; {
 		case inString && c == '\\':
-			i++
+			i++ // skip the escaped character
 		case c == '"':
 			inString = !inString
 		case inString:
@@ -191,7 +194,7 @@ func measureJSON(text []byte) (s jsonShape) {
 		case c == '{':
 			open = append(open, c)
 			s.objects++
-		case len(open) == 0:
+		case len(open) == 0: // outside any array or object; the cases below need a non-empty stack
 		case c == ']' || c == '}':
 			open = open[:len(open)-1]
 		case c == ':':

@@ -27,7 +27,7 @@ type Agent struct {
 	sysinfo         json.RawMessage
 }
 
-// NewAgent sets up machine n as a node and gets a certificate for it.
+// NewAgent sets up sample machine number n as a node, and returns its agent, which has a certificate.
 func (p *Server) NewAgent(n int) *Agent {
 	p.Helper()
 	m := p.NewBareMachine(n)
@@ -38,14 +38,15 @@ func (p *Server) NewAgent(n int) *Agent {
 	return h
 }
 
-// EnterService sends the first refresh of an agent from NewAgent, which puts a node without modules in service.
+// EnterService sends the agent's first report of its hardware (a RefreshRequest). If the node has no
+// modules, that puts it in service. The agent must come from NewAgent.
 func (h *Agent) EnterService(p *Server) {
 	p.Helper()
 	p.OK(ErrorOf(p.Anonymous.WithToken(h.Key).Refresh(p.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: h.sysinfo, Version: "1"})))
 }
 
-// TakeOver enrolls sample machine n as the replacement for the machine of agent old, so that it becomes
-// the same node. It returns the new machine's agent.
+// TakeOver enrolls sample machine number n as the replacement for the given agent's machine, so that it
+// becomes the same node. It returns the new machine's agent.
 func (p *Server) TakeOver(old *Agent, n int) *Agent {
 	p.Helper()
 	reply, err := p.Anonymous.Enroll(p.Context(), p.tokenRequestAs(old.Node, n, "spare", SampleSysinfo(n)))
@@ -112,12 +113,12 @@ func (p *Server) Declare(node, motd string) api.NodeDeclaration {
 	})
 }
 
-// PollLink polls as an agent that has this generation.
+// PollLink sends the agent's long poll, saying that it has the given generation of its declaration.
 func (h *Agent) PollLink(p *Server, generation int64) (api.LinkResponse, error) {
 	return h.Client.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b"})
 }
 
-// Keepalive polls without waiting.
+// Keepalive sends the agent's poll marked as busy, which the control plane answers at once.
 func (h *Agent) Keepalive(p *Server, load *api.Load) api.LinkResponse {
 	p.Helper()
 	a, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Load: load})
@@ -141,7 +142,7 @@ type LogReader struct {
 	Leave   context.CancelFunc
 }
 
-// OpenLog starts to follow a log of the agent's node through the client from. It then acts as the agent,
+// OpenLog starts to follow a log of the agent's node through the given client. It then acts as the agent,
 // which receives the request for the log and uploads a first, empty batch.
 func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
 	p.Helper()
@@ -205,7 +206,8 @@ func ToJSON(p *Server, v any) string {
 const OneModule = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", ` +
 	`"resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
 
-// PollBusy polls without waiting. Like a real agent, it sends along a signed checkpoint of the audit log.
+// PollBusy sends the agent's poll marked as busy, which the control plane answers at once. Like a real
+// agent, it sends along the given signed position in the audit log; see api.CheckpointHeader.
 func (h *Agent) PollBusy(p *Server, generation int64, signed string) error {
 	ctx := api.WithCheckpoint(p.Context(), func() string { return signed })
 	_, err := h.Client.LinkNext(ctx, api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b", Busy: true})

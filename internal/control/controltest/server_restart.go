@@ -27,8 +27,9 @@ func (p *Server) Stopped() control.Config {
 	return control.Config{Dir: p.Dir, Store: p.StoreURL}
 }
 
-// RestartWithSystemClock restarts the control plane with its production clock, on top of a system clock
-// that is ahead of real time by initial. The test can change that offset, in nanoseconds, through the result.
+// RestartWithSystemClock restarts the control plane so that it derives its time from the system clock, as
+// in production, instead of using the test's clock. The system clock is simulated, and is ahead of real
+// time by the given duration. The result holds that offset in nanoseconds, and the test may change it.
 func (p *Server) RestartWithSystemClock(initial time.Duration) *atomic.Int64 {
 	offset := new(atomic.Int64)
 	offset.Store(int64(initial))
@@ -78,7 +79,7 @@ func (p *Server) CopyDatabase() (restore func()) {
 		return func() { p.OK(os.WriteFile(file, content, 0o600)) }
 	}
 	pg := ClusterOrSkip(p)
-	name := pg.retire(p, p.StoreURL)
+	name := pg.retire(p, p.StoreURL) // later tests must not reuse this database
 	exec := func(format string) {
 		_, err := pg.Admin.Exec(fmt.Sprintf(format, name))
 		p.OK(err)

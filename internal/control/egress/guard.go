@@ -55,8 +55,9 @@ func (s *Sender) checkAddr(addr netip.Addr) error {
 }
 
 // Resolve returns an address of host, for a caller that connects by itself. It returns a
-// *RefusedError if any address of host is in a refused network and not in allowed. flag is the option
-// of musterd that sets allowed, which the error suggests.
+// *RefusedError if any of the host's addresses is in a refused network, such as loopback, and in none of
+// the allowed networks. The last argument names the musterd option that allows more networks, so that
+// the error can suggest it.
 func Resolve(ctx context.Context, host string, allowed []netip.Prefix, flag string) (netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -72,8 +73,8 @@ func Resolve(ctx context.Context, host string, allowed []netip.Prefix, flag stri
 	return addrs[0].Unmap(), nil
 }
 
-// checkAllowed returns a *RefusedError if addr is in a refused network and not in allowed. The error
-// suggests the musterd option flag.
+// checkAllowed returns a *RefusedError if addr is in a refused network, such as loopback, and in none
+// of the allowed networks. The error suggests allowing the address with the given musterd option.
 func checkAllowed(addr netip.Addr, allowed []netip.Prefix, flag string) error {
 	addr = addr.WithZone("").Unmap() // Prefix.Contains never matches a zoned or an IPv4-mapped address
 	if nat64.Contains(addr) {
@@ -123,7 +124,7 @@ func (s *Sender) CheckHost(ctx context.Context, host string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // a failed lookup leaves nothing to refuse
 	for _, addr := range addrs {
 		if err := s.checkAddr(addr); err != nil {
 			return err

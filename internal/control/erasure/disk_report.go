@@ -18,8 +18,8 @@ import (
 const maxErasureReportSize = 64 << 10
 
 // LinkErasure handles a report from the caller's agent. An invalid or out-of-order report is not
-// rejected, because the agent would send it again; it fails the erasure instead. In recovery mode,
-// a request to start is refused.
+// rejected, because the agent would send it again; it fails the erasure instead. While the control
+// plane is in recovery mode, after a restore of its database, a request to start erasing is refused.
 func (op Operations) LinkErasure(ctx context.Context, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil && r.Start != nil {
 		return api.ErasureReceipt{}, err
@@ -36,7 +36,7 @@ func (op Operations) LinkErasure(ctx context.Context, r api.ErasureReport) (rece
 // true for a report from a machine that has booted to erase all its disks. The report is ignored if the
 // erasure is of the other kind, belongs to another node, or is neither pending nor running.
 func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (receipt api.ErasureReceipt, _ error) {
-	t.AllowOverAuditBudget() // an admin approved the erasure, so its reports must not be refused
+	t.AllowOverAuditBudget() // an admin approved the erasure, so the sender's limit on audit entries must not refuse its reports
 	e, err := store.FindErasure(t, r.ID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return receipt, err
@@ -54,8 +54,8 @@ func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (rec
 	if expired {
 		return receipt, nil
 	}
-	// A machine that erases from memory forgets its earlier boots, so they are added to the number of
-	// times that its result says the erasure was resumed.
+	// A machine that erases all its disks runs from RAM, and so cannot count how often a reboot made it
+	// start again. The control plane has counted that in e.Restarts, and adds it to the result.
 	if r.Result != nil {
 		result := *r.Result
 		result.Resumed += e.Restarts
@@ -88,7 +88,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	case !isStorable(r):
 		return fail("the agent's report is malformed or larger than %d KiB", maxErasureReportSize>>10)
 	case r.Result == nil:
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // progress is only bookkeeping, and does not count as a change of the fleet
 		e.Progress = r.Progress
 		return t.PutErasure(e, e.State)
 	case r.Result.Failure != nil:
@@ -103,9 +103,10 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	if err := erasure.CheckResult(e.Request(), *r.Result); err != nil {
 		return fail("the agent's result is not valid: %v", err)
 	}
-	// The check passes if either the WWN or the serial number matches, so the agent could have invented
-	// the other identifier. The certificate therefore names the disk as it was approved, and takes only
-	// its paths and contents from the agent.
+	// CheckResult accepts the reported disk if either its WWN or its serial number matches, so the agent
+	// could have invented the other identifier. The stored result, from which the certificate of erasure
+	// is made, therefore names the disk as it was approved, and takes only its paths and contents from
+	// the agent.
 	reported := r.Result.Disk
 	result := *r.Result
 	result.Disk = e.Disk
@@ -122,6 +123,7 @@ func isStorable(r api.ErasureReport) bool {
 	return err == nil && len(encoded) <= maxErasureReportSize
 }
 
+// startErasure marks e as running, after ending any work on its machine that must make way for it.
 func startErasure(t *store.Tx, e *api.Erasure) error {
 	m, err := t.LoadMachine(e.ServerUUID)
 	if err != nil {
@@ -133,8 +135,8 @@ func startErasure(t *store.Tx, e *api.Erasure) error {
 	return t.TransitionErasure(e, lifecycle.StartErasure, "")
 }
 
-// startBlocker returns the reason why the erasure e must not start or resume, or "". found is the disk
-// as the agent sees it now; its Path is empty if the disk is not attached.
+// startBlocker returns the reason why the erasure e must not start or resume, or "". The last argument
+// is the disk as the agent sees it now; its Path is empty if the disk is not attached.
 func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
 	approved := e.Disk
 	resuming := e.State == api.ErasureRunning
@@ -167,6 +169,7 @@ func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	// Look up the node's current record of the disk. It must be the record that it was at the approval.
 	d := disklayout.Recognize([]api.HardwareDisk{{Disk: e.Disk}}, records)[0]
 	if d.Record.ID != e.DiskID {
 		return "it was adopted after the approval", nil

@@ -107,6 +107,7 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	if err != nil {
 		return p, err
 	}
+	// An approval must repeat the plan's digest, which proves that the operator has reviewed these disks.
 	digestInputs := []any{m.Node.ID, m.UUID}
 	for _, d := range attached {
 		reason, err := skipReason(from, m, d)
@@ -181,7 +182,7 @@ func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Att
 		return nil, nil, err
 	}
 	// If the newest inventory is not from the node's agent, the node has just booted or runs from its
-	// initrd. The disks in its registration are used instead.
+	// initrd. Use the disks in its registration instead, without their mounts and other current users.
 	if last.Source != api.SourceHost {
 		h.Disks = nil
 		for _, d := range m.Registration.Disks {
@@ -230,7 +231,8 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 
 // machineDiskBlocker returns the reason why d must not be erased together with its machine, or "".
 // Nobody has chosen the disk individually, so this is stricter than diskBlocker: it also protects a disk
-// that another node has not adopted but may use, such as one in a SAS enclosure with two hosts.
+// that is merely attached to another node, which may use it without muster's knowledge, such as a disk in
+// a SAS enclosure with two hosts.
 func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
 	reason, err := diskBlocker(from, m, d)
 	if err != nil {
@@ -292,7 +294,7 @@ func (op Operations) EraseMachine(ctx context.Context, nodeID string, r api.Eras
 }
 
 // ApproveMachineErasure records the approval to erase all disks of m. It does nothing if r is nil,
-// or if r repeats the open approval.
+// or if an unfinished erasure of m was already approved with the same plan.
 func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineRequest) error {
 	if r == nil {
 		return nil
@@ -359,8 +361,8 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	return t.SyncMachineErasure(m, m.State())
 }
 
-// cancelMachineErasure ends the erasure of all disks of e's machine, so that one command stops
-// the erasure of a wrong machine.
+// cancelMachineErasure cancels the erasures of all disks of e's machine, so that one command is enough
+// if the wrong machine was approved. Unless force is set, it refuses if any of them is already running.
 func cancelMachineErasure(t *store.Tx, e api.Erasure, force bool) error {
 	open, err := store.FindOpenErasures(t, e.NodeID)
 	if err != nil {
@@ -389,8 +391,8 @@ func (s *Service) MachineErasure(ctx context.Context, n api.Node) (*api.MachineE
 	return x, nil
 }
 
-// LoadMachineErasure returns the newest erasure of a node's machine without its steps, or nil. behind
-// names the booters that have not yet learned that the erasure is due.
+// LoadMachineErasure returns the newest erasure of a node's machine without its Steps, or nil. The
+// second result names the booters that have not yet learned that the machine must boot to erase.
 func (s *Service) LoadMachineErasure(ctx context.Context, nodeID string) (out *api.MachineErasure, behind []string, err error) {
 	err = s.Snapshot(ctx, "reading the erasure of a machine", func(r *db.ReadTx) error {
 		out, behind = nil, nil

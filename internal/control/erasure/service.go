@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages erasures on one replica of the control plane. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	replicas *replicas.Service
@@ -22,7 +22,7 @@ type Service struct {
 	power    *power.Service
 }
 
-// New returns the service, and adds its tasks to c.
+// New returns the service, and registers its metrics and its background task with c.
 func New(c *core.Core, replicas *replicas.Service, planning *planning.Service, power *power.Service) *Service {
 	s := &Service{Core: c, replicas: replicas, planning: planning, power: power}
 	s.Collect(s.collectErasures)

@@ -3,7 +3,7 @@
 // OpenAPI document is generated from the same Go types.
 //
 // The operations are declared in package api, and operation_gen.go binds them to a Session.
-// For an api.OpX that is custom, it calls the hand-written function bindX.
+// For an api.OpX that sets Custom, the generated code calls the hand-written function bindX.
 //
 // The package must not access the database, make decisions about machines, or log
 // secrets (bearer tokens, bodies, poll tokens).
@@ -43,8 +43,9 @@ type Service interface {
 	// with too many failures gets CodeTooMany.
 	Authenticate(ctx context.Context, p Credentials, source string) (api.Caller, error)
 	// WatchTrust keeps checking the credentials of a long request until ctx ends. It calls revoke with
-	// the reason once they are no longer valid, or once permit returns an error for their caller. stop
-	// ends the watch, and waits for a call that is in progress.
+	// the reason once they are no longer valid, or once permit returns an error for the caller that
+	// they identify. The returned function ends the watch, and waits for any call of permit or revoke
+	// that is in progress.
 	WatchTrust(
 		ctx context.Context,
 		p Credentials,
@@ -92,15 +93,16 @@ type Options struct {
 	CADigest func() string
 	// Addresses returns the value of api.AddressesHeader. It may be nil.
 	Addresses func() string
-	// Gate enforces recovery mode. If it is nil, recovery mode is never enforced.
+	// Gate refuses the requests that are not allowed in recovery mode, which follows a restore of the
+	// database. If Gate is nil, no request is refused for that reason.
 	Gate RecoveryGate
-	// Confine keeps an operator with a selector to the nodes that match it. If Confine is nil, all
-	// requests of such operators are refused.
+	// Confine checks the requests of operators whose accounts are limited to the nodes that match a
+	// label selector. If Confine is nil, all requests of such operators are refused.
 	Confine ConfineFunc
-	// FleetQueue is the queue in which the small reports of nodes wait for their turn, together with the
-	// nodes' polls. If it is nil, the reports do not wait for such a turn.
+	// FleetQueue limits how many of the nodes' polls and small reports are processed at once. If it
+	// is nil, the reports skip this queue.
 	FleetQueue *ratelimit.Queue
-	// OnMissedTurn is called when a node's request is refused because it got no turn in a queue in time.
+	// OnMissedTurn is called when a node's request is refused because it waited too long in a queue.
 	// It may be nil, and must not block.
 	OnMissedTurn func(nodeID string)
 }
@@ -249,8 +251,9 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer keepalives.stop()
 		w = keepalives
 	}
-	// The headers with the replicas' addresses and the CA are set only when the response begins, because
-	// their values may change during a long poll.
+	// When the response begins, the request gives up its slots in the queues that limit concurrency. The
+	// headers with the replicas' addresses and the CA are set only then, because their values may change
+	// during a long poll.
 	out := &statusRecorder{
 		ResponseWriter: w,
 		beforeHeader: func() {
@@ -282,7 +285,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}()
 
 	// Every request with a body needs a deadline, because net/http waits even for a body that the handler
-	// does not read. Setting it fails for a request from this process, which has no connection.
+	// does not read. The error is ignored: a request from this process has no connection, and so no deadline.
 	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(start.Add(ratelimit.BodyTimeout))
 	}
@@ -378,6 +381,7 @@ func truncate(s string, maxBytes int) string {
 
 // serveNoRoute converts the mux's plain-text 404 and 405 responses to problems.
 func (a *API) serveNoRoute(w http.ResponseWriter, r *http.Request, h http.Handler) {
+	// Run the mux's error handler h with its output discarded, to learn which of the two it would send.
 	probe := &statusRecorder{ResponseWriter: discardWriter{http.Header{}}}
 	h.ServeHTTP(probe, r)
 	if probe.status == http.StatusMethodNotAllowed {

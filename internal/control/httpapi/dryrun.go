@@ -71,9 +71,10 @@ func (a *API) responseError(ctx context.Context, err error) error {
 	return nil
 }
 
-// Rehearse serves request as a dry run. ctx belongs to an outer request that carried it, whose caller
-// also counts as the caller of request. The request passes the same authorization, confinement and limits
-// as if it had been sent by itself. Rehearse returns nil, or the problem that would refuse the request.
+// Rehearse serves the given request as a dry run. That inner request arrived in the body of an outer
+// request, to which ctx belongs, and is served with the outer request's credentials. It goes through the
+// same permission checks and limits as if it had been sent by itself. Rehearse returns nil, or the problem
+// with which the inner request would be refused.
 func Rehearse(ctx context.Context, request api.Request) error {
 	outer, _ := ctx.Value(requestInfoKey{}).(*requestInfo)
 	saved, _ := ctx.Value(savedCredentialsKey{}).(*savedCredentials)

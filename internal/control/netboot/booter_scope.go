@@ -18,7 +18,7 @@ SELECT server_uuid, state, boot_mac, session_booter, session FROM registrations 
 type booterScope struct {
 	from   db.Querier
 	booter *store.Booter
-	since  int64          // the change feed position at which the booter got these networks
+	since  int64          // the position in the change feed at which the booter's networks were assigned
 	policy api.BootPolicy // with only the booter's networks
 
 	foreignNetworks []api.AdminNetwork // the networks that the booter does not serve
@@ -48,8 +48,9 @@ func findScope(from db.Querier, by api.Caller) (s booterScope, err error) {
 	return s, err
 }
 
-// isForeign reports whether an address or relay belongs to a foreign network and to none of the booter's
-// own. matches tests whether value belongs to one network.
+// isForeign reports whether value, which names an address or a DHCP relay, belongs only to networks that
+// the booter does not serve. It returns false if value belongs to no network. The function argument
+// reports whether value belongs to one given network.
 func (s booterScope) isForeign(matches func(api.AdminNetwork, string) bool, value string) bool {
 	match := func(n api.AdminNetwork) bool { return matches(n, value) }
 	return value != "" && slices.ContainsFunc(s.foreignNetworks, match) && !slices.ContainsFunc(s.policy.Networks, match)
@@ -90,12 +91,13 @@ func (s booterScope) isForeignNIC(text string) (bool, error) {
 type scopedMachine struct {
 	uuid            string
 	state           api.RegistrationState
-	booter, session string // of its last announcement
+	booter, session string // the booter and the connection through which the machine last announced itself
 	isForeign       bool
 }
 
-// findMachine looks up a machine by its UUID in either byte order. The machine counts as foreign if it is
-// known on other networks, and on none of the booter's.
+// findMachine looks up a machine by its UUID in either byte order. It sets isForeign if the machine has
+// been seen on networks that the booter does not serve, and on none that it serves. An invalid or unknown
+// UUID yields the zero scopedMachine.
 func (s booterScope) findMachine(text string) (m scopedMachine, err error) {
 	uuid, invalid := api.ParseUUID(text)
 	if invalid != nil {
@@ -127,9 +129,10 @@ func (s booterScope) findMachine(text string) (m scopedMachine, err error) {
 	return m, nil
 }
 
-// hideForeign replaces each foreign boot record in feed with a stub that only says why the booter must
-// not serve the NIC. The records cannot simply be left out, because the booter may hold an earlier
-// version. stored has the same records as feed, in the same order.
+// hideForeign finds the boot records in feed that belong to networks which the booter does not serve, and
+// replaces each with a stub that only says why the booter must not serve the NIC. Leaving the record out
+// would not do, because the booter would keep using any earlier version that it has. Both arguments list
+// the same records in the same order, in their database form and their API form.
 func (s booterScope) hideForeign(stored []*store.BootRecord, feed []api.BootRecord) {
 	for i, b := range stored {
 		if s.isForeignRecord(b) {

@@ -95,6 +95,7 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 				return err
 			}
 		}
+		// For the preview of a dry run, note that the machine could no longer boot from this NIC.
 		if e == lifecycle.Decommission && m.UUID != "" {
 			core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfUnserve, Machines: []string{m.UUID}, MACs: []string{mac}})
 		}
@@ -121,8 +122,8 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 }
 
 // rejoinNode restores the image and kernel arguments of a reactivated boot record, if its machine is still
-// a node. was is the record before the reactivation. Otherwise the NIC would count as newly discovered,
-// and would boot either nothing or the enrollment image.
+// a node. Without that, the NIC would count as newly discovered, and would boot either nothing or the
+// enrollment image. The second argument is the record as it was before the reactivation.
 func rejoinNode(c *BootRecordChange, was api.BootRecord) error {
 	m := c.Machine
 	bootedMachine := was.AssignedImage != nil && was.ServerUUID == m.UUID
@@ -151,7 +152,8 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 	if err := checkChange(c); err != nil {
 		return b, err
 	}
-	// Seq is the request's precondition. It is cleared so that the audit entry does not record it.
+	// c.Seq is not a change, but the version that the record is expected to have. It is cleared so that
+	// the audit entry does not record it.
 	expected := c.Seq
 	c.Seq = 0
 	err = op.Write(ctx, "setting a boot record", op.Now(), op.by, func(t *store.Tx) error {
@@ -185,7 +187,7 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 	return b, err
 }
 
-// changeRecord applies c to m.BootRecords[i], checks that by may make that change, and saves the record.
+// changeRecord applies c to m.BootRecords[i], checks that the caller may make that change, and saves the record.
 func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.BootChange) error {
 	rc := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 	old := rc.Record.BootRecord
@@ -201,7 +203,8 @@ func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.Boo
 }
 
 // authorizeRecordChange requires further permissions if the change c, which turned old into next, affects
-// what a NIC boots or which machine it boots as. Repeating a current value needs none, except for rescue mode.
+// what a NIC boots or which machine it boots as. Setting a field to the value that it already has needs
+// no further permission, but asking for rescue mode always does.
 func authorizeRecordChange(by api.Caller, old, next api.BootRecord, c api.BootChange) error {
 	switch {
 	case old.AssignedUUID != next.AssignedUUID:
@@ -225,16 +228,16 @@ func ExpireRescue(t *store.Tx, mac string) (bool, error) {
 	})
 }
 
-// ExpireProbe stops waiting for a NIC's first boot to report its service tag, if that
-// is overdue.
+// ExpireProbe gives up on a NIC that was booted only to learn its machine's service tag (serial number),
+// if it has not reported the tag within lifecycle.ProbeDeadline. It reports whether the record changed.
 func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 	return expireRecord(t, mac, lifecycle.ExpireProbe, func(r *store.BootRecord) bool {
 		return store.Elapsed(t.Now, r.ProbeSince, lifecycle.ProbeDeadline)
 	})
 }
 
-// expireRecord applies the expiry event e to a boot record, and reports whether the record changed. due
-// tells whether the record's deadline has passed.
+// expireRecord applies the expiry event e to a boot record, and reports whether the record changed. The
+// function argument reports whether the record's deadline has passed.
 func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootRecord) bool) (bool, error) {
 	m, i, err := LoadMachineByMAC(t, mac)
 	if err != nil {

@@ -32,7 +32,8 @@ type encodedBlueprint struct {
 	document, report []byte
 }
 
-// encodeBlueprint encodes b and its report. parent is the current target, or nil if there is none.
+// encodeBlueprint encodes b and its report. parent is the blueprint that is currently in effect (the
+// target), or nil if there is none.
 func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
 	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
 	if e.document, e.whole, err = encodeDocument(from, parent, b); err != nil {
@@ -42,11 +43,13 @@ func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanR
 	return e, err
 }
 
-// putTarget stores b as the successor of the target prev. parent is prev's blueprint, or nil if there
-// was no target. seq is the sequence number of the audit entry that records the new target.
+// putTarget stores b and makes it the target, the blueprint that the fleet is to follow. prev identifies
+// the current target, and parent is that blueprint itself, or nil if there is none yet. The result seq is
+// the sequence number of the audit entry that records the new target.
 //
-// This is the only way to replace the target. Whoever produced b, it therefore checks here that b
-// gives up no data without consent, and starts no second copy of a placement that must not run twice.
+// Every new target passes through putTarget, whether the planner or other code has produced it. So this
+// is the place to check that b gives up no data without an operator's consent, and starts no second copy
+// of a placement that must not run twice.
 func putTarget(
 	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint,
 ) (e api.BlueprintEntry, seq int64, err error) {

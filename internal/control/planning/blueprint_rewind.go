@@ -41,8 +41,8 @@ func (s *Service) RewindTarget(t *store.Tx) error {
 // withoutFuture returns a copy of document in which every time in the future is replaced by now, and
 // reports whether there was such a time. The original is not modified.
 //
-// Every time in the document must record a past event, because a deadline would be replaced too. A
-// test checks this for blueprints.
+// The document must contain no deadlines, only the times of past events, because a deadline that is
+// rightly in the future would be replaced too. A test checks this for blueprints.
 func withoutFuture[T any](document T, now time.Time) (T, bool) {
 	changed := rewind(reflect.ValueOf(&document).Elem(), now)
 	return document, changed
@@ -52,7 +52,7 @@ func withoutFuture[T any](document T, now time.Time) (T, bool) {
 // settable. Memory that v refers to through a pointer, slice or map may be shared, so it is copied
 // and never modified.
 func rewind(v reflect.Value, now time.Time) (changed bool) {
-	copied := v
+	copied := v // the value to store in v if anything changes; a struct is changed in place
 	switch {
 	case v.IsZero():
 	case v.Type() == reflect.TypeFor[time.Time]():

@@ -11,19 +11,20 @@ import (
 // of evidence runs from the request for the probe to the commit of the plan, so it includes every delay
 // on the way. It is normally limited to planner.MaxEvidenceAge.
 //
-// A control plane that always needs longer could never stop anything, so the limit grows with a delay
-// that has occurred twice in a row. After a single delay, such as a brief freeze, the planner only asks
-// for new probes.
+// A slow control plane, whose probes are always older than that limit, could never stop anything. So the
+// limit is raised once a long delay has occurred twice in a row. After a single delay, such as a brief
+// freeze, the planner only asks for new probes.
 const (
-	// delayFactor multiplies a repeated delay to give the limit. It leaves time for the answers to one
-	// request to arrive over several passes.
+	// delayFactor times a delay that has occurred twice in a row is the raised limit on a probe's age.
+	// The factor leaves time for the nodes' answers to arrive over several runs of the planner.
 	delayFactor = 3
-	// maxSlowEvidenceAge is the highest limit, however slow the control plane is.
+	// maxSlowEvidenceAge is the highest limit on a probe's age, however slow the control plane is.
 	maxSlowEvidenceAge = time.Minute
 	// delayMemory is how long a measured delay is remembered, to be compared with the next measurement.
 	delayMemory = 2 * maxSlowEvidenceAge
 
-	// maxReadTime is how much of a slow read of the fleet does not count toward the nodes' deadlines.
+	// maxReadTime is how far the planner's notion of the present may lag behind the clock when reading
+	// the fleet from the database is slow; see timeOf.
 	maxReadTime = 30 * time.Second
 )
 
@@ -52,28 +53,30 @@ func (d *delay) record(began, ended time.Time) {
 func (d *delay) isForgotten(now time.Time) bool { return now.Sub(d.endedAt) > delayMemory }
 
 // An answer describes a node's latest answer to a health probe. Its delay runs from the request for the
-// probe until a pass has read the answer.
+// probe until the planning loop has read the answer from the database.
 type answer struct {
 	askedAt time.Time
 	delay
 }
 
-// An evidenceTimer decides how long the nodes' health probes count as evidence. Each node has its own
-// delay, so that a slow node or replica does not extend the evidence of other nodes.
+// An evidenceTimer decides how old a node's health probe may be for the planner still to rely on it. It
+// measures each node's delay separately, so that a slow node or replica does not raise the limit for
+// other nodes.
 type evidenceTimer struct {
 	// askingSince is when this loop began to wait for probes, or zero if it waits for none. An answer to
-	// an earlier request is not timed, because it may have lain unread while no pass needed it.
+	// an earlier request is not timed, because it may have lain unread while no plan needed it.
 	askingSince time.Time
 	answers     map[string]answer // by node ID
 	commit      delay             // the time from the end of reading the fleet to the commit of the plan
 }
 
 // setLeeways sets the EvidenceLeeway of each node in the input of a plan that begins now, so that the
-// planner accepts only probes that are expected to be valid until the plan is committed. nodes has the
-// same order as in.Nodes.
+// planner accepts only health probes that will still be recent enough when the plan is committed. The
+// leeway is added to planner.MaxEvidenceAge, and may be negative. The second argument lists the same
+// nodes as in.Nodes, in the same order.
 //
-// expires is when the first of the acceptable probes becomes too old, or zero if there are none. late has
-// the IDs of the nodes whose newly read answers are already too old.
+// The first result is when the first of the acceptable probes becomes too old, or zero if there are none.
+// The second lists the IDs of the nodes whose newly read answers are already too old.
 func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now time.Time) (expires time.Time, late []string) {
 	if e.answers == nil {
 		e.answers = map[string]answer{}
@@ -92,6 +95,8 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 		}
 		askedAt := nodes[i].Link.ProbedAt
 		took, isNew := e.timeAnswer(n.ID, askedAt, now)
+		// The limit on the probe's age is a multiple of the usual time from request to commit, kept
+		// between the normal limit and the highest one.
 		limit := min(max(planner.MaxEvidenceAge, delayFactor*(took+e.commit.repeated)), maxSlowEvidenceAge)
 		n.EvidenceLeeway = limit - planner.MaxEvidenceAge - untilCommit
 		end, fresh := askedAt.Add(limit), n.HasAnswered()
@@ -105,9 +110,9 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 	return expires, late
 }
 
-// timeAnswer measures how long a node took to answer the probe that was requested at askedAt. repeated is
-// the shorter of the node's last two delays, and isNew reports whether this call took a new measurement.
-// Both are zero if the loop was not waiting for that probe.
+// timeAnswer measures how long a node took to answer the probe that was requested at askedAt. It returns
+// the shorter of the node's last two delays, and whether this call took a new measurement. Both results
+// are zero if the planning loop was not waiting for that probe.
 func (e *evidenceTimer) timeAnswer(node string, askedAt, now time.Time) (repeated time.Duration, isNew bool) {
 	a := e.answers[node]
 	if a.askedAt.Equal(askedAt) {

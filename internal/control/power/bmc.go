@@ -26,6 +26,8 @@ const (
 // A BMCIdentity is what a BMC must report to prove that it belongs to a machine.
 type BMCIdentity struct{ UUID, Serial string }
 
+// bmcIdentity returns the UUID and serial number that a BMC must report to be accepted as p's. It returns
+// an error if muster may not power p, or if p has not booted yet and was imported without a serial number.
 func (p powerTarget) bmcIdentity() (id BMCIdentity, err error) {
 	if err := p.checkFleetOwned("confirm a BMC for"); err != nil {
 		return id, err
@@ -59,23 +61,25 @@ func (s *Service) BMCIdentity(ctx context.Context, machine string) (id BMCIdenti
 	return id, err
 }
 
-// A VerifiedBMC is a BMC that has accepted the credentials and proved an identity.
+// A VerifiedBMC is a BMC that has accepted the login in a ConfirmBMCRequest, and has reported the identity
+// of the machine that it is meant for.
 type VerifiedBMC struct {
 	api.ConfirmBMCRequest
 	Identity BMCIdentity
 	bmc.Dialect
-	// ReportedUUID and ReportedSerial are what the BMC reported. A placeholder is replaced by "".
+	// ReportedUUID and ReportedSerial are what the BMC reported, or "" in place of a vendor's default value.
 	ReportedUUID, ReportedSerial string
 	ClockSkew                    time.Duration
 	PowerObservation
 
-	account []string // see accountNames
+	account []string // the names under which this BMC account's refused logins are counted; see accountNames
 }
 
-// bmcOwner returns the name to which the vault binds a BMC's sealed credentials.
+// bmcOwner returns the label with which the credentials of the BMC with this ID are encrypted. Decrypting
+// needs the same label, so the ciphertext cannot be used for another BMC.
 func bmcOwner(id string) string { return "bmc " + id }
 
-// SaveVerifiedBMC stores a machine's BMC in place of any other. A pending operation is dropped,
+// SaveVerifiedBMC stores a machine's BMC in place of any other. A pending power action is dropped,
 // because it was meant for the old BMC.
 func (s *Service) SaveVerifiedBMC(
 	ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC,
@@ -104,13 +108,15 @@ func (s *Service) SaveVerifiedBMC(
 
 		b := v.newRecord(id, t.Now, by)
 		if p.registered == nil {
-			// Anyone can read a serial number from the chassis, so the machine that later claims this
-			// BMC must also have the UUID that the BMC reported.
+			// The machine was imported, and has not booted yet. Anyone can read a serial number from the
+			// chassis, so a machine that boots later gets this BMC only if it also has the UUID that the
+			// BMC reported.
 			b.ExpectedID, b.UUID = p.id, v.ReportedUUID
 		} else {
 			b.ServerUUID = p.id
-			// Store the ownership explicitly. Otherwise the machine could become shared by registering in
-			// another way, and so escape fencing.
+			// Store explicitly that muster may power the machine. The default depends on how a machine has
+			// enrolled, so by enrolling again in another way the machine could otherwise keep muster from
+			// powering it off after its node is expunged.
 			if _, err := t.Exec(PutOwnershipQuery, p.id, string(api.FleetOwned)); err != nil {
 				return err
 			}
@@ -132,6 +138,7 @@ func (s *Service) SaveVerifiedBMC(
 		if err := t.PutBMC(b); err != nil {
 			return err
 		}
+		// The login has worked, so reset the account's count of refused logins.
 		if err := clearRefusals(t, v.account); err != nil {
 			return err
 		}
@@ -174,8 +181,9 @@ func (v VerifiedBMC) newRecord(id string, now time.Time, by api.Caller) *store.B
 	return b
 }
 
-// removeReplacedBMC removes the machine's current BMC, which next replaces. If both are the same hardware, it
-// returns how far the event log was read, so that acknowledged events are not reported again.
+// removeReplacedBMC removes the machine's current BMC, to make way for the given one. If both are the
+// same hardware, it returns how far the BMC's event log was read, so that acknowledged events are not
+// reported again.
 func (p powerTarget) removeReplacedBMC(t *store.Tx, next *store.BMC) (logCursor string, _ error) {
 	old := p.bmc
 	if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
@@ -183,8 +191,8 @@ func (p powerTarget) removeReplacedBMC(t *store.Tx, next *store.BMC) (logCursor 
 			"try again when muster machine power status shows the result", p.name)
 	}
 	if !isSameSystem(old.BMC, next.BMC) {
-		// Unlike DeleteBMC, RemoveBMC is repeated after a restore, which would otherwise bind the machine to
-		// the wrong server again.
+		// The old record leads to other hardware, and must not come back if the database is restored from a
+		// backup. Recovery repeats a RemoveBMC after such a restore, but not a DeleteBMC.
 		return "", t.RemoveBMC(old, "an operator confirmed another one")
 	}
 	if _, err := t.Get(logCursorQuery, []any{old.ID}, &logCursor); err != nil {
@@ -193,8 +201,9 @@ func (p powerTarget) removeReplacedBMC(t *store.Tx, next *store.BMC) (logCursor 
 	return logCursor, t.DeleteBMC(old)
 }
 
-// isSameSystem reports whether two BMC records of one machine are known to describe the same hardware. An
-// identity that an admin accepted need not be unique, so in that case the addresses must be equal too.
+// isSameSystem reports whether two BMC records of one machine are known to describe the same hardware.
+// Their serial numbers and AcceptedIdentity must be equal. Several BMCs may report the same
+// AcceptedIdentity, so if that field is set, the addresses must be equal too.
 func isSameSystem(a, b api.BMC) bool {
 	if !strings.EqualFold(a.Serial, b.Serial) || a.AcceptedIdentity != b.AcceptedIdentity {
 		return false
@@ -221,8 +230,9 @@ func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 }
 
 // findOtherOwner returns the ID of a machine other than p to which the BMC v evidently belongs, or "". That is
-// a machine whose confirmed BMC is the same system, or which has the UUID or serial number that v reported.
-// A serial number that p also has is ignored, because the machines in one chassis may share it.
+// a machine whose stored BMC has the same address and Redfish ComputerSystem path as v, or a machine with
+// the UUID or serial number that v reported. A serial number that p also has is ignored, because the
+// machines in one chassis may share it.
 func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, error) {
 	all, err := store.FindBMCs(from, store.AllBMCsQuery)
 	if err != nil {
@@ -237,7 +247,7 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 		}
 	}
 
-	var claimants []string
+	var claimants []string // the UUIDs of machines that may have the identity which the BMC reported
 	if v.ReportedSerial != "" && !strings.EqualFold(v.ReportedSerial, v.Identity.Serial) {
 		evidence := []any{"serial", strings.ToLower(v.ReportedSerial)}
 		if claimants, err = db.Select[string](from, store.EvidenceHoldersQuery, evidence...); err != nil {
@@ -260,7 +270,7 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 	return "", nil
 }
 
-// RemoveBMC ends the power control of a machine.
+// RemoveBMC deletes a machine's stored BMC, so that muster no longer controls its power.
 func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
 	return op.Write(ctx, "removing a BMC", op.Now(), op.by, func(t *store.Tx) error {
 		p, err := findPowerTarget(t, machine)
@@ -352,7 +362,8 @@ func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.Confi
 		return out, err
 	}
 	if old.bmc != nil && old.bmc.Address == r.Address {
-		// Finding out again that the BMC needs sessions would cost a refused login.
+		// Keep what is known about whether the BMC needs Redfish sessions. Finding that out again would
+		// take a refused login with Basic authentication, which counts toward locking the account.
 		v.Sessions = old.bmc.Sessions
 	}
 
@@ -364,8 +375,8 @@ func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.Confi
 		if !api.IsCode(err, api.CodeConflict) {
 			return out, err
 		}
-		// An imported machine that has booted meanwhile has gained a UUID, which the BMC must prove too. That is
-		// the only conflict after which the verification is repeated.
+		// If the machine was known only from an import, and has booted during the verification, it now has a
+		// UUID that the BMC must report too. In that case verify the BMC again. Return any other conflict.
 		current, readErr := op.BMCIdentity(ctx, machine)
 		if readErr != nil {
 			return out, err

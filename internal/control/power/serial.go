@@ -33,7 +33,7 @@ const (
 const (
 	// serialLease is how long a session outlives a replica that crashed while serving it.
 	serialLease = time.Minute
-	// maxSerialSessions applies to all replicas together.
+	// maxSerialSessions limits the open serial consoles of all replicas together.
 	maxSerialSessions = 64
 	// maxSerialBacklog limits the input that waits for a BMC, which takes one byte at a time.
 	maxSerialBacklog = 16 * api.MaxSerialInput
@@ -42,10 +42,10 @@ const (
 // A SerialSession is an open serial console.
 type SerialSession struct {
 	ID       string
-	Target   string     // the ID of its BMC, or of its guest's placement
+	Target   string     // the ID of the machine's BMC or, for a virtual machine, of its placement
 	Title    string     // names the target in messages, as in "machine web1"
 	Subject  string     // the subject of its audit entries
-	BMC      *store.BMC // nil for a guest
+	BMC      *store.BMC // nil for a virtual machine
 	TookOver bool       // it has replaced another operator's session
 }
 
@@ -53,9 +53,11 @@ type SerialSession struct {
 type serialRow struct {
 	openedBy, tokenID string
 	received          int64  // the bytes of input received since the session was opened
-	sealed            []byte // the encrypted end of that input, which has not been typed yet
+	sealed            []byte // the part of the input that has not been typed into the console yet, encrypted
 }
 
+// serialOwner returns the label with which a session's input is encrypted, so that it cannot be decrypted
+// for another session.
 func serialOwner(id string) string { return "serial input " + id }
 
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
@@ -70,6 +72,7 @@ func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
 	return row, nil
 }
 
+// openSerialInput decrypts the input that waits to be typed into the session with the given ID.
 func (s *Service) openSerialInput(id string, row serialRow) ([]byte, error) {
 	if len(row.sealed) == 0 {
 		return nil, nil
@@ -104,6 +107,7 @@ func (s *Service) OpenSerialSession(
 // Reserve stores the session for the transaction's caller, and audits that with the given detail. A console
 // has one session at a time, so an existing session is a conflict unless r.TakeOver is set.
 func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
+	// Delete the sessions whose lease has expired, or ends so late that a wrong clock must have written it.
 	if _, err := t.Exec(expireSerialQuery, t.Now, clock.Horizon(t.Now, serialLease)); err != nil {
 		return err
 	}
@@ -136,8 +140,9 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 	return err
 }
 
-// CloseSerialSession frees a console, even if ctx has ended. result is the error with which the session ended.
-// The audit entry gives the cause of ctx or result as the reason, if one of them is an api.Problem.
+// CloseSerialSession frees a console, even if ctx has ended. The last argument is the error with which the
+// session ended. If context.Cause(ctx) or that error is an api.Problem, the audit entry gives the problem
+// as the reason for closing.
 func (s *Service) CloseSerialSession(ctx context.Context, by api.Caller, session SerialSession, result error) {
 	reason := "the operator disconnected"
 	var p *api.Problem
@@ -166,7 +171,7 @@ func (op Operations) SendSerialInput(ctx context.Context, id string, in api.Seri
 		return api.Invalid("data", "must have 1 to %d bytes, at an offset that is not negative", api.MaxSerialInput)
 	}
 	return op.Write(ctx, "saving serial console input", op.Now(), op.by, func(t *store.Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // console input does not count as a change of the fleet
 		row, err := findSerialRow(t, id)
 		switch {
 		case err != nil:
@@ -174,7 +179,7 @@ func (op Operations) SendSerialInput(ctx context.Context, id string, in api.Seri
 		case row.openedBy != op.by.String() || row.tokenID != op.by.TokenID:
 			return api.Problemf(api.CodeForbidden, "cannot type into the serial console session: another login opened it")
 		case in.Offset <= row.received-int64(len(in.Data)):
-			return nil // a repeated request
+			return nil // all of this input was received before, so the request is a retry
 		case in.Offset != row.received:
 			return api.Problemf(api.CodeConflict, "cannot type at offset %d: the serial console session has received %d bytes", in.Offset, row.received)
 		}
@@ -209,9 +214,10 @@ func (s *Service) checkSerialBMC(ctx context.Context, session SerialSession) err
 	})
 }
 
-// SerialInputAfter returns the next input to type into a session's console. typed is the total number of bytes
-// that the caller has typed so far, and those bytes are deleted. The returned input stays stored until a later
-// call counts it as typed, so no keystroke is lost if a response to an agent is lost.
+// SerialInputAfter returns the next input to type into a session's console. The last argument is the
+// total number of bytes that the caller has typed so far, and those bytes are deleted from the database. The
+// returned input stays stored until a later call counts it as typed. So no keystroke is lost if the input is
+// passed on to an agent, for a virtual machine's console, and fails to arrive.
 func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) (input []byte, err error) {
 	var done int64 // how much of the stored input has been typed
 	read := func(from db.Querier) (row serialRow, err error) {
@@ -235,7 +241,7 @@ func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) 
 	if err != nil {
 		return nil, err
 	}
-	if done > 0 {
+	if done > 0 { // delete the typed bytes, reading again because more input may have arrived
 		err = s.Write(ctx, "taking serial console input", s.Now(), api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			row, err := read(t)

@@ -6,15 +6,15 @@ import (
 	"muster.internal/api"
 )
 
-// FailoverGrace is how long the nodes of a replica have to poll another replica, once their own counts
-// as silent. It is twice BrokenLinkGrace because no connection was closed, so the agents must first
-// notice the silence themselves.
+// FailoverGrace is the time in which nodes must switch to another replica of the control plane, once the
+// replica that they were polling has stopped reporting. It is twice BrokenLinkGrace because no connection
+// was closed, so the agents must first notice the silence themselves.
 const FailoverGrace = 2 * BrokenLinkGrace
 
-// A Replica is the latest report of another replica.
+// A Replica holds what another replica of the control plane last reported about itself.
 type Replica struct {
 	ID        string
-	StartedAt time.Time // by that replica's clock, like the times of the polls that it has saved
+	StartedAt time.Time // by the other replica's clock, so that it can be compared with the poll times that it saves
 	LastSeen  time.Time // by this replica's clock
 	Silent    bool      // it has not reported for api.ReplicaSilence
 }
@@ -22,7 +22,7 @@ type Replica struct {
 // A replicaRun describes the current process of another replica, and when its previous process ended.
 type replicaRun struct {
 	Replica
-	previousEnd time.Time // the last report before StartedAt, or zero if this replica has not seen one
+	previousEnd time.Time // when the previous process last reported; zero if this replica never saw it
 }
 
 // SetReplicas records the latest reports of the other replicas.
@@ -47,7 +47,7 @@ func (p *Tracker) SetReplicas(all []Replica) {
 // fallen silent.
 func (p *Tracker) isUnconfirmed(l *api.NodeLink) bool {
 	r, isOther := p.replicas[l.Replica]
-	if !isOther {
+	if !isOther { // the node last polled this replica, or one that is no longer listed
 		return l.LastLinked.Before(p.opened)
 	}
 	return r.Silent || l.LastLinked.Before(r.StartedAt)
@@ -70,14 +70,15 @@ func (p *Tracker) missedFailover(now time.Time, l *api.NodeLink) bool {
 	case r.Silent:
 		end = r.LastSeen
 	}
-	// If that replica fell silent before this replica started, there may have been no replica to poll
-	// at all. Agents then pause for up to a minute between attempts, so the short deadline does not
-	// apply.
+	// If the node's replica fell silent before this replica started (p.opened), there may have been no
+	// replica to poll at all. Agents then pause for up to a minute between attempts, so they cannot be
+	// expected back within FailoverGrace.
 	if end.IsZero() || end.Add(api.ReplicaSilence).Before(p.opened) {
 		return false
 	}
 	if end.Before(p.opened) {
 		end = p.opened
 	}
+	// The deadline is postponed for periods in which the control plane itself was too slow to take polls.
 	return !now.Before(p.Lag.Periods(now).SilenceDeadline(end, api.ReplicaSilence+FailoverGrace))
 }

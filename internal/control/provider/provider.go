@@ -14,7 +14,8 @@ import (
 	"muster.internal/internal/control/egress"
 )
 
-// A Role is one node's account at one provider.
+// A Role is one node's account at one provider, such as a PostgreSQL server. MemberOf names the existing
+// role or group from which the account gets its permissions.
 type Role struct {
 	Name, MemberOf string
 	// Secret is what the node logs in with: a password, or ACCESS_KEY:SECRET_KEY for S3. It
@@ -26,19 +27,19 @@ type Role struct {
 // replicas may operate on the same role at once.
 type Provider interface {
 	// Check returns an error that names what is missing, unless the provider's credential
-	// can create and revoke members of each of roles.
+	// can create and revoke accounts that are members of each of the named roles (see Role.MemberOf).
 	Check(ctx context.Context, roles []string) error
 	// Exists reports whether the provider has an account of that name.
 	Exists(ctx context.Context, name string) (bool, error)
 	// Create creates the role, or completes it after an earlier attempt, and returns its
 	// secret. That is r.Secret unless the provider chooses secrets itself.
 	//
-	// stillWanted fails once the grant is revoked or a later attempt has begun. Create calls
-	// it between creating the account and giving it access, so a request that reaches the
-	// provider after a revocation cannot restore a node's access.
+	// stillWanted returns an error once the node's access has been revoked in muster's database, or a
+	// later call of Create for the role has begun. Create calls it between creating the account and
+	// giving it access, so that a delayed Create cannot restore the access of a revoked node.
 	Create(ctx context.Context, r Role, stillWanted func(context.Context) error) (secret string, err error)
-	// Revoke returns once it has read back that the role has lost all access, including on
-	// existing connections.
+	// Revoke ends all of the role's access, including on existing connections. It returns nil only
+	// after it has checked at the provider that the access has ended.
 	Revoke(ctx context.Context, r Role) error
 }
 
@@ -84,7 +85,8 @@ const (
 	pollInterval = 100 * time.Millisecond
 )
 
-// poll calls done until it returns true or an error. After pollAttempts calls it returns timeout.
+// poll calls done until that returns true or an error. After pollAttempts calls, poll gives up and returns
+// the error that it was given.
 func poll(ctx context.Context, timeout error, done func() (bool, error)) error {
 	for range pollAttempts {
 		ok, err := done()

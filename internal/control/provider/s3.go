@@ -20,7 +20,8 @@ import (
 	"muster.internal/internal/control/egress"
 )
 
-// s3 creates users and access keys through the IAM API. A role is an existing group.
+// s3 is the Provider for S3-compatible stores. It creates a user and an access key for each Role through
+// the IAM API, and adds the user to the existing IAM group that Role.MemberOf names.
 type s3 struct {
 	httpURL
 	region string
@@ -146,7 +147,7 @@ func (s s3) call(ctx context.Context, action, user string, parameters ...string)
 	return iamResponse{}, fmt.Errorf("iam:%s: %w", action, err)
 }
 
-// ignore returns nil if err is or wraps harmless, and otherwise err.
+// ignore returns err, or nil if err is or wraps the first argument.
 func ignore(harmless, err error) error {
 	if errors.Is(err, harmless) {
 		return nil
@@ -158,6 +159,7 @@ func ignore(harmless, err error) error {
 // whether the action is permitted. It tries CreateUser last, once it knows that it can delete the user again.
 func (s s3) Check(ctx context.Context, roles []string) error {
 	probe := probeName()
+	// Try a made-up key first. Revoke relies on the store's refusal of unknown keys to confirm its work.
 	refused, err := s.refuses(ctx, probe+":"+probe)
 	if err != nil {
 		return err
@@ -214,8 +216,8 @@ func (s s3) Create(ctx context.Context, r Role, stillWanted func(context.Context
 	if err != nil {
 		return "", err
 	}
-	// If the grant is still pending with no later attempt, no node has received one of the keys that were
-	// just listed, so it is safe to delete them.
+	// If stillWanted succeeds, no other call of Create has finished or overtaken this one. No node has then
+	// received any of the keys that were just listed, so it is safe to delete them.
 	if err := stillWanted(ctx); err != nil {
 		return "", err
 	}
@@ -267,8 +269,9 @@ func (s s3) Revoke(ctx context.Context, r Role) error {
 	})
 }
 
-// deleteUser deletes a user. Some stores delete a user's keys together with the user, and let a node create
-// more keys than can be listed. So the keys are deleted one by one only if deleting the user fails.
+// deleteUser deletes a user. It first tries to do so directly, because some stores delete a user's
+// keys together with the user, and a node may have created more keys than can be listed. Only if that
+// fails does it remove the user's keys and groups one by one, and try again.
 func (s s3) deleteUser(ctx context.Context, user string) error {
 	if _, err := s.call(ctx, "DeleteUser", user); ignore(errNoEntity, err) == nil {
 		return nil

@@ -6,8 +6,10 @@ import (
 )
 
 var (
-	// distrustGrantsQuery counts an attempt to create the account of each pending grant. A lost change may
-	// have created that account, which must then be treated as muster's own. The redundant first condition
+	// distrustGrantsQuery runs after the database was restored. A grant is a node's account at a provider,
+	// such as a PostgreSQL server. An account that the restored database shows as not created yet may have
+	// been created after the backup. The query therefore records an attempt to create each such account,
+	// so that muster treats an existing account of that name as its own. The redundant first condition
 	// lets the database use the partial index.
 	distrustGrantsQuery = db.Define("recovery/distrust-grants", `
 UPDATE grants SET creations = creations + 1
@@ -32,8 +34,9 @@ type lostGrant struct {
 	MemberOf string `json:"member_of"`
 }
 
-// restoreGrant records an account that a lost change created, so that it can be revoked. The
-// node keeps using it, but its secret cannot be delivered again.
+// restoreGrant records a node's account at a provider that was created after the backup from which the
+// database was restored, so that the account can be revoked. The node keeps using the account, but the
+// database no longer has its secret, and so cannot deliver that again.
 func restoreGrant(c lostChange) (outcome, error) {
 	g := detailOf[lostGrant](c)
 	nodeID := c.name
@@ -52,10 +55,12 @@ func restoreGrant(c lostChange) (outcome, error) {
 	}
 	const problem = "the database lost its secret, so templates cannot use it; revoke it and grant again"
 	_, err = c.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, now, c.entry.Actor, problem)
+	// The outcome tells the operator what was done about the lost change.
 	return repeated(true, "the account is recorded without its secret; revoke it and grant again"), err
 }
 
-// revokeGrant repeats the lost revocation of a grant.
+// revokeGrant again marks a node's account at a provider for revocation, because the original revocation
+// was lost when the database was restored.
 func revokeGrant(c lostChange) (outcome, error) {
 	g := detailOf[lostGrant](c)
 	n, err := c.Exec(revokeGrantQuery, g.Role, c.Now)

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ListMoves returns one page of placement moves. The machine filter matches either byte order
-// of the UUID.
+// ListMoves returns one page of placement moves. f.ServerUUID matches a machine's UUID in either
+// byte order.
 func (s *Service) ListMoves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
 	q := moveList.Page(f.Paging)
 	q.WhereIf(f.Node != "", `v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1
@@ -33,8 +33,8 @@ LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 )
 
 // StateHistory reconstructs the states of a registration, oldest first, from the audit log,
-// which outlives the registration. It matches both byte orders of the UUID, because a deleted
-// machine may have returned with the other one.
+// which outlives the registration. It matches both byte orders of the UUID, because a machine
+// that was deleted may have registered again with its UUID in the other byte order.
 func (s *Service) StateHistory(ctx context.Context, serverUUID string) (all []api.Period, err error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {

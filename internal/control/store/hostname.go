@@ -23,15 +23,15 @@ SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND lower(hostn
 	expectedByHostnameQuery = db.Define("expected/hostname", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
 )
 
-// A HostnameOwner is what holds a hostname: a live node, a running setup, or an expected machine that
-// an operator has imported.
+// A HostnameOwner is whatever already uses a hostname: a node that is not decommissioned, a machine that
+// is being set up, or a machine that an operator has imported in advance (an expected machine).
 type HostnameOwner struct {
 	NodeID     string               // empty unless a node holds the name
 	ServerUUID string               // of the node or the setup
 	Expected   *api.ExpectedMachine // nil unless an expected machine holds the name
 }
 
-// Describe returns the words that follow the name in a message, as in "belongs to node 1".
+// Describe returns the words that follow the hostname in a message, as in "belongs to node 1".
 func (o *HostnameOwner) Describe() string {
 	switch {
 	case o.Expected != nil:
@@ -42,15 +42,15 @@ func (o *HostnameOwner) Describe() string {
 	return fmt.Sprintf("belongs to machine %s, which is being set up", o.ServerUUID)
 }
 
-// IsRowOf reports whether the owner is an expected machine that is not matched yet, and whose serial
-// number or MAC addresses fit the registration r.
+// IsRowOf reports whether o is the row of an import that describes r's own machine. That is so if the row
+// has not been matched to any machine yet, and its serial number or MAC addresses fit r.
 func (o *HostnameOwner) IsRowOf(r *Registration) bool {
 	x := o.Expected
 	return x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New
 }
 
-// FindHostnameOwner returns what holds a hostname, other than the machine with this uuid, or nil. A
-// node also holds its ID and its serial number as names. Case is ignored. The name that an unapproved
+// FindHostnameOwner returns whatever already uses a hostname, other than the machine with the given UUID,
+// or nil. A node's ID and serial number count as its names too. Case is ignored. The name that an unapproved
 // machine reports does not count, because anyone on the boot network can report any name.
 func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
 	o, err := findNameOwner(from, hostname, uuid)
@@ -71,9 +71,9 @@ func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, 
 	return o, nil
 }
 
-// FindSerialOwner returns what has the serial number of the machine uuid as its name, or nil. The
-// blades of a chassis may share a serial number, so an owner that has the same serial number itself
-// does not count.
+// FindSerialOwner takes the serial number and UUID of one machine. It returns any other node or machine
+// whose hostname or node ID equals that serial number, or nil. The blades of a chassis may share a serial
+// number, so a machine that has the same serial number itself does not count.
 func FindSerialOwner(from db.Querier, serial, uuid string) (*HostnameOwner, error) {
 	o, err := findNameOwner(from, serial, uuid)
 	if err != nil {
@@ -92,8 +92,8 @@ func FindSerialOwner(from db.Querier, serial, uuid string) (*HostnameOwner, erro
 	return o, nil
 }
 
-// FindFreeHostname returns the first of name(0), name(1) and so on that nothing but the machine with
-// this uuid holds.
+// FindFreeHostname returns the first of name(0), name(1) and so on that is not in use, except perhaps
+// by the machine with the given UUID.
 func FindFreeHostname(from db.Querier, uuid string, name func(attempt int) string) (string, error) {
 	for attempt := 0; ; attempt++ {
 		candidate := name(attempt)
@@ -149,7 +149,7 @@ const maxHostnameLen = 253
 // that keeps reporting a taken name would silently get that name when its owner leaves the fleet.
 func (r *Registration) ReportHostname(name string) []api.InventoryWarning {
 	switch label, _, _ := strings.Cut(name, "."); {
-	case name == "": // a bare machine reports no hostname and keeps its approved one
+	case name == "": // the machine reports no hostname, and keeps the name from its approval
 	case len(name) > maxHostnameLen || !hostnamePattern.MatchString(name):
 		return []api.InventoryWarning{{Field: "hostname", Message: fmt.Sprintf("%.64q is not a host name; it was ignored", name)}}
 	case r.Hostname != "" && (name == r.ReportedHostname || strings.EqualFold(label, "localhost")):
@@ -164,7 +164,7 @@ func (r *Registration) ReportHostname(name string) []api.InventoryWarning {
 // SetHostname sets the machine's name. SaveMachine checks that a node's name is unique.
 func (r *Registration) SetHostname(name string) {
 	r.Hostname = name
-	r.SetWarnings(api.SourceHostname, nil)
+	r.SetWarnings(api.SourceHostname, nil) // clear any warning about the previous name
 }
 
 // keepHostnameUnique adjusts the registration's hostname before it becomes the node's name. If the
@@ -179,8 +179,9 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	if next.NodeState == "" || next.NodeState == api.NodeDecommissioned {
 		return nil
 	}
-	// A serial number selects a node too, so a new node starts without a serial number that is the name
-	// of something else. Its first refresh reports the number again, which an admin must then accept.
+	// Commands can name a node by its serial number too. So if a new node's serial number is already the
+	// name of another node or machine, the node starts without one. Its agent then reports the number
+	// again, and an admin must accept it.
 	if !m.HasLiveNode() {
 		owner, err := FindSerialOwner(t, r.Serial, m.UUID)
 		if err != nil {
@@ -222,13 +223,14 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	return nil
 }
 
-// A node's hostname and serial number select it in commands and files, and so decide which labels and
-// secrets it gets. If an admitted machine reports a different name or number, that is therefore only
-// kept in a warning until an admin accepts it.
+// Commands and files refer to a node by its hostname or serial number, which thus decide what labels and
+// secrets it gets. So if an approved machine reports a different hostname or serial number, the new value
+// is only kept in a warning until an admin accepts it.
 
-// WithholdSerial stores the serial number that f reports in a warning if it differs from the
-// registration's, for an admin to accept. While such a number is pending, it stays and replaces
-// f.Serial, so that the admin accepts the number that was shown.
+// WithholdSerial handles a reported serial number, f.Serial, that differs from the registration's. It
+// stores the new number in a warning, for an admin to accept. If a warning already holds a number, the
+// warning is kept and its number overwrites f.Serial, so that the machine cannot swap the number between
+// the admin's seeing it and accepting it.
 func (r *Registration) WithholdSerial(f *inventory.Facts) {
 	switch pending := r.Pending(api.SourceSerial); {
 	case pending != "" && pending != r.Serial:

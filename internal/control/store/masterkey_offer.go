@@ -18,9 +18,9 @@ import (
 
 // A new master key reaches the running replicas through their rows in the table replicas. Each replica
 // has a key pair whose private key exists only in its memory, and the new master key is encrypted for
-// that pair. So neither the old master key nor a copy of the database reveals the new key. An offer is
-// also sealed with the current master key, so that write access to the database is not enough to make
-// or receive an offer.
+// that pair. So neither the old master key nor a copy of the database reveals the new key. The encrypted
+// key in a replica's row is called an offer. It is also encrypted with the current master key, so that write
+// access to the database is not enough to forge an offer or to obtain the new key.
 
 var (
 	getOfferQuery     = db.Define("replicas/offer", `SELECT recipient, offered_key FROM replicas WHERE replica_id = $1`)
@@ -28,6 +28,7 @@ var (
 	setOfferQuery     = db.Define("replicas/set-offer", `UPDATE replicas SET offered_key = $2 WHERE replica_id = $1`)
 )
 
+// offerOwner is the label with which an offered key is encrypted under the current master key.
 const offerOwner = "offered master key"
 
 // OfferMasterKey encrypts a new master key for each of the replicas, and stores it in their rows. It
@@ -86,7 +87,8 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 	return trusted, err
 }
 
-// HasOffer reports whether a replica has yet to take the key that it was offered.
+// HasOffer reports whether OfferMasterKey has stored a new master key for the replica, and the replica has
+// not picked it up yet.
 func (s *Store) HasOffer(ctx context.Context, replicaID string) (bool, error) {
 	_, offer, err := s.readOffer(ctx, replicaID)
 	return offer != "", err
@@ -100,9 +102,9 @@ func (s *Store) readOffer(ctx context.Context, replicaID string) (recipient, off
 	return recipient, offer, err
 }
 
-// AcceptMasterKey stores the public key of identity in this replica's row, so that a new master key
-// can be offered to the replica. If the row has such an offer, it passes the master key to save and
-// clears the offer.
+// AcceptMasterKey stores the public half of the given key pair in this replica's row, so that
+// OfferMasterKey can encrypt a new master key for the replica. If the row already holds such a master key,
+// AcceptMasterKey decrypts it, calls the function save with it, and removes it from the row.
 func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identity, save func(key []byte) error) error {
 	own := identity.Recipient().String()
 	recipient, offer, err := s.readOffer(ctx, s.Self.ReplicaID)
@@ -124,8 +126,8 @@ func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identit
 	return s.WriteBookkeeping(ctx, "accepting a master key", setRecipientQuery, s.Self.ReplicaID, own, offer)
 }
 
-// NeededMasterKeys returns keys without the master keys that a finished rotation has replaced. It
-// fails if keys lacks the current key.
+// NeededMasterKeys returns the given master keys, without those that a finished rotation has replaced. It
+// fails if the current master key is not among them.
 func (s *Store) NeededMasterKeys(ctx context.Context, keys [][]byte) ([][]byte, error) {
 	row, err := s.loadKeyring(ctx)
 	if err != nil {

@@ -60,9 +60,9 @@ func ScanNode(scan db.Scan) (api.Node, error) {
 	return n, nil
 }
 
-// FindNode returns the machine's live node, or else its newest. The live node is
-// preferred because a node that the machine took over may be older than its own former
-// nodes.
+// FindNode returns the node of the machine with the given UUID: the one that is not decommissioned, or
+// else the newest. The newest node is not always the live one, because a machine can take over an
+// existing node that is older than the nodes it has been before.
 func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 	live := func(n api.Node) int {
 		if n.State == api.NodeDecommissioned {
@@ -72,6 +72,7 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 	}
 	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan db.Scan) error {
 		next, err := ScanNode(scan)
+		// Prefer a live node, then the newer one, and then the higher ID.
 		order := cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID))
 		if n.ID == "" || order > 0 {
 			n = next
@@ -81,7 +82,7 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 	return n, err
 }
 
-// putNode creates or updates the machine's node to match next.
+// putNode creates or updates the machine's node, so that it has the given lifecycle state.
 func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	n := &m.Node
 	isRenamed := n.ID != "" && m.Registration.Hostname != "" && m.Registration.Hostname != n.Hostname
@@ -97,7 +98,8 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 }
 
 // updateNode saves the policy, state and name of the machine's existing node. It then updates what
-// depends on them: the node's fence, quorum, commands, erasures and workload claims.
+// depends on them: the wait for proof that an expunged node has stopped (its fence), its membership of a
+// trust quorum, its queued commands, its erasures, and the claims that other schedulers have on it.
 func (t *Tx) updateNode(m *Machine, next lifecycle.State, seq int64) error {
 	n := &m.Node
 	prev := *n
@@ -213,14 +215,16 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 		return nil
 	}
 	isRemoval := m.Node.Policy == api.PolicyGracefulRemove || next.NodePolicy == api.PolicyGracefulRemove
-	// Starting or canceling a removal takes more than the permission to maintain nodes. Agents and the
-	// control plane lack even that permission, and only advance a removal that was already requested.
+	// An operator who starts or cancels a removal needs ActNodeChange in addition to ActNodeMaintain.
+	// Callers without ActNodeMaintain are exempt: they are agents or the control plane itself, and only
+	// advance a removal that was already requested.
 	if isRemoval && t.Caller.May(api.ActNodeMaintain) {
 		if err := t.Caller.Require(api.ActNodeChange, "start or cancel the removal of node "+m.Node.Title()); err != nil {
 			return err
 		}
 	}
 	if e == lifecycle.GracefulRemove {
+		// Refuse while resources that are declared directly on the node keep data.
 		if err := t.CheckNoOwnData("remove", &m.Node); err != nil {
 			return err
 		}
@@ -328,8 +332,8 @@ func (t *Tx) dropOverlayKey(nodeID string) error {
 	return err
 }
 
-// SetAuditedField writes an audit entry, and then runs q to update one row. q takes id, value as JSON,
-// and the entry's sequence number.
+// SetAuditedField writes an audit entry, and then runs q to update one row. q gets three arguments: the
+// given ID, the given value encoded as JSON, and the audit entry's sequence number.
 func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, id string, value any) error {
 	seq, err := t.Audit(action, subject, d)
 	if err != nil {

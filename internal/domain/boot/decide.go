@@ -1,10 +1,11 @@
 // Package boot decides what to serve to a machine that boots from the network, and
-// renders it. Decide applies the same rules to DHCP, TFTP and HTTP, and returns the
-// verdict together with its rule and reason.
+// renders it. Decide applies the same rules to DHCP, TFTP and HTTP, and returns whether to
+// answer, together with the deciding rule and the reason.
 //
-// The package is pure: the time and the staged images are arguments. It must never
-// serve arguments that would destroy or import pools. Apart from probes, rescue and
-// an approved erasure, it must never serve a discovered or decommissioned machine.
+// The package is pure: the time and the booter's downloaded images are arguments. It must never
+// serve kernel arguments that would destroy or import storage pools. It must never serve a machine
+// that is merely discovered, or decommissioned, except to learn its serial number (a probe), in
+// rescue mode, or for an approved erasure.
 package boot
 
 import (
@@ -74,16 +75,16 @@ type Decision struct {
 	Detail string // the cause, for a request that is malformed or a transfer that failed
 	Rule   Rule
 	Quirks Quirks // the firmware quirks applied to the request
-	// Sight is set if the booter should report this request to the control plane as a sighting
-	// of the machine.
+	// Sight is set if the booter should tell the control plane that it has seen this machine trying
+	// to boot; see api.Sighting.
 	Sight bool
 
 	MAC     dhcp.MAC
 	State   api.BootState // empty if the machine has no boot record
 	Stage   Stage
 	Mode    Mode
-	Arch    uint16 // after quirks; for TFTP and HTTP, the last known architecture
-	HasArch bool   // the request or a quirk gave Arch
+	Arch    uint16 // the client's architecture, corrected by Quirks; for TFTP and HTTP, the last known one
+	HasArch bool   // Arch comes from this request or from a quirk, and not from the boot record
 	Class   dhcp.Class
 	Shape   dhcp.Shape // the kind of DHCP reply
 	Loader  string     // loader file name, if the client is firmware
@@ -106,8 +107,8 @@ type Decision struct {
 }
 
 // Decide applies the boot rules in order, and the first that applies wins. m is nil for
-// an unknown machine. A served machine can always renew its address, even if its boot
-// configuration is broken.
+// an unknown machine. If a machine that is renewing its reserved address is refused only because
+// of a problem with its boot files, it is given the address alone.
 func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 	q.Quirks = pol.quirks.apply(&q)
 	d := decide(&q, m, pol, &env)
@@ -118,8 +119,9 @@ func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 	return d
 }
 
-// decide applies the boot rules to a request that the quirks have already corrected. Each step fills
-// in a part of the decision, and returns Served to go on or else the reason for a refusal.
+// decide applies the boot rules to a request in which known firmware faults (quirks) have already been
+// corrected. Each step fills in a part of the decision, and returns Served to go on or else the reason
+// for a refusal.
 func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
 	d := Decision{MAC: q.MAC, Server: env.Server, Stage: q.Want, Arch: q.Arch, HasArch: q.HasArch, Class: q.Class, Quirks: q.Quirks}
 	if m != nil {
@@ -176,6 +178,7 @@ func (d Decision) withReason(r Reason) Decision {
 // reason to ignore it. It never leads to a NAK, which would disrupt other servers' clients.
 func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	if q.ServerID.IsValid() && q.ServerID != env.Server && !env.Proxy {
+		// The client has chosen another DHCP server. If it is booting, the control plane should still know.
 		d.Sight = q.wantsBoot() && q.Type == dhcp.Request
 		return OtherServer
 	}
@@ -186,7 +189,7 @@ func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	case dhcp.Release:
 		return Released
 	case dhcp.Inform:
-		if !d.Holder && !q.AtPXE {
+		if !d.Holder && !q.AtPXE { // answer only for a reserved address, or on the PXE port 4011
 			return MessageType
 		}
 	case 0: // plain BOOTP
@@ -198,7 +201,7 @@ func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	}
 
 	// A client that wants no boot file may still get its address: if the policy answers everyone,
-	// if it is renewing its reserved address, or if it is SmartOS, which sends the Sun class.
+	// if it is renewing its reserved address, or if it is SmartOS, whose DHCP vendor class is Sun's.
 	if !q.wantsBoot() {
 		mayGetAddress := !pol.AnswerOnlyPXE || d.Holder || q.Class == dhcp.SunClass
 		if q.AtPXE || !mayGetAddress {
@@ -208,7 +211,7 @@ func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	d.Sight = q.wantsBoot() || q.Class == dhcp.SunClass
 	d.Proxied = q.AtPXE || env.Proxy
 
-	// On the DHCP port, a proxy answers only a boot client's first message. The rest of the
+	// On the DHCP port, a booter in proxy mode answers only a boot client's first message. The rest of the
 	// exchange is with the site's DHCP server.
 	if env.Proxy && !q.AtPXE {
 		if !q.wantsBoot() || q.Type == dhcp.Request || q.Type == dhcp.Inform {
@@ -365,8 +368,8 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 }
 
 // chooseAddress sets the address and network settings. The boot record's settings
-// override its network's, but the address is always the reserved one, because the boot
-// bus identifies machines by it.
+// override its network's. The address is always the one reserved for the machine, because the
+// booter's AMQP service recognizes machines by their addresses.
 func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) Reason {
 	if env.Proxy {
 		return Served
@@ -377,7 +380,7 @@ func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) 
 	n := m.effectiveNetwork(pol)
 	d.Gateway, d.DNS, d.Lease = n.gateway, n.dns, n.lease
 	d.NodeConfig = pol.NodeConfig
-	if n.bits < 0 {
+	if n.bits < 0 { // the prefix length is unknown
 		return NoNetwork
 	}
 	d.Address = netip.PrefixFrom(m.address, n.bits)

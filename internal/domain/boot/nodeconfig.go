@@ -13,8 +13,8 @@ import (
 // single-quoted, and any value that would not survive unchanged is rejected.
 //
 // The file is served as a boot module (type=file) with a hash, and appears as
-// /system/boot/node.config. It is therefore subject to Decide, the same at every boot,
-// and available without a pool or the boot bus. No stock service looks there, so
+// /system/boot/node.config. So Decide controls who gets it, it is the same at every boot,
+// and it needs neither a storage pool nor an AMQP connection to the booter. No stock service looks there, so
 // muster-host copies it to /var/tmp/node.config/node.config. A machine's own
 // configuration takes precedence over that file.
 

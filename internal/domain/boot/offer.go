@@ -20,7 +20,7 @@ func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server 
 	case dhcp.Inform:
 		r.Type, r.NoAddress = dhcp.Ack, true
 	}
-	if d.Proxied {
+	if d.Proxied { // another server assigns the address, so leave out all network settings
 		r = dhcp.Reply{Type: r.Type, Server: server, Shape: d.Shape, Item: req.BootItem()}
 	}
 	switch {
@@ -42,8 +42,8 @@ func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server 
 	return dhcp.AppendReply(dst, req, &r)
 }
 
-// IsBooterReply reports whether a reply to machine m names a boot file in the machine's
-// own directory, as a muster booter does.
+// IsBooterReply reports whether a reply to machine m names a boot file in a directory that is
+// named after the machine's MAC address, as the replies of a muster booter do.
 func IsBooterReply(p *dhcp.Packet, m dhcp.MAC) bool {
 	var buf [24]byte
 	dir := append(m.AppendHyphens(buf[:0]), '/')

@@ -64,8 +64,8 @@ const (
 	reasonCount
 )
 
-// reasons gives each Reason's name, rule and message. An empty rule means the rule that
-// chose the mode. The message completes a sentence that begins with the machine's MAC address.
+// reasons gives each Reason's name, rule and message. If the rule is empty, a decision keeps the rule that
+// chose its boot mode. The message completes a sentence that begins with the machine's MAC address.
 var reasons = [reasonCount]struct {
 	name    string
 	rule    Rule
@@ -174,7 +174,7 @@ var reasons = [reasonCount]struct {
 	}},
 }
 
-// whereToSet returns the advice for setting this mode's image.
+// whereToSet tells an operator which command sets the image that machines boot in d.Mode.
 func (d *Decision) whereToSet() string {
 	if d.Mode == Node {
 		return "assign an image with muster boot set " + d.MAC.String()
@@ -182,7 +182,7 @@ func (d *Decision) whereToSet() string {
 	return "set one in the boot policy with muster boot policy set"
 }
 
-// loopHint returns advice for the stage that is looping.
+// loopHint returns advice for a machine that keeps requesting the boot stage d.Loop.Stage.
 func (d *Decision) loopHint() string {
 	switch d.Loop.Stage {
 	case Loader:

@@ -13,7 +13,8 @@ import (
 // in plans and previews. The planner never changes those resources. If one is in the way, the
 // planner names it and waits for the operator.
 
-// ownDisk returns how the node's own resources mount a disk, or nil if they do not.
+// ownDisk looks for the disk with the given ID among the disks that are declared directly on the node, and
+// not by a module. It returns nil if the disk is not one of them.
 func (n *Node) ownDisk(id string) *blueprint.OwnDisk {
 	if i := slices.IndexFunc(n.OwnDisks, func(d blueprint.OwnDisk) bool { return d.ID == id }); i >= 0 {
 		return &n.OwnDisks[i]
@@ -21,7 +22,7 @@ func (n *Node) ownDisk(id string) *blueprint.OwnDisk {
 	return nil
 }
 
-// ownMounts returns the node's own resources that mount a matching disk.
+// ownMounts returns the disk resources that are declared directly on the node and satisfy match.
 func (n *Node) ownMounts(match func(blueprint.OwnDisk) bool) (all []resource.Ref) {
 	for _, d := range n.OwnDisks {
 		if match(d) {
@@ -31,8 +32,8 @@ func (n *Node) ownMounts(match func(blueprint.OwnDisk) bool) (all []resource.Ref
 	return all
 }
 
-// ownInEffect returns the node's own resources as the node receives them, without those on expunged
-// disks.
+// ownInEffect returns the resources that are declared directly on the node, as the node receives them:
+// without those that are on expunged disks.
 func (n *Node) ownInEffect() blueprint.Own {
 	expunged := n.ownMounts(func(d blueprint.OwnDisk) bool { return d.Expunged })
 	if len(expunged) == 0 {
@@ -42,7 +43,7 @@ func (n *Node) ownInEffect() blueprint.Own {
 	return kept
 }
 
-// publishesOwn reports whether a container in the node's own declaration publishes the port.
+// publishesOwn reports whether a container that is declared directly on the node publishes the port.
 func (n *node) publishesOwn(port int) bool {
 	if n.input == nil {
 		return false
@@ -51,11 +52,13 @@ func (n *node) publishesOwn(port int) bool {
 	return ref != ""
 }
 
-// declareCommand returns the command, without "muster", that replaces the node's own declaration.
+// declareCommand returns the command, without "muster", with which an operator replaces the resources that
+// are declared directly on the node.
 func (n *node) declareCommand() string { return "machine config set " + n.planned.ID + " FILE" }
 
-// ownBlocksRemoval reports whether the node's own declaration still mounts disk d, and so blocks its
-// graceful removal. If so, it asks the operator to change that declaration.
+// ownBlocksRemoval reports whether disk d is still mounted by a resource that is declared directly on the
+// node, which blocks the disk's graceful removal. If so, it adds a request to the plan's report that the
+// operator remove that resource.
 func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 	own := n.input.ownDisk(d.ID)
 	if own == nil || d.Policy == api.DiskPolicyExpunged {
@@ -68,8 +71,8 @@ func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 	return true
 }
 
-// reportExpungedOwn reports the own resources that a node does not get or run because they use an
-// expunged disk.
+// reportExpungedOwn tells the operator about resources that are declared directly on a node, but that the
+// node does not get or run because they use an expunged disk.
 func (p *plan) reportExpungedOwn(n *node) {
 	if n.input == nil || n.hasLeftFleet() {
 		return
@@ -89,8 +92,8 @@ func (p *plan) reportExpungedOwn(n *node) {
 	}
 }
 
-// ownLossImpacts returns the impact of losing the given nodes and disks on the data of the nodes'
-// own resources. No copy of that data is ever known.
+// ownLossImpacts returns the data that would be lost with the given nodes and disks, counting only resources
+// that are declared directly on a node. muster never knows of a copy of such data elsewhere.
 func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) {
 	for i := range in.Nodes {
 		n := &node{input: &in.Nodes[i]}
@@ -107,6 +110,7 @@ func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) 
 				continue
 			}
 			impact.OwnData = append(impact.OwnData, ref)
+			// The data counts as abandoned only if it could still be rescued.
 			if n.isApprovedAndConnected() && (disk == "" || n.diskWorks(disk)) {
 				impact.AbandonsData = true
 			}
@@ -118,8 +122,8 @@ func ownLossImpacts(in *Input, nodes, disks map[string]bool) (all []api.Impact) 
 	return all
 }
 
-// addOwnEffects adds to entry what the change does to the own resources of node n, which is one of
-// its targets.
+// addOwnEffects records in entry what the change does to the resources that are declared directly on node
+// n, and not by a module. n is one of the nodes that the change targets.
 func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 	own := n.ownInEffect()
 	switch c.Event {
@@ -144,7 +148,8 @@ func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 	}
 }
 
-// ownDiskEffects returns the nodes whose own resources lose a disk that the change expunges.
+// ownDiskEffects returns, for each node, the directly declared resources that are removed or stopped
+// because the change expunges a disk that they use.
 func (c *change) ownDiskEffects() (all []api.NodeImpact) {
 	if !c.isLoss() {
 		return nil

@@ -11,18 +11,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file compares a node's systemd services after its turn with those that ran before. It also
-// keeps a reboot from stopping a workload for good, unless a person has accepted that. Agents report
-// their services with each probe.
+// A rollout reboots or patches each node in that node's "turn". This file compares a node's systemd
+// services after its turn with those that ran before. It also keeps a reboot from stopping a workload for
+// good, unless a person has accepted that. Agents report their services with each health probe.
 
-// servicesGrace is how long after a node's return a service may be down before the node fails. Many
-// services fail a few times until the network and their peers are up. A service that is still
-// starting gets until the rollout's deadline.
+// servicesGrace is how long a service may be down after its node is back from a reboot or patch, before
+// the rollout counts the node as failed. Many services fail a few times until the network and their peers
+// are up. A service that is still starting gets until the rollout's deadline.
 const servicesGrace = time.Minute
 
-// maxDifference limits how many names api.RolloutNode.Difference stores, because the node chooses
-// them. If there are more, the rollout halts again for the next ones once a person has accepted
-// these.
+// maxDifference limits how many names of services and workloads api.RolloutNode.Difference stores, because
+// the names come from the node, which could send any number. If there are more, a person accepts the loss of
+// the first maxDifference, and the rollout then halts again to show the next names.
 const maxDifference = 100
 
 func limitDifference(names []string) []string {
@@ -34,14 +34,15 @@ type Services struct {
 	Reported  bool     // the agent has reported its services
 	Unchecked string   // why it could not list them, or ""
 	Losses    []string // the workloads that a reboot would stop for good; see api.Services.Losses
-	// Before is the report from when the node's turn began, and Now the latest. Both are nil outside a turn.
+	// Before is the report from when a rollout began to reboot or patch the node, and Now is the latest
+	// report. Both are nil unless a rollout is working on the node.
 	Before, Now *api.Services
 }
 
-// lossBlocker returns why a node's turn must not begin, if its reboot would stop workloads that
-// nothing starts again and that no person has given up. Otherwise it returns "". A recurring patch
-// then skips the node, and any other rollout halts. Even a forced rollout halts, because forcing it
-// does not name those workloads.
+// lossBlocker checks whether rebooting a node would stop workloads that nothing starts again, and whose
+// loss no person has accepted. If not, it returns "". If so, it returns a description of the loss, and
+// makes a recurring patch skip the node, or halts any other rollout. Even a forced rollout halts, because
+// the operator who forced it was not shown those workloads.
 func (rr *rebootRollout) lossBlocker(entry *api.RolloutNode, n *node) string {
 	if !rr.turnOf(entry).mayReboot || rr.rollout.RollbackOf != "" {
 		return ""
@@ -66,11 +67,13 @@ func describeLosses(names []string) string {
 	return "a reboot would stop " + api.ListSome(names) + " for good"
 }
 
+// withoutGivenUp returns the names of workloads without those whose loss a person has accepted.
 func withoutGivenUp(names []string, entry *api.RolloutNode) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(entry.GivenUp, name) })
 }
 
-// acceptAdvice returns the end of a message, with the command that accepts entry.Difference.
+// acceptAdvice returns text to append to a message. It gives the command with which an operator accepts
+// the loss of the services or workloads in entry.Difference.
 func (rr *rebootRollout) acceptAdvice(entry *api.RolloutNode) string {
 	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, rr.rollout.ID, entry.DifferenceCode())
 }
@@ -89,8 +92,8 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	}
 }
 
-// retry gives a failed node another attempt, because its rollout was resumed. If only its services
-// differed, they are checked again without another reboot. n may be nil.
+// retry gives a failed node another attempt, because its rollout was resumed. If the node failed only
+// because some services did not come back, those are checked again without another reboot. n may be nil.
 func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.input.Boot.Running.Digest)
 	if len(entry.Difference) > 0 && hasItsImage {
@@ -100,29 +103,31 @@ func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 	rr.setStep(entry, api.RebootPending, "")
 }
 
-// A serviceVerdict is the result of comparing a node's services with those from before its turn.
+// A serviceVerdict is the result of comparing a node's services with those that ran before a rollout
+// rebooted or patched the node.
 type serviceVerdict struct {
 	problem string   // empty if the services are as they were
-	units   []string // the services that problem names
-	// settled means that those services have had their time to come up, and none is still starting.
+	units   []string // the names of the services that differ
+	// settled means that the differing services have had servicesGrace to come up, and none is still starting.
 	settled   bool
-	lastStart int64 // see api.RolloutNode.LastStart
+	lastStart int64 // the latest start time among the services that must run; see api.RolloutNode.LastStart
 	restarted bool  // all services run, but one has restarted since the node became healthy
 }
 
-// checkServices compares the services of a node that is being verified with those from before its
-// turn. While they differ, it requests a probe, which makes the agent report them again.
+// checkServices compares a node's services after a reboot or patch with those that ran before. While they
+// differ, it requests a health probe, which makes the agent report its services again.
 func (rr *rebootRollout) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdict) {
 	s := n.input.Boot.Services
 	if s.Before == nil || s.Before.Unchecked != "" {
 		return v
 	}
 	if !n.isReachable() || n.input.Seen == nil {
-		return v // rebootProblem reports this
+		return v // rebootProblem reports that the node is unreachable
 	}
 	readAt := n.probedAt(rr.input.CreatedAt)
 	switch {
 	case s.Now.BootID != n.input.Boot.ID, entry.HealthyAt.IsZero() && readAt.Before(entry.StepAt):
+		// The latest report is from another boot, or older than the start of this verification.
 		v.problem = "it has not reported its services"
 	case s.Now.Unchecked != "":
 		v.problem = "its services are unknown: " + s.Now.Unchecked
@@ -136,8 +141,8 @@ func (rr *rebootRollout) checkServices(entry *api.RolloutNode, n *node) (v servi
 	return v
 }
 
-// compareServices returns how the services in now differ from those in before. It excuses services
-// that had already failed, that a person has given up, or that the turn was expected to stop.
+// compareServices compares two reports of a node's services, from before and after a reboot or patch. It
+// ignores services that had already failed, whose loss a person has accepted, or that were expected to stop.
 func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted bool) (v serviceVerdict) {
 	var problems []string
 	starting := false
@@ -155,7 +160,7 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 		current, runs := running[old.Name]
 		switch {
 		case excused[old.Name]:
-		case old.Manual && rebooted: // nothing starts it at boot, and lossBlocker has allowed that loss
+		case old.Manual && rebooted: // nothing starts it at boot, and lossBlocker let the reboot proceed anyway
 		case old.For != "" && !slices.Contains(now.Declared, old.For): // the placement that needed it has moved or stopped
 			excused[old.Name] = true
 		case runs:
@@ -163,8 +168,8 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 				newest = current
 			}
 		case slices.Contains(now.Failed, old.Name), slices.Contains(now.Starting, old.Name): // reported below
-		case isInstalled(now, old.Name), // an uninstalled service is excused
-			old.Manual && !isInstalled(before, old.Name): // a transient service never had a unit file
+		case isInstalled(now, old.Name), // only a service that is still installed must still run
+			old.Manual && !isInstalled(before, old.Name): // but so must a transient one, which never had a unit file
 			add(old.Name, "is no longer running")
 		}
 	}
@@ -192,7 +197,8 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 	return v
 }
 
-// isInstalled reports whether a service, or the template of an instance, has a unit file.
+// isInstalled reports whether the named service has a unit file. For an instance such as getty@tty1.service,
+// the file of its template counts too.
 func isInstalled(s *api.Services, name string) bool {
 	template, _, isInstance := strings.Cut(name, "@")
 	return slices.Contains(s.Installed, name) || isInstance && slices.Contains(s.Installed, template+"@.service")
@@ -200,11 +206,12 @@ func isInstalled(s *api.Services, name string) bool {
 
 // failForServices fails a node whose services still differ after they have had time to come up, if
 // nothing else is wrong with the node. A person can then accept the difference. It reports whether
-// it failed the node. change is turn.change.
+// it failed the node. The last argument names what was done to the node, such as "its reboot".
 func (rr *rebootRollout) failForServices(entry *api.RolloutNode, n *node, v serviceVerdict, change string) bool {
 	if len(v.units) == 0 || !v.settled && !rr.isOverdue(entry) {
 		return false
 	}
+	// Check whether the node would still have a problem if a person accepted the loss of these services.
 	differing := *entry
 	differing.Difference = v.units
 	if other, _ := n.rebootProblem(new(differing.AcceptingDifference())); other != "" {
@@ -220,7 +227,8 @@ func (rr *rebootRollout) failForServices(entry *api.RolloutNode, n *node, v serv
 	return true
 }
 
-// failsOnlyIn reports whether the node's last apply failed for nothing but the named services.
+// failsOnlyIn reports whether the agent's last attempt to apply the node's declaration had failures, and
+// all the failed resources are among the named services.
 func (b *Boot) failsOnlyIn(services []string) bool {
 	isOther := func(ref resource.Ref) bool {
 		return ref.Kind() != resource.KindService || !slices.Contains(services, ref.Key())
@@ -228,8 +236,8 @@ func (b *Boot) failsOnlyIn(services []string) bool {
 	return len(b.FailedResources) > 0 && !slices.ContainsFunc(b.FailedResources, isOther)
 }
 
-// verifiedReason returns the Reason for a node whose turn is done. It says if the node's services
-// could not be checked, and is otherwise "".
+// verifiedReason returns the api.RolloutNode.Reason for a node that a rollout has finished with. The text
+// says why the node's services could not be checked, and is "" if they were.
 func verifiedReason(n *node) string {
 	switch before := n.input.Boot.Services.Before; {
 	case before == nil:

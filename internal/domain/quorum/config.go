@@ -8,7 +8,8 @@
 //
 // Each membership is an epoch with a new random secret:
 //
-//  1. The control plane signs a proposal, which names the members and an unlocked coordinator.
+//  1. The control plane signs a proposal, which names the members. It also names one of them as the
+//     coordinator, which must be unlocked, that is, know the current secret if there is one.
 //  2. The coordinator creates the secret and splits it with Shamir's scheme. It encrypts all older
 //     secrets under the new one, so that disks which are not rekeyed yet still open.
 //  3. Each member saves its share, and then reports to the control plane.
@@ -29,7 +30,7 @@ import (
 	"strings"
 )
 
-// Limits, which also bound what is decoded.
+// Limits on the size of a quorum and its data. They are also enforced when messages are decoded.
 const (
 	MaxMembers     = 32
 	MaxMessageSize = 1 << 20 // bytes; also the limit of a member's saved state
@@ -37,9 +38,9 @@ const (
 	maxName        = 255
 	maxSignature   = 4 << 10
 	maxRecovery    = 32 << 10
-	maxCarried     = 8192                           // older secrets in a configuration
+	maxCarried     = 8192                           // how many secrets of earlier epochs a Config may carry
 	olderEntrySize = 8 + secretSize                 // an epoch number and its secret
-	maxOlder       = maxCarried*olderEntrySize + 16 // bytes, with the AES-GCM tag
+	maxOlder       = maxCarried*olderEntrySize + 16 // the size of Config.Older in bytes, with the AES-GCM tag
 )
 
 // Reasons for rejecting input. None of them occurs between correct members.
@@ -54,7 +55,8 @@ var (
 // An Epoch numbers a membership and its secret, from 1. Aborted numbers are not reused.
 type Epoch uint64
 
-// A MemberID is the identity that the transport authenticates.
+// A MemberID identifies a member by its node and its public key; see NewMemberID. The transport must
+// verify the ID of each message's sender.
 type MemberID string
 
 // NewMemberID returns the member ID for a node's ID and its public key. The ID includes a hash of
@@ -98,7 +100,7 @@ type Signer func(statement []byte) (signature []byte)
 // A Verifier reports whether the control plane signed a statement.
 type Verifier func(statement, signature []byte) bool
 
-// A Proposal is the part of a configuration that the control plane chooses.
+// A Proposal is the part of an epoch's Config that the control plane chooses. The coordinator adds the rest.
 type Proposal struct {
 	Quorum      string     `json:"quorum"` // unique in the fleet, and never reused
 	Epoch       Epoch      `json:"epoch"`
@@ -109,7 +111,8 @@ type Proposal struct {
 	Recipient   string     `json:"recipient"` // public half of the recovery key
 }
 
-// A SignedProposal authorizes its coordinator to deal the shares of an epoch.
+// A SignedProposal authorizes the member that it names as Coordinator to create the epoch's secret, and to
+// send each member a share of it.
 type SignedProposal struct {
 	Proposal
 	Signature []byte `json:"signature"`
@@ -139,7 +142,7 @@ type Revocation struct {
 	Signature []byte   `json:"signature"`
 }
 
-// Revocations has at most one entry for each member of a committed epoch.
+// Revocations lists the revoked members of a committed epoch, each at most once.
 type Revocations []Revocation
 
 // Has reports whether id is revoked.
@@ -147,7 +150,8 @@ func (rs Revocations) Has(id MemberID) bool {
 	return slices.ContainsFunc(rs, func(r Revocation) bool { return r.Member == id })
 }
 
-// within returns the revocations of members that c lists. The other revocations are no longer needed.
+// within returns the revocations of members that c lists. A member that c does not list has no share
+// of c's secret, so its revocation is no longer needed.
 func (rs Revocations) within(c *Config) Revocations {
 	var kept Revocations
 	for _, r := range rs {
@@ -233,7 +237,7 @@ func (c *Config) validate() error {
 	return c.Proposal.validate()
 }
 
-// Digest identifies a configuration.
+// Digest returns the SHA-256 of the configuration's binary encoding, which identifies the configuration.
 func (c *Config) Digest() Digest { return sha256.Sum256(appendConfig(newBuffer(), c)) }
 
 // statement returns the bytes that the control plane signs to authorize the proposal.

@@ -28,7 +28,7 @@ type Pool struct {
 // A SetupDriver performs the steps of Setup on a machine. Each call performs one change
 // or one read. Errors are shown to operators and must not contain secrets.
 type SetupDriver interface {
-	// ServerUUID returns the UUID that this machine announced.
+	// ServerUUID returns the UUID under which this machine introduced itself to the booter.
 	ServerUUID() string
 	// PrivateKey returns the private half of the key pair generated for this boot.
 	PrivateKey() []byte
@@ -55,6 +55,6 @@ type SetupDriver interface {
 	Export(p api.SetupPlan) error
 }
 
-// clockTolerance is the allowed difference between the time that was set and the time
-// read back.
+// clockTolerance is how far the machine's clock, when it is read back, may differ from the time that
+// Setup has just set it to.
 const clockTolerance = 5 * time.Second

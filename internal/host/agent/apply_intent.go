@@ -6,35 +6,38 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A pending ledger entry is an intent to create a resource. After a crash or a failure, its
-// Applied state is the only evidence that what exists is the agent's work, so it must describe
-// everything that the agent has done to the resource.
+// The ledger is the agent's record of the resources that it manages. Before the agent creates a resource,
+// it writes an entry marked Pending, called an intent, whose field Applied holds the intended state. After
+// a crash or a failure, the agent recognizes an existing resource as its own work only by comparing it with
+// that state. Applied must therefore describe everything that the agent has done to the resource.
 
-// isUnproven reports whether the ledger entry o is only an intent, so that an existing resource is the
-// agent's only if it matches that intent. Services and packages need not match, because a declared
-// package may start or install them as a side effect.
+// isUnproven reports whether the ledger entry o shows only that the agent was about to create a resource.
+// An existing resource then counts as the agent's only if it matches o.Applied. Services and packages are
+// exempt, because installing a declared package may start or install them as a side effect.
 func isUnproven(o resource.Owned) bool {
 	return o.Pending && o.Ref.Kind() != resource.KindService && o.Ref.Kind() != resource.KindPackage
 }
 
 // isForeign reports whether someone else has created the resource that the agent intended to create.
-// o is the resource's ledger entry, and current is its state.
+// o is the resource's ledger entry, and the second argument is its present state, or nil if it does not exist.
 func isForeign(o resource.Owned, current resource.State) bool {
 	return isUnproven(o) && current != nil && !wasCreatedAs(o.Ref, current, o.Applied)
 }
 
-// wasCreatedAs reports whether current can be the result of the agent's attempt, possibly interrupted,
-// to create the resource in the intended state.
+// wasCreatedAs reports whether a resource's current state can be the result of the agent's attempt,
+// possibly interrupted, to create the resource in the intended state.
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	switch kind := ref.Kind(); kind {
 	case resource.KindContainer:
 		// The container may have exited, or the agent may have stopped it.
 		intended = allowingStop(intended, current)
 	case resource.KindVM, resource.KindNetwork:
-		// These have their type only if the agent's marker or files exist, which is proof enough.
+		// The state of a VM or network has this type only if the agent's marker or files exist. That proves
+		// that the agent created it, so no other field is compared.
 		intended = resource.State{resource.FieldType: string(kind)}
 	case resource.KindArchive:
-		// An archive is in place before its cleanup is done, and its manifest shows who unpacked it.
+		// The agent may have been interrupted after unpacking the archive, but before cleaning up, so the
+		// files are not compared. The archive's manifest is enough to show that the agent unpacked it.
 		intended = withoutFields(intended, resource.FieldFiles)
 	case resource.KindUser:
 		// A user is created before its SSH keys are written.
@@ -47,7 +50,8 @@ func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 }
 
 // allowingStop returns a copy of a workload's applied state that tolerates the effects of Halt, Stop
-// and Pause. If current says that the workload does not run or does not start at boot, so does the copy.
+// and Pause. If the workload is currently not running, or not set to start at boot or to restart, the copy
+// says the same, so that a comparison finds no difference in those fields.
 func allowingStop(applied, current resource.State) resource.State {
 	s := maps.Clone(applied)
 	for _, field := range []string{resource.FieldRunning, resource.FieldEnabled, resource.FieldRestart} {
@@ -58,10 +62,11 @@ func allowingStop(applied, current resource.State) resource.State {
 	return s
 }
 
-// renewIntent updates a pending ledger entry o just before its resource is changed from current to
-// want. want differs from the recorded intent if the declaration has changed since, or if the workload
-// is exclusive and must not start at boot. It also clears NotCreated, because the change may create the
-// resource.
+// renewIntent updates the pending ledger entry o just before the agent changes its resource from the current
+// state to the wanted one, so that the resource is still recognized as the agent's after a crash. The wanted
+// state can differ from o.Applied because the declaration has changed, or because the workload must never
+// run twice and so must not start at boot. renewIntent also clears o.NotCreated, because the change may
+// create the resource.
 func (a *applier) renewIntent(o resource.Owned, current, want resource.State) error {
 	isOutdated := isUnproven(o) && !maps.Equal(o.Applied, want)
 	if !isOutdated && !o.NotCreated {
@@ -78,8 +83,10 @@ func (a *applier) renewIntent(o resource.Owned, current, want resource.State) er
 	return a.recordDurably(o)
 }
 
-// recordNotCreated updates the NotCreated flag in the ledger after a resource was applied. before is the
-// resource's entry from before that. The flag says that the agent's attempts have had no effect yet. It
+// recordNotCreated updates the NotCreated flag in the ledger after the agent has tried to apply a resource.
+// The second argument is the resource's ledger entry from before the attempt.
+//
+// The flag says that the agent's attempts have had no effect yet. It
 // lets the agent forget the resource once it is undeclared, even if the resource is then unreadable.
 func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) error {
 	o, known := a.ledger.Get(ref)
@@ -97,9 +104,10 @@ func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) erro
 	return a.record(o)
 }
 
-// recordUnreadAdoption runs for a resource that claimResource failed on, usually because it was
-// unreadable. An exclusive workload that is to be adopted may already be running, and without a ledger
-// entry it would count as stopped. It is therefore recorded as found, and claimed in a later apply.
+// recordUnreadAdoption runs after the agent has failed to take ownership of r (claimResource), usually
+// because it could not read r's state. It acts only if r is to be adopted and must never run twice. Such a
+// workload may already be running, and without a ledger entry it would count as stopped. It therefore gets
+// an entry with OriginFound, and a later apply takes ownership of it.
 func (a *applier) recordUnreadAdoption(r *resource.Resource) error {
 	if !r.Exclusive || !r.Adopt {
 		return nil
@@ -113,8 +121,8 @@ func (a *applier) recordUnreadAdoption(r *resource.Resource) error {
 	})
 }
 
-// recordGivenUp marks in the ledger the resources for which an operator has told the agent not to wait
-// until they are removed or stopped.
+// recordGivenUp sets GivenUp in the ledger entries of the resources in Declaration.GiveUp. For those, an
+// operator has told the agent to stop waiting for their removal or stop to succeed.
 func (a *applier) recordGivenUp() error {
 	for _, ref := range a.Declaration.GiveUp {
 		o, known := a.ledger.Get(ref)
@@ -163,17 +171,17 @@ func judgeFailedRemoval(o resource.Owned, m Resources, cause string) resource.Li
 }
 
 // needsCleanupWhenAbsent reports whether a removal has work left even if the resource reads as absent.
-// An adopted path still has its original to restore, and an encrypted disk that is not mounted may
-// still have an open mapping.
+// For an adopted file or directory, the original must still be restored. An encrypted disk that is not
+// mounted may still have an open dm-crypt mapping.
 func needsCleanupWhenAbsent(o resource.Owned) bool {
 	hasOriginal := o.Ref.Kind().IsPath() && o.Removal() == resource.RemovalRestore
 	mayHaveMapping := o.Applied[resource.FieldEncrypted] == resource.Yes && !o.Pending
 	return hasOriginal || mayHaveMapping
 }
 
-// noteCreatedAs runs when a resource that the agent has just changed reads back as actual instead of
-// its declared state. It records actual as the intent, so that a later apply does not take the resource
-// for someone else's.
+// noteCreatedAs runs when the agent has just changed a resource, and finds that its actual state differs
+// from the declared one. It copies the differing fields into the resource's pending ledger entry. Otherwise
+// a later apply would see the mismatch, and conclude that someone else had created the resource.
 func (a *applier) noteCreatedAs(ref resource.Ref, actual resource.State) error {
 	o, _ := a.ledger.Get(ref)
 	if !isForeign(o, actual) {

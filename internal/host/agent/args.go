@@ -41,10 +41,10 @@ type Args struct {
 	// KernelSum and InitrdSum are the SHA-256 of the image's kernel and initrd, which the booter
 	// serves from the same directory as Root.
 	KernelSum, InitrdSum string
-	// Local is set if the machine booted from its own disks. It then has no Time, Once or boot bus.
+	// Local is set if the machine booted from its own disks. Time, Once and the Bus fields are then empty.
 	Local bool
-	// Resolvers are the DNS servers for the root file system. Leased means that the
-	// address is leased from the site's DHCP server and must be renewed there.
+	// Resolvers are the DNS servers to configure in the root file system. Leased means that
+	// Address is leased from the site's DHCP server and must be renewed there.
 	Resolvers []netip.Addr
 	Leased    bool
 	// Address and credentials of the boot bus, the booter's AMQP service through which
@@ -111,7 +111,7 @@ func ParseArgs(cmdline string) (Args, error) {
 		return a, nil
 	}
 
-	// Only a network boot has the booter's time and a boot bus.
+	// Only a network boot passes the booter's time, and the login for the booter's AMQP service.
 	var ok bool
 	a.Time, ok = parseUnixTime(params["muster.time"])
 	if !ok {
@@ -152,7 +152,7 @@ func (a Args) ModeURL() string { return a.booterURL("mode") }
 func (a Args) LocalBootURL() string { return a.booterURL("local-boot") }
 
 // booterURL returns the URL of one of the booter's endpoints for this machine, or "" if the command
-// line has no muster.keys. All those endpoints are in the same directory as the keys.
+// line has no muster.keys. The endpoints' URLs differ from a.Keys only in their last element.
 func (a Args) booterURL(name string) string {
 	if dir, _ := path.Split(a.Keys); dir != "" {
 		return dir + name

@@ -46,13 +46,13 @@ type Peer struct {
 	keysChanged chan struct{}
 	tickNow     chan struct{}
 	reportNow   chan struct{}
-	exchanging  sync.Mutex // keeps reports and assignments in order
+	exchanging  sync.Mutex // serializes the reports to the control plane and the handling of its replies
 
 	mu               sync.Mutex
 	loaded           bool
 	record           record
 	self             *identity           // nil until the control plane asks for a report
-	member           *quorum.Member      // nil until the first instruction
+	member           *quorum.Member      // nil until the control plane first assigns the node to a quorum
 	unsaved          bool                // the member must not be used until record is saved
 	addressesUnsaved bool                // record has new addresses; the member stays usable if saving them fails
 	published        *quorum.Certificate // the content of CertificateFile
@@ -64,9 +64,9 @@ type Peer struct {
 	remotes  map[quorum.MemberID]*remote
 	limiter  connLimiter
 
-	link     ControlPlane // nil while the node has no link
+	link     ControlPlane // nil while the agent is not connected to the control plane
 	control  ControlPlane // the same as link, once the saved state is known to be this node's
-	version  string       // of the last assignment
+	version  string       // the version of the last instructions from the control plane
 	disks    []api.QuorumDisk
 	reported []byte // the last report that the control plane accepted
 }
@@ -85,8 +85,8 @@ func Start(ctx context.Context, cfg Config) *Peer {
 	}
 	p.ctx, p.stop = context.WithCancel(ctx)
 	p.keys.Store(&Keys{err: errNoQuorum})
-	// The first tick runs before Start returns, so that a member that needs no peer to unlock has its
-	// keys before the agent's first apply.
+	// The first tick runs before Start returns, so that a member that can unlock without its peers has
+	// its disk keys before the agent first applies the node's declaration.
 	busy := p.tick()
 	p.running.Go(func() { p.tickWhileBusy(busy) })
 	p.running.Go(p.reportChanges)
@@ -103,14 +103,15 @@ func (p *Peer) Close() {
 }
 
 // Leave deletes the member's key and share, because its node was expunged or retired. If that
-// fails, the keys are withdrawn all the same, and the deletion is retried.
+// fails, the Peer still stops providing disk keys, and retries the deletion.
 func (p *Peer) Leave() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.publish()
 	if p.loaded && p.self == nil && !p.unsaved {
-		return nil
+		return nil // nothing is saved that would need deleting
 	}
+	// Saving an empty record deletes the key and the share. save leaves its error in p.problems.store.
 	p.reset(record{}, nil)
 	p.loaded, p.unsaved = true, true
 	p.link, p.control = nil, nil
@@ -118,6 +119,8 @@ func (p *Peer) Leave() error {
 	return p.problems.store
 }
 
+// tickWhileBusy calls tick until the Peer is closed: whenever tickNow is signaled, and every tickInterval
+// while the last tick has left work to retry. The argument is the result of the tick that Start ran.
 func (p *Peer) tickWhileBusy(busy bool) {
 	for {
 		var due <-chan time.Time
@@ -198,8 +201,8 @@ func (p *Peer) isUsable() bool { return p.member != nil && !p.unsaved }
 // isMember reports whether the newest certificate lists this member.
 func (p *Peer) isMember() bool { return isInCertificate(p.member, p.self) }
 
-// isInCertificate reports whether m, which may be nil, has a certificate that lists self, and has not
-// been expunged.
+// isInCertificate reports whether the member m has not been expunged, and its newest certificate lists the
+// given identity. m may be nil.
 func isInCertificate(m *quorum.Member, self *identity) bool {
 	if m == nil || m.Expunged() {
 		return false
@@ -242,7 +245,8 @@ func (p *Peer) problem() string {
 	}
 	var unreachable []quorum.MemberID
 	for _, id := range slices.Sorted(maps.Keys(p.remotes)) {
-		// Count a peer only after several attempts. The first often fail because the peer is starting too.
+		// Count a peer as unreachable only once the delay between attempts to connect has grown to
+		// maxUrgentDelay. The first attempts often fail because the peer is starting too.
 		if r := p.remotes[id]; r.err != nil && r.delay >= maxUrgentDelay && p.member.WaitsFor(id) {
 			unreachable = append(unreachable, id)
 		}

@@ -14,10 +14,11 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// RecoverState cleans up after an interrupted move of the agent's state directory, so
-// that its path leads to the authoritative copy and is writable. If it fails, the agent
+// RecoverState cleans up after an interrupted move of the agent's state directory off a data disk, so
+// that the given path leads to the authoritative copy and is writable. If it fails, the agent
 // must not use the directory.
 func (m *DataDisks) RecoverState(state string) error {
+	// copyMark marks an unfinished copy, and movedMark a finished copy that has replaced the original.
 	if hasMark(state, copyMark) {
 		if err := m.remountSource(state); err != nil {
 			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); "+
@@ -40,9 +41,10 @@ func (m *DataDisks) RecoverState(state string) error {
 	return v.undo()
 }
 
-// hiddenMove looks for an unfinished move of the agent's state whose marker is hidden beneath the disk that is
-// mounted over it, and returns that move or nil. It ignores errors, because a location that cannot be opened
-// cannot have been the destination of a move either.
+// hiddenMove returns an unfinished move of the agent's state directory off a disk that is still mounted, or
+// nil. A move copies the directory to the same path in the file system beneath the mount point, so the mount
+// hides the copy and the marker file in it. hiddenMove ignores errors, because a location that cannot be
+// opened cannot have been the destination of a move either.
 func (m *DataDisks) hiddenMove(state string) *stateMove {
 	at, err := realPath(state)
 	if err != nil {
@@ -99,8 +101,8 @@ func (m *DataDisks) remountSource(state string) error {
 }
 
 // EraseOldState erases the old copy of the agent's state that a move left on a disk,
-// and returns the disk's former mount point. If the disk is gone, it reports that once
-// and gives up, because the disk may hold someone else's data by the time it returns.
+// and returns the disk's former mount point. If the disk is unplugged or reformatted, it returns an
+// error once and never tries again, because a disk that comes back may hold someone else's data.
 func (m *DataDisks) EraseOldState(state string) (at string, err error) {
 	if !hasMark(state, movedMark) {
 		return "", nil
@@ -131,7 +133,7 @@ func (m *DataDisks) mountDetached(want resource.DataDisk) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	f, err := os.Open(d.Path) // keeps the device name from being reused
+	f, err := os.Open(d.Path) // while the device is open, the kernel cannot give its name to another disk
 	if err != nil {
 		return -1, err
 	}

@@ -12,8 +12,10 @@ import (
 	"muster.internal/internal/domain/migration"
 )
 
-// settle destroys, releases or resumes the guest as its record requires, until nothing is left to do. It
-// returns the final record and the state of the domain. The caller must hold guest.changing.
+// settle carries out the steps that a migration has left pending in the saved record of the named guest
+// (virtual machine), until none is left. A step destroys the libvirt domain, records that this host's copy
+// is gone so that the destination may run the guest, or resumes the guest. settle returns the final record
+// and the state of the domain. The caller must hold the guest's lock, guest.changing.
 func (h *Host) settle(name string) (r record, d domain, err error) {
 	for {
 		if r, err = h.load(name); err != nil {
@@ -46,7 +48,8 @@ func (h *Host) settle(name string) (r record, d domain, err error) {
 	}
 }
 
-// settleWithin retries settle, since libvirt needs a moment to end an interrupted migration.
+// settleWithin calls settle until it succeeds or the timeout has passed. Retries are needed because libvirt
+// takes a moment to end an interrupted migration.
 func (h *Host) settleWithin(name string, timeout time.Duration) (r record, d domain, err error) {
 	for began := time.Now(); ; time.Sleep(pollInterval) {
 		r, d, err = h.settle(name)
@@ -86,7 +89,8 @@ func (c *conn) resume(name string) error {
 	return nil
 }
 
-// A job is what libvirt is doing with a domain. The figures are bytes of memory and disks.
+// A job is what libvirt is doing with a domain. The two counters are in bytes, and cover the guest's memory
+// and disks together.
 type job struct {
 	kind              libvirt.DomainJobType
 	copied, remaining uint64

@@ -119,7 +119,7 @@ func (s *Sender) Ack(block uint16) Step {
 	case s.oack && block == 0:
 		s.oack, s.tries = false, 0
 		return s.nextWindow()
-	case s.oack || ahead == 0 || ahead > s.sent-s.acked:
+	case s.oack || ahead == 0 || ahead > s.sent-s.acked: // a duplicate, or the ACK of a block that was not sent
 		return Step{Do: Wait}
 	}
 	s.acked += ahead
@@ -152,7 +152,8 @@ func (s *Sender) Acked() int64 { return s.acked }
 // cannot hold a transfer open for an hour.
 const maxAckTimeout = 15 * time.Second
 
-// AckTimeout returns how long to wait for the next ACK. It doubles with each of the first three retries.
+// AckTimeout returns how long to wait for the next ACK. That is the negotiated timeout, doubled for each of
+// the first three retries, but at most maxAckTimeout.
 func (s *Sender) AckTimeout() time.Duration {
 	return min(s.terms.Timeout<<min(s.tries, 3), maxAckTimeout)
 }
@@ -178,14 +179,14 @@ func (t Terms) AppendBlocks(dst, content []byte, s Step) []byte {
 // SegmentSize returns the length of a full DATA packet.
 func (t Terms) SegmentSize() int { return t.BlkSize + headerSize }
 
-// A Receiver is the receiving end of a read.
+// A Receiver is the client's end of a transfer, which collects the downloaded file in Data.
 type Receiver struct {
 	blksize, window int
 	max             int64
 	Data            []byte
 	Size            int64 // as reported by the server; negative if unknown
 	Done            bool
-	blocks          int64 // received in order
+	blocks          int64 // the number of blocks received in order so far
 	sinceAck        int   // blocks since the last ACK
 	started         bool  // a DATA packet has arrived
 	gapReported     bool  // an ACK has told the sender that the next block is missing
@@ -224,8 +225,8 @@ func (r *Receiver) Receive(dst []byte, p Packet) ([]byte, error) {
 func (r *Receiver) handleData(dst []byte, p Packet) ([]byte, error) {
 	r.started = true
 	if p.Block != uint16(r.blocks+1) {
-		// Acknowledge a duplicate again, since the ACK may have been lost. Report a gap
-		// only once.
+		// The block is out of order, so repeat the ACK of the last good block. Do that for every
+		// duplicate, since the earlier ACK may have been lost. If blocks are missing, do it only once.
 		gap := int16(p.Block-uint16(r.blocks)) > 0 // a signed difference, because block numbers roll over
 		if gap && r.gapReported {
 			return dst, nil

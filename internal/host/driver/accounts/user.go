@@ -77,7 +77,8 @@ func (d *Driver) ReadUser(name string) (resource.State, error) {
 		resource.FieldSSHKeys: u.keysState(),
 	}
 	const expiryColumn = 7
-	// Only root can read the shadow file. The error does not matter, because an agent that is not
+	// An unfinished RemoveUser shows as a special expiry date in the shadow file. Only root can read
+	// that file. The error does not matter, because an agent that is not
 	// root cannot have begun to remove a user either.
 	shadow, _ := passwd.ReadTable("/", "shadow")
 	if row := shadow.Find(passwd.NameColumn, name); len(row) > expiryColumn && row[expiryColumn] == removalExpiry {
@@ -90,7 +91,8 @@ func (d *Driver) ReadUser(name string) (resource.State, error) {
 // removal. It differs from 1, which administrators use to lock an account.
 const removalExpiry = "2"
 
-// PutUser creates a user if current is nil, and updates it otherwise.
+// PutUser creates or updates a user. The second argument is the user's present state, or nil if the user
+// does not exist.
 func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 	err := d.checkPrerequisites(want)
 	if err != nil {
@@ -125,6 +127,7 @@ func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 			return err
 		}
 	}
+	// writeKeys renames whatever is in the way of the keys' file, so describe that first.
 	obstacle := u.describeKeysObstacle()
 	if err := u.writeKeys(want.AuthorizedKeys()); err != nil {
 		return err
@@ -182,6 +185,7 @@ func (d *Driver) addUser(u *resource.User) error {
 		return err
 	}
 	canLogIn := !u.System || len(u.SSHKeys) > 0
+	// st.Uid is 0 if the home directory does not exist or belongs to root.
 	if canLogIn && st.Uid != 0 && int(st.Uid) != uid {
 		return fmt.Errorf("%s already belongs to user %s; declare that uid or another home, or change the directory's owner to %d",
 			home, d.users.LookupName(st.Uid), uid)
@@ -211,6 +215,7 @@ func (d *Driver) addUser(u *resource.User) error {
 		}
 		ids.Groups[u.Name] = gid
 	}
+	// If a group with the user's name exists already, it must survive the user's removal.
 	ids.SharedGroups[u.Name] = d.groups.Rows[u.Name] != nil
 	if len(u.Groups) > 0 {
 		command = append(command, "--groups", strings.Join(u.Groups, ","))
@@ -262,6 +267,7 @@ func (d *Driver) modifyUser(name string, want, current resource.State) error {
 	var options []string
 	for _, diff := range resource.Differences(current, want) {
 		if option := usermodOptions[diff.Field]; option != "" {
+			// A state writes "no groups" as resource.EmptyList, whereas usermod takes an empty argument.
 			options = append(options, option, strings.TrimPrefix(diff.Want, resource.EmptyList))
 		}
 	}
@@ -287,7 +293,7 @@ func (d *Driver) modifyUser(name string, want, current resource.State) error {
 }
 
 // allowKeyLogin unlocks an account that is locked only because it never had a password, since sshd
-// without PAM refuses keys for a locked account. No password matches afterward. An account whose
+// without PAM refuses keys for a locked account. The account still accepts no password. An account whose
 // password an administrator has locked stays locked.
 func (d *Driver) allowKeyLogin(name string) error {
 	const hashColumn = 1
@@ -324,6 +330,7 @@ func (d *Driver) RestoreUser(o resource.Owned) error {
 		}
 	}
 	if groups, named := original[resource.FieldGroups]; named {
+		// Leave out the groups that have been deleted since, which usermod would refuse.
 		existing := slices.DeleteFunc(strings.Split(groups, ","), func(g string) bool { return d.groups.Rows[g] == nil })
 		original[resource.FieldGroups] = resource.FormatGroups(existing)
 	}
@@ -348,7 +355,8 @@ func (d *Driver) RemoveUser(name string) error {
 		return err
 	}
 	if u == nil {
-		// A new image has replaced /etc/passwd, for example, but the user's home still has the keys.
+		// The account is gone, for example because a new image has replaced /etc/passwd. Its home directory
+		// may still have SSH keys, so disable those, unless another account now has the UID.
 		if uid, known := ids.Users[name]; known && d.users.Holder(uid) == "" {
 			former := localUser{name: name, home: "/home/" + name, uid: uid, gid: noID}
 			return former.retireKeys()
@@ -364,7 +372,7 @@ func (d *Driver) RemoveUser(name string) error {
 		return errors.New("refusing to remove the user with uid 0")
 	}
 
-	// Record the IDs, so that no other account gets them and with them the user's files.
+	// Record the UID and GID as used, so that no other account gets them and with them the user's files.
 	group, err := d.groups.Row(name)
 	if err != nil {
 		return err
@@ -406,7 +414,7 @@ func (d *Driver) RemoveUser(name string) error {
 			d.Remarks.Add(name, "its group %s was deleted with it", name)
 		}
 	}
-	return errors.Join(err, killProcesses(u.uid))
+	return errors.Join(err, killProcesses(u.uid)) // again, for any process that has started since the first time
 }
 
 func (d *Driver) isPrimaryGroup(gid string) bool {

@@ -20,8 +20,8 @@ func (p *Driver) AgentFormat() api.PackageFormat {
 	return manager.format
 }
 
-// InstallAgentFile installs a local file with the package manager, provided that it holds the
-// package want. It uses no repository.
+// InstallAgentFile installs a local file with the package manager, provided that the file holds the
+// wanted version and architecture of the agent's package. It uses no repository.
 func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 	manager, err := p.findManager()
 	if err != nil {
@@ -31,7 +31,7 @@ func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 	if err != nil {
 		return fmt.Errorf("the file is not a valid package: %w", explainFailure(err, out))
 	}
-	lines := strings.Split(strings.TrimSpace(out), "\n") // warnings come first
+	lines := strings.Split(strings.TrimSpace(out), "\n") // the description is the last line, after any warnings
 	description := strings.Fields(lines[len(lines)-1])
 	if !describesAgent(description, want) {
 		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster image agent rm, "+
@@ -41,8 +41,8 @@ func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 	return explainFailure(err, out)
 }
 
-// describesAgent reports whether fields are the name, version and architecture of the agent's package
-// want. The architecture may be missing, because pacman does not print it.
+// describesAgent reports whether fields are the name of the agent's package, and the wanted version
+// and architecture. The architecture may be missing, because pacman does not print it.
 func describesAgent(fields []string, want api.PackageRef) bool {
 	if len(fields) < 2 {
 		return false

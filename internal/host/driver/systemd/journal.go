@@ -46,8 +46,8 @@ func (j *journal) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	return errors.New("journalctl stopped following the journal")
 }
 
-// command returns the journalctl command line. Each unit is joined to its option, so that
-// no name can be taken for an option or a match.
+// command returns the journalctl command line. Each unit is passed as one argument, --unit=NAME, so
+// that journalctl cannot mistake a unit's name for an option or a filter.
 func (j *journal) command(options ...string) []string {
 	const fields = "--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM"
 	command := append([]string{"journalctl", "--no-pager", "--quiet", "--all", "--output=export", fields}, options...)
@@ -105,7 +105,7 @@ func journalLine(fields map[string]string) api.LogLine {
 }
 
 // readJournalExport calls f for each entry in systemd's Journal Export Format. Unlike
-// JSON, the format lets a huge value be cut while it is read.
+// JSON, the format allows truncating a huge value without holding all of it in memory.
 func readJournalExport(r io.Reader, f func(fields map[string]string)) error {
 	in, fields := bufio.NewReader(r), map[string]string{}
 	for {

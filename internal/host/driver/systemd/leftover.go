@@ -26,7 +26,7 @@ const leftoverGrace = 3 * time.Second
 // cgroupRoots lists where systemd's hierarchy is mounted in the unified, hybrid and legacy layouts.
 var cgroupRoots = []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"}
 
-// findProcess returns the ID of any process in the control group group or below it, or "". It looks for
+// findProcess returns the ID of any process in the named control group or below it, or "". It looks for
 // that group below each of the directories in roots.
 func findProcess(roots []string, group string) (pid string, err error) {
 	for _, root := range roots {
@@ -39,7 +39,8 @@ func findProcess(roots []string, group string) (pid string, err error) {
 			if pid != "" {
 				return fs.SkipAll
 			}
-			// The group may have just been deleted. A threaded group's processes are listed in its parent.
+			// Two errors are harmless: the group has just been deleted, or it is a threaded group, whose
+			// cgroup.procs cannot be read and whose processes are listed in its parent.
 			if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errors.ErrUnsupported) {
 				return nil
 			}
@@ -59,7 +60,8 @@ func findProcess(roots []string, group string) (pid string, err error) {
 func (s *Driver) findSurvivor(u *unit) (string, error) {
 	group := u.cgroup
 	if group == "" && (u.killMode == "none" || u.killMode == "process") {
-		// Older versions of systemd report no control group for a stopped unit. Derive it from the slice's.
+		// Older versions of systemd report no control group for a stopped unit. Derive the group's path
+		// from the control group of the unit's slice.
 		slice, err := s.readUnit(u.slice)
 		if err != nil {
 			return "", err
@@ -154,8 +156,8 @@ func (s *Driver) declarationOf(u *unit) *resource.Resource {
 	return nil
 }
 
-// mayOutliveStop reports whether starting u after a stop could run it twice although it is declared
-// exclusive. That is so with KillMode=none, where systemd leaves even the main process running.
+// mayOutliveStop reports whether u is declared exclusive, so that it must never run twice, and yet its main
+// process may survive a stop. That is so with KillMode=none.
 func (s *Driver) mayOutliveStop(u *unit) bool {
 	r := s.declarationOf(u)
 	return u.killMode == "none" && r != nil && r.Exclusive
