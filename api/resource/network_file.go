@@ -60,7 +60,7 @@ func unsupportedReason(flaw *strictjson.Error) string {
 type NetworkFile struct {
 	// Network is the part that muster understands.
 	*Network
-	// Unchecked lists the netplan keys that Network lacks. Netplan copies their values unchanged.
+	// Unchecked lists the netplan keys that Network lacks. The method Netplan writes them unchanged.
 	Unchecked []FieldError
 	// Unsupported lists the values in Network that netplan accepts and a network resource does not.
 	Unsupported []FieldError

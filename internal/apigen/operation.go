@@ -10,21 +10,22 @@ import (
 	"strings"
 )
 
-// A method belongs to a service interface.
+// A method is a method of one of the service interfaces in package api.
 type method struct {
 	Service, Name string
 	Args          []*argument // without the context
 	Result        string      // the type; empty if the method returns only an error
 }
 
-// An operation is an api.Operation and its method. A custom one has only a name.
+// An operation is an api.Operation together with the method of the same name. For a Custom
+// operation, whose code is written by hand, only the name is set.
 type operation struct {
 	method
 	Custom     bool
 	BodySchema string
 
-	bareList bool
-	literal  ast.Expr
+	bareList bool     // a slice travels as a JSON array, not as {"items": [...]}
+	literal  ast.Expr // the api.Operation in the source
 }
 
 // An argument is an argument of a method, and its place in a request.
@@ -32,62 +33,81 @@ type argument struct {
 	Type  string
 	Place string // path, query, json (a field of the body), body or filter
 	Key   string // its name in that place; empty for a body or filter
-	Tag   string
+	Tag   string // the struct tag of its field on the server
 
-	declared string
+	declared string // its name in the service interface
 }
 
 var placeholder = regexp.MustCompile(`\{(\w+)\}`)
 
-// placeArguments decides where each argument travels.
+// placeArguments decides in which part of the request each argument travels. route is the operation's
+// Route, such as "GET /v1/nodes/{id}", and params maps names of arguments to their struct tags.
 func (o *operation) placeArguments(route string, params map[string]string) error {
-	var open []string // placeholders that params does not fill
+	var unfilled []string // the placeholders in the route that no argument fills yet
 	for _, m := range placeholder.FindAllStringSubmatch(route, -1) {
-		open = append(open, m[1])
+		unfilled = append(unfilled, m[1])
 	}
+
+	// Arguments in params go where their tags say.
 	for name, tag := range params {
 		i := slices.IndexFunc(o.Args, func(a *argument) bool { return a.declared == name })
 		if i < 0 {
 			return fmt.Errorf("the method has no argument %s", name)
 		}
 		a := o.Args[i]
-		if !a.setTag(tag) || a.Place == "path" && !slices.Contains(open, a.Key) {
+		hasPlace := a.setTag(tag)
+		if !hasPlace || (a.Place == "path" && !slices.Contains(unfilled, a.Key)) {
 			return fmt.Errorf("argument %s needs a query tag, a json tag, or the path tag of a placeholder", name)
 		}
-		open = slices.DeleteFunc(open, func(key string) bool { return a.Place == "path" && key == a.Key })
+		if a.Place == "path" {
+			unfilled = slices.DeleteFunc(unfilled, func(key string) bool { return key == a.Key })
+		}
 	}
+
+	// Other strings fill the remaining placeholders in order. An argument of a named type is the
+	// body or, if the HTTP method has no body, a filter whose fields have path and query tags.
 	verb, _, _ := strings.Cut(route, " ")
 	for _, a := range o.Args {
+		isBuiltIn := !strings.Contains(a.Type, ".")
+		isVariadic := strings.HasPrefix(a.Type, "...")
 		switch {
 		case a.Place != "":
-		case a.Type == "string" && len(open) > 0:
-			a.setTag(fmt.Sprintf(`path:%q maxLength:"64"`, open[0]))
-			open = open[1:]
-		case !strings.Contains(a.Type, ".") || a.Type == "time.Duration" || strings.HasPrefix(a.Type, "..."):
+		case a.Type == "string" && len(unfilled) > 0:
+			a.setTag(fmt.Sprintf(`path:%q maxLength:"64"`, unfilled[0]))
+			unfilled = unfilled[1:]
+		case isBuiltIn || isVariadic || a.Type == "time.Duration":
 			return fmt.Errorf("argument %s has no place in the request; list it in Params", a.declared)
 		case verb == "POST", verb == "PUT", verb == "PATCH":
 			a.Place = "body"
 		default:
-			a.Place, open = "filter", nil // its fields fill the rest
+			a.Place = "filter"
+			unfilled = nil // the filter's fields fill the remaining placeholders
 		}
 	}
-	switch fields := len(o.Placed("json")); {
-	case len(open) > 0:
-		return fmt.Errorf("no argument fills {%s}", open[0])
-	case len(o.Placed("body"))+min(fields, 1) > 1:
+
+	bodies := len(o.Placed("body"))
+	hasBodyFields := len(o.Placed("json")) > 0
+	if hasBodyFields {
+		bodies++ // the fields together form one body
+	}
+	switch {
+	case len(unfilled) > 0:
+		return fmt.Errorf("no argument fills {%s}", unfilled[0])
+	case bodies > 1:
 		return errors.New("the request would have more than one body")
-	case (fields > 0) != (o.BodySchema != ""):
+	case hasBodyFields != (o.BodySchema != ""):
 		return errors.New("it must have a BodySchema exactly if an argument has a json tag")
 	}
 	return nil
 }
 
-// setTag places a according to tag, and reports whether that names a place.
+// setTag sets the argument's Place, Key and Tag from a struct tag. It returns false if the tag has
+// none of the keys path, query and json.
 func (a *argument) setTag(tag string) bool {
 	for _, place := range []string{"path", "query", "json"} {
 		if key := reflect.StructTag(tag).Get(place); key != "" {
-			name, _, _ := strings.Cut(key, ",") // without options such as omitempty
-			a.Place, a.Key, a.Tag = place, name, tag
+			a.Key, _, _ = strings.Cut(key, ",") // without options such as omitempty
+			a.Place, a.Tag = place, tag
 			return true
 		}
 	}
@@ -117,7 +137,8 @@ func (o *operation) Item() string {
 // ReturnsPage reports whether the result is an api.Page.
 func (o *operation) ReturnsPage() bool { return strings.HasPrefix(o.Result, "api.Page[") }
 
-// Name returns the name of a in generated methods, where c is the client and k its call.
+// Name returns the argument's name in generated methods. Those already use c for the client and k
+// for the call, so an argument with either name is renamed.
 func (a *argument) Name() string {
 	if a.declared == "c" || a.declared == "k" {
 		return "arg"
@@ -125,13 +146,14 @@ func (a *argument) Name() string {
 	return a.declared
 }
 
-// Field returns the name of the field that holds a on the server.
+// Field returns the name of the argument's field in the server's input struct.
 func (a *argument) Field() string { return strings.ToUpper(a.declared[:1]) + a.declared[1:] }
 
-// FieldType returns the type of that field.
+// FieldType returns the type of the argument's field in the server's input struct.
 func (a *argument) FieldType() string { return strings.Replace(a.Type, "...", "[]", 1) }
 
-// Selector returns the expression that passes a to the method, relative to the server's input.
+// Selector returns the expression, relative to the server's input struct, that passes the argument to
+// the service's method.
 func (a *argument) Selector() string {
 	switch {
 	case a.Place == "body":

@@ -12,15 +12,16 @@ import (
 	"strings"
 )
 
-// An apiPackage is what package api declares, in the order of its source.
+// An apiPackage holds the service methods and operations of package api, in the order of its source.
 type apiPackage struct {
 	Methods    []method
 	Operations []*operation
 
-	constants map[string]ast.Expr
+	constants map[string]ast.Expr // the values of the package's constants and variables, by name
 }
 
-// parsePackage reads the service interfaces and the operations in dir, and joins them.
+// parsePackage reads the service interfaces and the operations in dir, and pairs each operation with
+// the method of the same name.
 func parsePackage(dir string) (*apiPackage, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	if err != nil {
@@ -45,7 +46,8 @@ func parsePackage(dir string) (*apiPackage, error) {
 	return pkg, nil
 }
 
-// collect records n if it declares a service, an operation or a constant.
+// collect records n if it declares a service, an operation or a constant. It is a callback for
+// ast.Inspect, and descends only into package-level declarations.
 func (pkg *apiPackage) collect(n ast.Node) (descend bool) {
 	switch n := n.(type) {
 	case *ast.TypeSpec:
@@ -71,6 +73,7 @@ func (pkg *apiPackage) collect(n ast.Node) (descend bool) {
 	return false
 }
 
+// parseMethod describes a service's method, which takes a context first and returns an error last.
 func parseMethod(service, name string, signature *ast.FuncType) method {
 	m := method{Service: service, Name: name}
 	for _, field := range signature.Params.List[1:] { // after the context
@@ -84,6 +87,7 @@ func parseMethod(service, name string, signature *ast.FuncType) method {
 	return m
 }
 
+// unqualifiedType matches the first letter of an exported type name that has no package before it.
 var unqualifiedType = regexp.MustCompile(`(^|\.\.\.|[^.\w])([A-Z])`)
 
 // qualify returns a type as it is written outside package api.
@@ -91,13 +95,15 @@ func qualify(t ast.Expr) string {
 	return unqualifiedType.ReplaceAllString(types.ExprString(t), "${1}api.${2}")
 }
 
-// resolve reads the declaration of o, and applies it to its method.
+// resolve fills in o from its api.Operation literal and from the method of the same name.
 func (pkg *apiPackage) resolve(o *operation) error {
 	fields := pkg.elements(o.literal)
-	if o.Custom = pkg.text(fields["Custom"]) == "true"; o.Custom {
+	o.Custom = pkg.text(fields["Custom"]) == "true"
+	if o.Custom {
 		return nil
 	}
-	o.BodySchema, o.bareList = pkg.text(fields["BodySchema"]), pkg.text(fields["BareList"]) == "true"
+	o.BodySchema = pkg.text(fields["BodySchema"])
+	o.bareList = pkg.text(fields["BareList"]) == "true"
 	params := map[string]string{}
 	for name, tag := range pkg.elements(fields["Params"]) {
 		params[name] = pkg.text(tag)
@@ -124,7 +130,8 @@ func (pkg *apiPackage) elements(e ast.Expr) map[string]ast.Expr {
 	return all
 }
 
-// text returns the value of a literal or of a constant that names one, and otherwise "".
+// text evaluates a string literal, true, false, or a constant with such a value. It returns "" for
+// other expressions, and for nil.
 func (pkg *apiPackage) text(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.BasicLit:

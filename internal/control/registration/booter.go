@@ -252,8 +252,8 @@ func withdrawMachine(t *store.Tx, id, booter string) error {
 		return err
 	}
 	facts := lifecycle.Facts{Overdue: true}
-	if _, _, refusal := m.Transition(lifecycle.Lapse, facts); refusal != nil {
+	if _, _, refusal := m.Transition(lifecycle.ExpireRegistration, facts); refusal != nil {
 		return nil
 	}
-	return t.EndWithReason(m, lifecycle.Lapse, facts, reason)
+	return t.EndWithReason(m, lifecycle.ExpireRegistration, facts, reason)
 }

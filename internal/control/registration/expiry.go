@@ -46,7 +46,7 @@ func ExpireUnapproved(t *store.Tx, uuid string) (bool, error) {
 		return false, nil
 	}
 	due := !t.Now.Before(m.Registration.LastSeen.Add(lifecycle.UnapprovedDeadline))
-	return true, t.EndWithReason(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "it was never approved and has stopped reporting")
+	return true, t.EndWithReason(m, lifecycle.ExpireRegistration, lifecycle.Facts{Overdue: due}, "it was never approved and has stopped reporting")
 }
 
 // SetupTimeoutReason is the setup error shown after a timeout, until the next approval.

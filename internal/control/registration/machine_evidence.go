@@ -105,7 +105,7 @@ func recordConflict(
 	if hw != nil {
 		state.Machine = hw.State
 	}
-	if _, err := lifecycle.Apply(state, lifecycle.Contest, -1, lifecycle.Facts{}); err != nil {
+	if _, err := lifecycle.Apply(state, lifecycle.DetectConflict, -1, lifecycle.Facts{}); err != nil {
 		return err
 	}
 	isNew := hw == nil
@@ -139,7 +139,7 @@ func recordConflict(
 	}
 	hasChanged := isNew || prev.Case != hw.Case || prev.Incumbent != hw.Incumbent
 	if hasChanged || t.Now.Sub(prev.LastSeen) >= conflictAuditInterval {
-		seq, err = t.Audit(string(lifecycle.Contest), store.MachineSubject(hw.ID), db.Detail{
+		seq, err = t.Audit(string(lifecycle.DetectConflict), store.MachineSubject(hw.ID), db.Detail{
 			"uuid": uuid, "serial": hw.Serial, "macs": hw.MACs, "mac": mac, "address": source,
 			"case": hw.Case, "reason": hw.Reason, "incumbent": hw.Incumbent,
 		})

@@ -163,7 +163,7 @@ func (s *machineExplainer) describeRegistration() {
 	case api.Approved:
 		s.describeApproved(r)
 	}
-	if s.allows(lifecycle.Lapse) {
+	if s.allows(lifecycle.ExpireRegistration) {
 		s.addWait("it will be deleted at %s unless it is approved or seen again",
 			formatTime(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
 	}

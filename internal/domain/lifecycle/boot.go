@@ -2,80 +2,82 @@ package lifecycle
 
 import "muster.internal/api"
 
-// bootRows returns the lifecycles of one NIC's boot record: state, mode, binding,
+// defineBootLifecycles returns the lifecycles of one NIC's boot record: state, mode, binding,
 // address, image and probe.
-func bootRows() []*lifecycle {
+func defineBootLifecycles() []*lifecycle {
 	const (
-		unseen = Unseen
-		disc   = api.Discovered
-		enring = api.Enrolling
-		enred  = api.Enrolled
-		decom  = api.BootDecommissioned
+		unseen         = Unseen
+		discovered     = api.Discovered
+		enrolling      = api.Enrolling
+		enrolled       = api.Enrolled
+		decommissioned = api.BootDecommissioned
 	)
 	type R = row[api.BootState]
-	// gone returns the transitions for an event that removes a machine. They
-	// decommission every boot record not bound to another machine.
-	gone := func(e api.Event, when ...*Fact) []R {
+	// removalRows returns the transitions for an event that removes a machine. They decommission
+	// every boot record that is not bound to another machine, and for which the given facts hold.
+	removalRows := func(e api.Event, when ...*Fact) []R {
 		return []R{
-			{On: e, From: in(disc, enring, enred), When: append(all(not(foreign)), when...), To: decom},
-			{On: e, From: in(enring, enred), When: all(foreign), Stay: true, Doc: "another machine's record"},
-			{On: e, From: in(unseen, decom), Stay: true},
+			{On: e, From: in(discovered, enrolling, enrolled), When: append(all(not(boundElsewhere)), when...), To: decommissioned},
+			{On: e, From: in(enrolling, enrolled), When: all(boundElsewhere), Stay: true, Doc: "another machine's record"},
+			{On: e, From: in(unseen, decommissioned), Stay: true},
 		}
 	}
 	rows := []R{
-		{On: Sight, From: in(unseen), To: disc},
-		{On: Sight, From: in(disc, enring, enred, decom), Stay: true, Doc: "updates last_seen"},
-		{On: Admit, From: in(disc), Needs: all(autoEnroll, onAllowlist, onNetwork, addressable), To: enring},
-		{On: Admit, From: in(enring), Already: true},
-		{On: SetRecord, From: in(unseen), To: disc},
-		{On: SetRecord, From: in(disc, enring, enred, decom), Stay: true},
-		{On: Enroll, From: in(unseen, disc), Needs: all(onNetwork, addressable), To: enring},
-		{On: Enroll, From: in(enring), Already: true},
-		{On: Decommission, From: in(unseen, disc, enring, enred), To: decom},
-		{On: Decommission, From: in(decom), Already: true},
-		{On: Reactivate, From: in(decom), Needs: all(untombstoned), To: disc},
-		{On: Reactivate, From: in(unseen, disc), Already: true},
-		{On: ExpireRecord, From: in(disc, enring), Needs: all(overdue, unwanted, plain), To: unseen, Doc: "recreated when the NIC is seen again"},
-		{On: RescueOn, From: in(unseen), To: disc},
-		{On: RescueOn, From: in(disc, enring, enred, decom), Stay: true},
-		{On: Pin, From: in(unseen), To: disc},
-		{On: Pin, From: in(disc, enring, enred, decom), Stay: true},
-		{On: SetupComplete, From: in(enring), When: all(enrolls), To: enred},
-		{On: SetupComplete, From: in(enring), When: all(not(enrolls)), Stay: true},
-		{On: SetupComplete, From: in(unseen, disc, enred, decom), Stay: true},
-		{On: Refresh, From: in(enring), When: all(enrolls), To: enred},
-		{On: Refresh, From: in(enring), When: all(not(enrolls)), Stay: true},
-		{On: Refresh, From: in(unseen, disc, enred, decom), Stay: true},
-		{On: JoinNIC, From: in(disc, enring), When: all(joins), To: enred},
-		{On: JoinNIC, From: in(disc, enring), When: all(not(joins)), Stay: true, Doc: "enrolled later, when setup completes or by an operator"},
-		{On: JoinNIC, From: in(enred, decom), Stay: true},
-		{On: FactoryReset, From: in(enred), When: all(resets), To: enring},
-		{On: FactoryReset, From: in(enred), When: all(not(resets)), Stay: true},
-		{On: FactoryReset, From: in(unseen, disc, enring, decom), Stay: true},
+		{On: Sight, From: in(unseen), To: discovered},
+		{On: Sight, From: in(discovered, enrolling, enrolled, decommissioned), Stay: true, Doc: "updates last_seen"},
+		{On: Admit, From: in(discovered), Needs: all(autoEnroll, onAllowlist, onNetwork, addressable), To: enrolling},
+		{On: Admit, From: in(enrolling), Already: true},
+		{On: SetRecord, From: in(unseen), To: discovered},
+		{On: SetRecord, From: in(discovered, enrolling, enrolled, decommissioned), Stay: true},
+		{On: Enroll, From: in(unseen, discovered), Needs: all(onNetwork, addressable), To: enrolling},
+		{On: Enroll, From: in(enrolling), Already: true},
+		{On: Decommission, From: in(unseen, discovered, enrolling, enrolled), To: decommissioned},
+		{On: Decommission, From: in(decommissioned), Already: true},
+		{On: Reactivate, From: in(decommissioned), Needs: all(untombstoned), To: discovered},
+		{On: Reactivate, From: in(unseen, discovered), Already: true},
+		{On: ExpireRecord, From: in(discovered, enrolling), Needs: all(overdue, unwanted, isPristine), To: unseen,
+			Doc: "recreated when the NIC is seen again"},
+		{On: RescueOn, From: in(unseen), To: discovered},
+		{On: RescueOn, From: in(discovered, enrolling, enrolled, decommissioned), Stay: true},
+		{On: Pin, From: in(unseen), To: discovered},
+		{On: Pin, From: in(discovered, enrolling, enrolled, decommissioned), Stay: true},
+		{On: SetupComplete, From: in(enrolling), When: all(enrolls), To: enrolled},
+		{On: SetupComplete, From: in(enrolling), When: all(not(enrolls)), Stay: true},
+		{On: SetupComplete, From: in(unseen, discovered, enrolled, decommissioned), Stay: true},
+		{On: Refresh, From: in(enrolling), When: all(enrolls), To: enrolled},
+		{On: Refresh, From: in(enrolling), When: all(not(enrolls)), Stay: true},
+		{On: Refresh, From: in(unseen, discovered, enrolled, decommissioned), Stay: true},
+		{On: JoinNIC, From: in(discovered, enrolling), When: all(joins), To: enrolled},
+		{On: JoinNIC, From: in(discovered, enrolling), When: all(not(joins)), Stay: true,
+			Doc: "enrolled later, when setup completes or by an operator"},
+		{On: JoinNIC, From: in(enrolled, decommissioned), Stay: true},
+		{On: FactoryReset, From: in(enrolled), When: all(resets), To: enrolling},
+		{On: FactoryReset, From: in(enrolled), When: all(not(resets)), Stay: true},
+		{On: FactoryReset, From: in(unseen, discovered, enrolling, decommissioned), Stay: true},
 	}
 	for _, e := range []api.Event{Delete, Expunge, Supersede} {
-		rows = append(rows, gone(e)...)
+		rows = append(rows, removalRows(e)...)
 	}
-	rows = append(rows, gone(DecommissionNode, not(spared))...)
-	rows = append(rows, R{On: DecommissionNode, From: in(enred), When: all(spared), Stay: true, Doc: "still boots its assigned image"})
+	rows = append(rows, removalRows(DecommissionNode, not(outlivesNode))...)
+	rows = append(rows, R{On: DecommissionNode, From: in(enrolled), When: all(outlivesNode), Stay: true, Doc: "still boots its assigned image"})
 	return []*lifecycle{
 		define("boot record", "determines what an admin NIC is served when it boots from the network", perRecord,
 			func(s *State, m int) *api.BootState { return &s.Boots[m].State },
 			[]stateDef[api.BootState]{
 				{State: unseen, Doc: "never seen; displayed as discovered"},
-				{State: disc, Doc: "seen, but not served", End: &stateExit[api.BootState]{
-					After: UnapprovedDeadline, Raises: ExpireRecord, Leads: unseen, Out: Enroll, Unless: settled}},
-				{State: enring, Doc: "served the boot policy's enrollment image", End: &stateExit[api.BootState]{
-					After: UnannouncedDeadline, Raises: ExpireRecord, Leads: unseen, Out: Decommission, Unless: settled}},
-				{State: enred, Doc: "served its own assigned image"},
-				{State: decom, Doc: "not served until an operator reactivates it"},
+				{State: discovered, Doc: "seen, but not served", End: &stateExit[api.BootState]{
+					After: UnapprovedDeadline, Raises: ExpireRecord, LeadsTo: unseen, OperatorExit: Enroll, Unless: isCustomized}},
+				{State: enrolling, Doc: "served the boot policy's enrollment image", End: &stateExit[api.BootState]{
+					After: UnannouncedDeadline, Raises: ExpireRecord, LeadsTo: unseen, OperatorExit: Decommission, Unless: isCustomized}},
+				{State: enrolled, Doc: "served its own assigned image"},
+				{State: decommissioned, Doc: "not served until an operator reactivates it"},
 			}, rows),
-		modeRows(), bindingRows(), addressRows(), assignedRows(), probeRows(),
+		defineMode(), defineBinding(), defineAddress(), defineAssignedImage(), defineProbe(),
 	}
 }
 
-// Enable applies the events that lead from the state of r to one in which it is served, and returns
-// the result. Reactivation alone does that for the record of a node.
+// Enable takes the boot record r to a state in which its NIC is served, and returns the updated
+// record. It calls apply for each event that is needed: Reactivate, Enroll or both.
 func Enable(r api.BootRecord, apply func(api.Event) (api.BootRecord, error)) (_ api.BootRecord, err error) {
 	if r.State == api.BootDecommissioned {
 		if r, err = apply(Reactivate); err != nil {
@@ -83,19 +85,19 @@ func Enable(r api.BootRecord, apply func(api.Event) (api.BootRecord, error)) (_ 
 		}
 	}
 	if r.State == api.Enrolled {
-		return r, nil
+		return r, nil // it was enrolled already, or belongs to a node and was enrolled by the reactivation
 	}
 	return apply(Enroll)
 }
 
-func modeRows() *lifecycle {
+func defineMode() *lifecycle {
 	type R = row[api.BootMode]
 	return define("mode", "overrides the boot record's state, so rescue works in every state", perRecord,
 		func(s *State, m int) *api.BootMode { return &s.Boots[m].Mode },
 		[]stateDef[api.BootMode]{
 			{State: api.NormalMode, Doc: "served according to its state"},
 			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &stateExit[api.BootMode]{
-				After: RescueDefault, Raises: ExpireRescue, Leads: api.NormalMode, Out: RescueOff}},
+				After: RescueDefault, Raises: ExpireRescue, LeadsTo: api.NormalMode, OperatorExit: RescueOff}},
 		},
 		[]R{
 			{On: RescueOn, From: in(api.NormalMode), To: api.RescueMode},
@@ -106,7 +108,7 @@ func modeRows() *lifecycle {
 		})
 }
 
-func bindingRows() *lifecycle {
+func defineBinding() *lifecycle {
 	type R = row[Binding]
 	var rows []R
 	for _, e := range []api.Event{SetupComplete, Refresh} {
@@ -127,7 +129,7 @@ func bindingRows() *lifecycle {
 		}, rows)
 }
 
-func addressRows() *lifecycle {
+func defineAddress() *lifecycle {
 	type R = row[Address]
 	return define("address", "the address reserved for a NIC", perRecord,
 		func(s *State, m int) *Address { return &s.Boots[m].Address },
@@ -136,7 +138,8 @@ func addressRows() *lifecycle {
 			{State: AddressReserved, Doc: "reserved; kept when the record is decommissioned and reactivated"},
 		},
 		[]R{
-			{On: Admit, From: in(NoAddress, AddressReserved), To: AddressReserved, Doc: "keeps an existing address, or takes the lowest free one on its network"},
+			{On: Admit, From: in(NoAddress, AddressReserved), To: AddressReserved,
+				Doc: "keeps an existing address, or takes the lowest free one on its network"},
 			{On: Enroll, From: in(NoAddress, AddressReserved), To: AddressReserved},
 			{On: StartProbe, From: in(NoAddress, AddressReserved), To: AddressReserved},
 			{On: Dismiss, From: in(AddressReserved), To: NoAddress},
@@ -145,21 +148,21 @@ func addressRows() *lifecycle {
 		})
 }
 
-func assignedRows() *lifecycle {
+func defineAssignedImage() *lifecycle {
 	type R = row[Image]
-	both := in(NoImage, Assigned)
+	anyState := in(NoImage, Assigned)
 	var rows []R
 	for _, e := range []api.Event{SetupComplete, Refresh} {
 		rows = append(rows,
-			R{On: e, From: both, When: all(enrolls), To: Assigned, Doc: "the image pinned at approval"},
-			R{On: e, From: both, When: all(not(enrolls)), Stay: true})
+			R{On: e, From: anyState, When: all(enrolls), To: Assigned, Doc: "the image pinned at approval"},
+			R{On: e, From: anyState, When: all(not(enrolls)), Stay: true})
 	}
 	rows = append(rows,
-		R{On: JoinNIC, From: both, When: all(joins), To: Assigned, Doc: "the same image as the machine's other NICs"},
-		R{On: JoinNIC, From: both, When: all(not(joins)), Stay: true},
+		R{On: JoinNIC, From: anyState, When: all(joins), To: Assigned, Doc: "the same image as the machine's other NICs"},
+		R{On: JoinNIC, From: anyState, When: all(not(joins)), Stay: true},
 		R{On: FactoryReset, From: in(Assigned), When: all(resets), To: NoImage},
-		R{On: FactoryReset, From: both, When: all(not(resets)), Stay: true},
-		R{On: Reactivate, From: both, To: NoImage},
+		R{On: FactoryReset, From: anyState, When: all(not(resets)), Stay: true},
+		R{On: Reactivate, From: anyState, To: NoImage},
 		R{On: Pin, From: in(NoImage), To: Assigned},
 		R{On: Pin, From: in(Assigned), Stay: true, Doc: "replaces the image"},
 		R{On: Unpin, From: in(Assigned), Needs: all(imageUnneeded), To: NoImage},
@@ -172,26 +175,27 @@ func assignedRows() *lifecycle {
 		}, rows)
 }
 
-func probeRows() *lifecycle {
+func defineProbe() *lifecycle {
 	type R = row[Probe]
-	both := in(ProbeOff, ProbeOn)
+	anyState := in(ProbeOff, ProbeOn)
 	rows := []R{
 		{On: StartProbe, From: in(ProbeOff), Needs: all(isDiscovered, autoEnroll, tagWanted, onNetwork, addressable), To: ProbeOn},
 		{On: StartProbe, From: in(ProbeOn), Already: true},
 		{On: Dismiss, From: in(ProbeOn), Needs: all(not(onAllowlist)), To: ProbeOff},
 		{On: Dismiss, From: in(ProbeOff), Already: true},
 		{On: ExpireProbe, From: in(ProbeOn), Needs: all(overdue), To: ProbeOff},
-		{On: JoinNIC, From: both, When: all(joins), To: ProbeOff},
-		{On: JoinNIC, From: both, When: all(not(joins)), Stay: true},
+		{On: JoinNIC, From: anyState, When: all(joins), To: ProbeOff},
+		{On: JoinNIC, From: anyState, When: all(not(joins)), Stay: true},
 	}
 	for _, e := range []api.Event{Admit, Enroll, Decommission, Delete, Expunge, DecommissionNode, Supersede} {
-		rows = append(rows, R{On: e, From: both, To: ProbeOff})
+		rows = append(rows, R{On: e, From: anyState, To: ProbeOff})
 	}
 	return define("probe", "lets a NIC boot just far enough to report its service tag", perRecord,
 		func(s *State, m int) *Probe { return &s.Boots[m].Probe },
 		[]stateDef[Probe]{
 			{State: ProbeOff, Doc: "no"},
-			{State: ProbeOn, Doc: "an address is reserved, and only the first-stage script is served", End: &stateExit[Probe]{
-				After: ProbeDeadline, Raises: ExpireProbe, Leads: ProbeOff, Out: Enroll}},
+			{State: ProbeOn, Doc: "an address is reserved, and only the first-stage script is served",
+				End: &stateExit[Probe]{
+					After: ProbeDeadline, Raises: ExpireProbe, LeadsTo: ProbeOff, OperatorExit: Enroll}},
 		}, rows)
 }

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// Events of a burn-in. Operators raise CancelBurnIn, the machine's reports cause StartBurnIn, PassBurnIn,
-// FailBurnIn and InterruptBurnIn, and the control plane raises the others.
+// Events of a burn-in. Operators raise CancelBurnIn. The machine's reports cause StartBurnIn,
+// PassBurnIn, FailBurnIn and InterruptBurnIn. The control plane raises WithdrawBurnIn and ExpireBurnIn.
 const (
 	StartBurnIn     api.Event = "start_burn_in"
 	PassBurnIn      api.Event = "pass_burn_in"
@@ -18,9 +18,9 @@ const (
 	ExpireBurnIn    api.Event = "expire_burn_in"
 )
 
-var burnInLifecycle = burnInRows()
+var burnInLifecycle = defineBurnIn()
 
-func burnInRows() *lifecycle {
+func defineBurnIn() *lifecycle {
 	const (
 		pending    = api.BurnInPending
 		running    = api.BurnInRunning
@@ -28,13 +28,13 @@ func burnInRows() *lifecycle {
 		canceled   = api.BurnInCanceled
 	)
 	type R = row[api.BurnInState]
-	silent := &stateExit[api.BurnInState]{
-		After: api.BurnInSilence, Raises: ExpireBurnIn, Leads: incomplete, Out: CancelBurnIn,
+	expiresOnSilence := &stateExit[api.BurnInState]{
+		After: api.BurnInSilence, Raises: ExpireBurnIn, LeadsTo: incomplete, OperatorExit: CancelBurnIn,
 	}
 	return define("burn-in", "the newest test of a machine's memory and disks under load", perMachine, nil,
 		[]stateDef[api.BurnInState]{
-			{State: pending, Doc: "offered to the machine", End: silent},
-			{State: running, Doc: "each report restarts the timeout, until an hour after the planned end", End: silent},
+			{State: pending, Doc: "offered to the machine", End: expiresOnSilence},
+			{State: running, Doc: "each report restarts the timeout, until an hour after the planned end", End: expiresOnSilence},
 			{State: api.BurnInPassed, Doc: "every test ran for the whole duration, and found no fault"},
 			{State: api.BurnInFailed, Doc: "a test found a fault"},
 			{State: incomplete, Doc: "a test could not run, or was cut short"},

@@ -24,7 +24,7 @@ func TestBurnInLifecycle(t *testing.T) {
 		if !s.IsOpen() {
 			continue
 		}
-		for _, e := range []api.Event{def.End.Raises, def.End.Out, WithdrawBurnIn} {
+		for _, e := range []api.Event{def.End.Raises, def.End.OperatorExit, WithdrawBurnIn} {
 			if next, _ := ApplyBurnIn(s, e); next.IsOpen() {
 				t.Errorf("%s does not end a burn-in in state %s", e, s)
 			}

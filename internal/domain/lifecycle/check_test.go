@@ -322,7 +322,7 @@ func (c *checker) checkStructure() {
 			if p.End != nil && after == 0 && p.End.Unless == nil {
 				c.fail(fmt.Sprintf("%s in %q never becomes stable", l.name, p.State), "")
 			}
-			if ends != (p.End != nil) || after != want.after || ends && p.End.Out != want.out {
+			if ends != (p.End != nil) || after != want.after || ends && p.End.OperatorExit != want.out {
 				c.fail(fmt.Sprintf("%s in %q does not have the expected exit", l.name, p.State), "")
 			}
 		}

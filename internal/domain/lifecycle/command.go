@@ -10,13 +10,19 @@ var commandGroups = map[Subject]string{
 	Registrations: "machine", Nodes: "machine", Machines: "machine identity", BootRecords: "boot", Disks: "disk",
 }
 
-// commands holds the commands that are not named after their verb, which is the API's word.
+// commands maps an API verb to its CLI command, wherever the command is not simply the subject's
+// noun followed by the verb.
 var commands = map[Subject]map[string]string{
 	Registrations: {"approve-setup": "machine approve", "delete": "machine forget"},
-	Nodes:         {"no-provision": "machine cordon", "quiesce": "machine drain", "resume": "machine uncordon", "graceful-remove": "machine remove"},
-	Machines:      {"forget": "machine forget --conflict"},
-	BootRecords:   {"decommission": "boot disable", "enroll": "boot enable", "reactivate": "boot enable"},
-	Disks:         {"graceful-remove": "disk remove"},
+	Nodes: {
+		"no-provision":    "machine cordon",
+		"quiesce":         "machine drain",
+		"resume":          "machine uncordon",
+		"graceful-remove": "machine remove",
+	},
+	Machines:    {"forget": "machine forget --conflict"},
+	BootRecords: {"decommission": "boot disable", "enroll": "boot enable", "reactivate": "boot enable"},
+	Disks:       {"graceful-remove": "disk remove"},
 }
 
 // Command returns the CLI's command for an operator's verb, such as "machine drain" for quiesce.
@@ -24,10 +30,11 @@ func Command(on Subject, verb string) string {
 	return cmp.Or(commands[on][verb], commandGroups[on]+" "+verb)
 }
 
-// CommandForAllowed returns the command for one of the verbs in api.Problem.Allowed, or the verb if
-// it has none. Nodes and disks share verbs, so noun is the first word of the command that was refused.
+// CommandForAllowed returns the CLI command for one of the verbs in api.Problem.Allowed, or the verb
+// itself if there is no such command. noun is the first word of the command that was refused, such
+// as "disk". It decides between nodes and disks, which share some verbs.
 func CommandForAllowed(noun, verb string) string {
-	if resource, is := strings.CutPrefix(verb, "resolve "); is {
+	if resource, found := strings.CutPrefix(verb, "resolve "); found {
 		return "machine config resolve MACHINE " + resource
 	}
 	subjects := []Subject{Nodes, Registrations, Machines, BootRecords, Disks}
@@ -39,7 +46,7 @@ func CommandForAllowed(noun, verb string) string {
 			return Command(on, verb)
 		}
 	}
-	if verb == "replace" { // it is a request with arguments, and no transition
+	if verb == "replace" { // replacing a disk is not an event of the table, so ByVerb does not know it
 		return Command(Disks, verb)
 	}
 	return verb

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// An edge lists the events that lead from one state to a different one.
+// An edge lists the events that lead from one state to a different state.
 type edge struct {
 	From, To string
 	Events   []api.Event
@@ -18,7 +18,7 @@ func (l *lifecycle) edges() (edges []edge) {
 		for _, to := range l.states {
 			e := edge{From: from.State, To: to.State}
 			for _, r := range l.rows {
-				changesState := !r.Stay && !r.Already && e.From != e.To
+				changesState := r.setsState() && e.From != e.To
 				connects := r.To == e.To && slices.Contains(r.From, e.From)
 				if changesState && connects && !slices.Contains(e.Events, r.On) {
 					e.Events = append(e.Events, r.On)
@@ -35,8 +35,12 @@ func (l *lifecycle) edges() (edges []edge) {
 // Accepts reports whether the lifecycle that owns event e can act on it in the given
 // state. Other lifecycles and facts are not considered, so Apply may still refuse.
 func Accepts[S ~string](e api.Event, state S) bool {
-	hs := table.handlers[e]
-	return len(hs) > 0 && slices.ContainsFunc(hs[0].rows, func(r *anyRow) bool {
+	handlers := table.handlers[e]
+	if len(handlers) == 0 {
+		return false
+	}
+	owner := handlers[0]
+	return slices.ContainsFunc(owner.rows, func(r *anyRow) bool {
 		return !r.Already && slices.Contains(r.From, string(state))
 	})
 }

@@ -21,9 +21,9 @@ const (
 )
 
 // erasureLifecycle has no field in State, because an erasure outlives its disk and its machine.
-var erasureLifecycle = erasureRows()
+var erasureLifecycle = defineErasure()
 
-func erasureRows() *lifecycle {
+func defineErasure() *lifecycle {
 	const (
 		waiting  = api.ErasureWaiting
 		pending  = api.ErasurePending
@@ -34,12 +34,15 @@ func erasureRows() *lifecycle {
 		expired  = api.ErasureExpired
 	)
 	type R = row[api.ErasureState]
-	type X = stateExit[api.ErasureState]
+	type Exit = stateExit[api.ErasureState]
 	return define("erasure", "one approved attempt to erase a disk", perApproval, nil,
 		[]stateDef[api.ErasureState]{
-			{State: waiting, Doc: "the disk's removal is not complete, or its machine has not booted to erase it", End: &X{After: 7 * 24 * time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
-			{State: pending, Doc: "offered to the agent, which has not touched the disk", End: &X{After: time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
-			{State: running, Doc: "the agent is erasing or verifying; each of its reports restarts the timeout", End: &X{After: 24 * time.Hour, Raises: ExpireErasure, Leads: failed, Out: AbandonErasure}},
+			{State: waiting, Doc: "the disk's removal is not complete, or its machine has not booted to erase it",
+				End: &Exit{After: 7 * 24 * time.Hour, Raises: ExpireErasure, LeadsTo: expired, OperatorExit: CancelErasure}},
+			{State: pending, Doc: "offered to the agent, which has not touched the disk",
+				End: &Exit{After: time.Hour, Raises: ExpireErasure, LeadsTo: expired, OperatorExit: CancelErasure}},
+			{State: running, Doc: "the agent is erasing or verifying; each of its reports restarts the timeout",
+				End: &Exit{After: 24 * time.Hour, Raises: ExpireErasure, LeadsTo: failed, OperatorExit: AbandonErasure}},
 			{State: erased, Doc: "erased and verified; only this state has a certificate"},
 			{State: failed, Doc: "not verified; the disk may still hold data"},
 			{State: canceled, Doc: "ended before it started"},
@@ -53,7 +56,8 @@ func erasureRows() *lifecycle {
 			{On: CancelErasure, From: in(waiting, pending), To: canceled},
 			{On: CancelErasure, From: in(canceled), Already: true},
 			{On: AbandonErasure, From: in(running), To: failed},
-			{On: WithdrawErasure, From: in(waiting, pending), To: canceled, Doc: "the removal was canceled, the node left, the machine was readmitted or marked as shared, or the database went back in time"},
+			{On: WithdrawErasure, From: in(waiting, pending), To: canceled,
+				Doc: "the removal was canceled, the node left, the machine was readmitted or marked as shared, or the database went back in time"},
 			{On: WithdrawErasure, From: in(running), To: failed},
 			{On: ExpireErasure, From: in(waiting, pending), To: expired},
 			{On: ExpireErasure, From: in(running), To: failed},
@@ -68,6 +72,7 @@ func ApplyErasure(s api.ErasureState, e api.Event) (next api.ErasureState, allow
 // ErasureTimeout returns how long an erasure may stay in state s, or 0 if s is final.
 func ErasureTimeout(s api.ErasureState) time.Duration { return erasureLifecycle.timeout(string(s)) }
 
+// timeout returns how long the given state may last, or 0 if it has no time limit.
 func (l *lifecycle) timeout(state string) time.Duration {
 	i := slices.IndexFunc(l.states, func(d anyStateDef) bool { return d.State == state })
 	if i < 0 || l.states[i].End == nil {

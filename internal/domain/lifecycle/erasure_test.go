@@ -29,10 +29,10 @@ func TestErasureLifecycle(t *testing.T) {
 		if s.Ended() {
 			continue
 		}
-		if next, _ := ApplyErasure(s, def.End.Raises); string(next) != def.End.Leads {
-			t.Errorf("%s times out to %s, not %s", s, next, def.End.Leads)
+		if next, _ := ApplyErasure(s, def.End.Raises); string(next) != def.End.LeadsTo {
+			t.Errorf("%s times out to %s, not %s", s, next, def.End.LeadsTo)
 		}
-		for _, e := range []api.Event{def.End.Raises, def.End.Out, WithdrawErasure} {
+		for _, e := range []api.Event{def.End.Raises, def.End.OperatorExit, WithdrawErasure} {
 			if next, _ := ApplyErasure(s, e); !next.Ended() {
 				t.Errorf("%s does not end an erasure in state %s", e, s)
 			}

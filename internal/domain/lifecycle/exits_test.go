@@ -25,7 +25,7 @@ func (c *checker) checkExits(s *State, fail func(string)) {
 			switch {
 			case !ok:
 				fail(fmt.Sprintf("%s is stuck in %q: %s is refused", l.name, at, end.Raises))
-			case l.at(&next, m) != end.Leads:
+			case l.at(&next, m) != end.LeadsTo:
 				fail(fmt.Sprintf("%s in %q: %s leads to %q", l.name, at, end.Raises, l.at(&next, m)))
 			case end.After == 0 && end.Unless != nil && !end.Unless.holds(&next, m, &allFacts):
 				fail(fmt.Sprintf("%s in %q is not stable after %s", l.name, at, end.Raises))
@@ -33,11 +33,11 @@ func (c *checker) checkExits(s *State, fail func(string)) {
 			if by := c.r.info[end.Raises].By; by != Clock && end.After > 0 || by != Control && end.After == 0 {
 				fail(fmt.Sprintf("%s in %q: %s must not be triggered by %s", l.name, at, end.Raises, by))
 			}
-			if end.Out == "" {
+			if end.OperatorExit == "" {
 				continue
 			}
-			if next, ok := c.applyEvent(s, l, m, end.Out); !ok || l.at(&next, m) == at || c.r.info[end.Out].By != Operator {
-				fail(fmt.Sprintf("%s in %q: %s is not an operator exit", l.name, at, end.Out))
+			if next, ok := c.applyEvent(s, l, m, end.OperatorExit); !ok || l.at(&next, m) == at || c.r.info[end.OperatorExit].By != Operator {
+				fail(fmt.Sprintf("%s in %q: %s is not an operator exit", l.name, at, end.OperatorExit))
 			}
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"muster.internal/api"
 )
 
-// Extend appends to a registration's history the state change made by its next audit
-// entry. Audit entries are immutable and not all of them name a state, so the new state
-// comes from the transition table. The entry decides only when the table allows
-// several.
+// Extend returns a registration's history with the state change of its next audit entry, e, appended.
+// The history stays as it is if e changes no state. Not every audit entry names the new state, so
+// that state comes from the transition table. The entry's "to" is used only to choose among the
+// states that the table allows.
 func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	from := none
 	if len(history) > 0 {
@@ -39,12 +39,14 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	if len(history) > 0 {
 		history[len(history)-1].Until = &e.At
 	}
-	return append(history, api.Period{State: to, Since: e.At, Event: event, By: e.Actor, Reason: detail.Reason, Seq: e.Seq}), nil
+	period := api.Period{State: to, Since: e.At, Event: event, By: e.Actor, Reason: detail.Reason, Seq: e.Seq}
+	return append(history, period), nil
 }
 
 // MayExtend reports whether an audit entry of a registration can be part of its history.
 func MayExtend(e api.AuditEntry) bool {
-	return slices.ContainsFunc(append([]api.RegistrationState{none}, api.RegistrationStates...), func(from api.RegistrationState) bool {
+	states := append([]api.RegistrationState{none}, api.RegistrationStates...)
+	return slices.ContainsFunc(states, func(from api.RegistrationState) bool {
 		return len(nextStates(from, api.Event(e.Action))) > 0
 	})
 }
@@ -54,7 +56,7 @@ func MayExtend(e api.AuditEntry) bool {
 func nextStates(from api.RegistrationState, e api.Event) (to []api.RegistrationState) {
 	for _, h := range table.handlers[e] {
 		for _, r := range h.rows {
-			if h.l.name == "registration" && !r.Stay && !r.Already && slices.Contains(r.From, string(from)) {
+			if h.l.name == "registration" && r.setsState() && slices.Contains(r.From, string(from)) {
 				to = append(to, api.RegistrationState(r.To))
 			}
 		}

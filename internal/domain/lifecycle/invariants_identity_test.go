@@ -17,11 +17,11 @@ var identitySteps = []stepInvariant{
 		return !rest.Equal(*s.old)
 	}},
 	{"conflict events require an existing machine", func(s *step) bool {
-		return s.info.Subject == Machines && s.e != Contest && s.old.Machine == NoMachine
+		return s.info.Subject == Machines && s.e != DetectConflict && s.old.Machine == NoMachine
 	}},
 	{"only the control plane starts a conflict, and only without a registration", func(s *step) bool {
 		return s.old.Machine != api.MachineConflict && s.next.Machine == api.MachineConflict &&
-			!(s.e == Contest && s.info.By == Control && s.old.Registration == NoRegistration)
+			!(s.e == DetectConflict && s.info.By == Control && s.old.Registration == NoRegistration)
 	}},
 	{"a conflict ends by an operator, by timeout, or when the evidence no longer conflicts", func(s *step) bool {
 		if s.old.Machine != api.MachineConflict || s.next.Machine == api.MachineConflict {
@@ -49,7 +49,7 @@ var identitySteps = []stepInvariant{
 		return s.is(Register, Redeem, Announce, TakeOver) && !s.f.SameMachine
 	}},
 	{"a registration expires only if unapproved, overdue, and without node or bound record", func(s *step) bool {
-		if s.e != Lapse {
+		if s.e != ExpireRegistration {
 			return false
 		}
 		bound := s.anyBoot(func(old, _ Boot) bool { return old.Bound == BoundHere })
@@ -70,7 +70,7 @@ var identitySteps = []stepInvariant{
 
 var identityPossible = []stepInvariant{
 	{"any unregistered machine can be held in a conflict", func(s *step) bool {
-		return s.e == Contest && s.old.Registration == NoRegistration
+		return s.e == DetectConflict && s.old.Registration == NoRegistration
 	}},
 	{"a conflict can be deleted manually and by timeout", func(s *step) bool {
 		return s.old.Machine == api.MachineConflict && (s.e == Forget || s.e == ExpireConflict && s.f.Overdue)
@@ -85,7 +85,7 @@ var identityPossible = []stepInvariant{
 		return s.e == JoinNIC && s.old.Boots[s.m].State != Unseen
 	}},
 	{"an unapproved machine can expire", func(s *step) bool {
-		return s.e == Lapse && s.f.Overdue && gone(s.old) && s.old.Past == NoPast && among(s.old.Registration, api.Pending, api.AwaitingSetup) &&
+		return s.e == ExpireRegistration && s.f.Overdue && gone(s.old) && s.old.Past == NoPast && among(s.old.Registration, api.Pending, api.AwaitingSetup) &&
 			!s.anyBoot(func(old, _ Boot) bool { return old.Bound == BoundHere })
 	}},
 	{"an unused boot record can expire", func(s *step) bool {

@@ -176,7 +176,7 @@ var machineSteps = []stepInvariant{
 		return s.leaves(NoRegistration) && !among(s.next.Registration, api.Pending, api.AwaitingSetup) && !(s.next.Registration == api.Approved && s.is(Register, Redeem, TakeOver))
 	}},
 	{"a registration ends only by delete or expiry", func(s *step) bool {
-		return s.next.Registration == NoRegistration && s.old.Registration != NoRegistration && !s.is(Delete, Lapse)
+		return s.next.Registration == NoRegistration && s.old.Registration != NoRegistration && !s.is(Delete, ExpireRegistration)
 	}},
 	{"a machine is disabled only by an operator, an unfetched key, or its node's removal or replacement", func(s *step) bool {
 		return s.enters(api.Disabled) && !s.is(Disable, ExpireKey, Expunge, DecommissionNode, Supersede)

@@ -20,9 +20,9 @@ const (
 )
 
 // migrationLifecycle involves two machines, so it has no field in State.
-var migrationLifecycle = migrationRows()
+var migrationLifecycle = defineMigration()
 
-func migrationRows() *lifecycle {
+func defineMigration() *lifecycle {
 	const (
 		preparing   = api.MigrationPreparing
 		copying     = api.MigrationCopying
@@ -32,19 +32,23 @@ func migrationRows() *lifecycle {
 		cleaningUp  = api.MigrationCleaningUp
 	)
 	type R = row[api.MigrationState]
-	type X = stateExit[api.MigrationState]
-	// Time cannot tell which node has the guest, so these states only call for a person.
-	stalls := func(s api.MigrationState) *X {
-		return &X{After: 2 * time.Minute, Raises: StallMigration, Leads: s, Out: Expunge}
+	type Exit = stateExit[api.MigrationState]
+	// A timeout cannot tell which node has the guest. In the states that use stalls, the timeout
+	// therefore leaves the state unchanged, and only alerts an operator.
+	stalls := func(s api.MigrationState) *Exit {
+		return &Exit{After: 2 * time.Minute, Raises: StallMigration, LeadsTo: s, OperatorExit: Expunge}
 	}
 	return define("migration", "one attempt to move a running guest to another node", perChange, nil,
 		[]stateDef[api.MigrationState]{
-			{State: preparing, Doc: "the destination gets ready; the source has not been told", End: &X{After: 10 * time.Minute, Raises: AbortMigration, Leads: cleaningUp, Out: Resume}},
-			{State: copying, Doc: "the guest runs at the source, which copies it; progress restarts the timeout", End: &X{After: 10 * time.Minute, Raises: AbortMigration, Leads: canceling, Out: Resume}},
+			{State: preparing, Doc: "the destination gets ready; the source has not been told",
+				End: &Exit{After: 10 * time.Minute, Raises: AbortMigration, LeadsTo: cleaningUp, OperatorExit: Resume}},
+			{State: copying, Doc: "the guest runs at the source, which copies it; progress restarts the timeout",
+				End: &Exit{After: 10 * time.Minute, Raises: AbortMigration, LeadsTo: canceling, OperatorExit: Resume}},
 			{State: canceling, Doc: "waiting for the source to say whether it still has the guest", End: stalls(canceling)},
 			{State: handingOver, Doc: "the source has released the guest; waiting for the destination to resume it", End: stalls(handingOver)},
 			{State: recovering, Doc: "one end is fenced, or the released guest was not resumed; waiting for the other end", End: stalls(recovering)},
-			{State: cleaningUp, Doc: "it is known which node has the guest; the other deletes its copy", End: &X{After: time.Minute, Raises: EndMigration, Leads: api.MigrationCompleted, Out: Expunge}},
+			{State: cleaningUp, Doc: "it is known which node has the guest; the other deletes its copy",
+				End: &Exit{After: time.Minute, Raises: EndMigration, LeadsTo: api.MigrationCompleted, OperatorExit: Expunge}},
 			{State: api.MigrationCompleted, Doc: "the destination has the guest"},
 			{State: api.MigrationFailed, Doc: "the guest did not move; the planner tries again if it can"},
 			{State: api.MigrationCanceled, Doc: "the guest did not move, and no longer has to"},
@@ -55,10 +59,13 @@ func migrationRows() *lifecycle {
 			{On: ReleaseGuest, From: in(preparing, copying, canceling), To: handingOver},
 			{On: RecoverGuest, From: in(preparing, copying, canceling, handingOver), To: recovering},
 			{On: SettleMigration, From: in(preparing, copying, canceling, handingOver, recovering), To: cleaningUp},
-			{On: StallMigration, From: in(canceling, handingOver, recovering), Already: true, Doc: "`muster status` shows it"},
+			{On: StallMigration, From: in(canceling, handingOver, recovering), Already: true,
+				Doc: "`muster status` shows it"},
 			{On: EndMigration, From: in(cleaningUp), To: api.MigrationCompleted, Doc: "if the destination has the guest"},
-			{On: FailMigration, From: in(cleaningUp), To: api.MigrationFailed, Doc: "instead of `end_migration`, after an error"},
-			{On: WithdrawMigration, From: in(cleaningUp), To: api.MigrationCanceled, Doc: "instead of `end_migration`, after a cancellation"},
+			{On: FailMigration, From: in(cleaningUp), To: api.MigrationFailed,
+				Doc: "instead of `end_migration`, after an error"},
+			{On: WithdrawMigration, From: in(cleaningUp), To: api.MigrationCanceled,
+				Doc: "instead of `end_migration`, after a cancellation"},
 		})
 }
 

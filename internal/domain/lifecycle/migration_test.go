@@ -21,8 +21,8 @@ func TestMigrationLifecycle(t *testing.T) {
 			}
 		}
 		if !s.Ended() {
-			if next, allowed := ApplyMigration(s, def.End.Raises); !allowed || string(next) != def.End.Leads {
-				t.Errorf("%s times out to %s, not %s", s, next, def.End.Leads)
+			if next, allowed := ApplyMigration(s, def.End.Raises); !allowed || string(next) != def.End.LeadsTo {
+				t.Errorf("%s times out to %s, not %s", s, next, def.End.LeadsTo)
 			}
 		}
 	}

@@ -102,14 +102,14 @@ func mutateEnds(l *lifecycle, yield func(string, []anyStateDef)) {
 		}
 		change("never ends", func(p *anyStateDef) { p.End = nil })
 		change("exits on an unrelated event", func(p *anyStateDef) { p.End.Raises = Sight })
-		if p.End.Out != "" {
-			change("has no operator exit", func(p *anyStateDef) { p.End.Out = "" })
-			change("has another operator exit", func(p *anyStateDef) { p.End.Out = SetRecord })
+		if p.End.OperatorExit != "" {
+			change("has no operator exit", func(p *anyStateDef) { p.End.OperatorExit = "" })
+			change("has another operator exit", func(p *anyStateDef) { p.End.OperatorExit = SetRecord })
 		}
 		change("has another timeout", func(p *anyStateDef) { p.End.After += 1 })
 		for _, q := range l.states {
-			if q.State != p.End.Leads {
-				change(fmt.Sprintf("leads to %q", q.State), func(p *anyStateDef) { p.End.Leads = q.State })
+			if q.State != p.End.LeadsTo {
+				change(fmt.Sprintf("leads to %q", q.State), func(p *anyStateDef) { p.End.LeadsTo = q.State })
 			}
 		}
 		if p.End.Unless != nil {

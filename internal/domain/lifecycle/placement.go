@@ -1,15 +1,14 @@
 package lifecycle
 
 import (
-	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 )
 
-// Events of a placement. Operators raise RemoveModule and FenceNode, besides the events of its
-// node. The planner raises the others.
+// Events of a placement. Operators raise RemoveModule and FenceNode, and the planner raises the
+// others. The node events Resume and Expunge also affect a placement.
 const (
 	StartPlacement   api.Event = "start_placement"
 	VerifyPlacement  api.Event = "verify_placement"
@@ -23,9 +22,9 @@ const (
 )
 
 // placementLifecycle is derived from the blueprint, so it has no field in State.
-var placementLifecycle = placementRows()
+var placementLifecycle = definePlacement()
 
-func placementRows() *lifecycle {
+func definePlacement() *lifecycle {
 	const (
 		pending  = api.PhasePending
 		starting = api.PhaseStarting
@@ -38,10 +37,11 @@ func placementRows() *lifecycle {
 		gone     = api.PhaseGone
 	)
 	type R = row[api.PlacementPhase]
-	type X = stateExit[api.PlacementPhase]
-	// Time proves nothing about a workload, so a deadline only calls for a person.
-	due := func(s api.PlacementPhase, deadlines time.Duration, out api.Event) *X {
-		return &X{After: deadlines * module.DefaultDeadline, Raises: PlacementOverdue, Leads: s, Out: out}
+	type Exit = stateExit[api.PlacementPhase]
+	// due returns the exit of a phase that may last the given number of rollout deadlines. A timeout
+	// proves nothing about a workload, so it leaves the phase unchanged and only alerts an operator.
+	due := func(s api.PlacementPhase, deadlines time.Duration, out api.Event) *Exit {
+		return &Exit{After: deadlines * module.DefaultDeadline, Raises: PlacementOverdue, LeadsTo: s, OperatorExit: out}
 	}
 	return define("placement", "one instance of a module on a node", perChange, nil,
 		[]stateDef[api.PlacementPhase]{
@@ -55,7 +55,8 @@ func placementRows() *lifecycle {
 			{State: unfenced, Doc: "it must not run twice, and may still run on its expunged node", End: due(unfenced, 1, FenceNode)},
 			{State: gone, Doc: "it no longer runs, and returns only with its module and its retained data"},
 		}, []R{
-			{On: StartPlacement, From: in(pending, stopping, stopped, running, moving, removing, gone), To: starting, Doc: "also a restart"},
+			{On: StartPlacement, From: in(pending, stopping, stopped, running, moving, removing, gone), To: starting,
+				Doc: "also a restart"},
 			{On: VerifyPlacement, From: in(starting), To: running},
 			{On: ReplacePlacement, From: in(starting, running), To: moving},
 			{On: StopPlacement, From: in(starting, running, moving), To: stopping},
@@ -64,12 +65,14 @@ func placementRows() *lifecycle {
 			{On: RemovePlacement, From: in(pending), To: gone},
 			{On: ConfirmPlacement, From: in(stopping), To: stopped},
 			{On: ConfirmPlacement, From: in(removing, unfenced), To: gone},
-			{On: PlacementOverdue, From: in(pending, starting, moving, stopping, removing, unfenced), Already: true, Doc: "`muster status`, an event and a metric name it"},
+			{On: PlacementOverdue, From: in(pending, starting, moving, stopping, removing, unfenced), Already: true,
+				Doc: "`muster status`, an event and a metric name it"},
 			{On: Resume, From: in(stopped), To: pending},
 			{On: Resume, From: in(moving), To: running, Doc: "or whatever else undoes the cause of the move"},
 			{On: RemoveModule, From: in(starting, running, moving, stopping, stopped), To: removing},
 			{On: RemoveModule, From: in(pending), To: gone},
-			{On: Expunge, From: in(pending, starting, running, moving, stopping, stopped, removing), To: unfenced, Doc: "`gone` at once if it may run twice"},
+			{On: Expunge, From: in(pending, starting, running, moving, stopping, stopped, removing), To: unfenced,
+				Doc: "`gone` at once if it may run twice"},
 			{On: FenceNode, From: in(unfenced), To: gone},
 		})
 }
@@ -77,9 +80,7 @@ func placementRows() *lifecycle {
 // PlacementDeadline returns how long a placement may stay in a phase if its module's rollout
 // has the given deadline, or 0 if the phase is stable.
 func PlacementDeadline(phase api.PlacementPhase, deadline time.Duration) time.Duration {
-	i := slices.IndexFunc(placementLifecycle.states, func(s anyStateDef) bool { return s.State == string(phase) })
-	if end := placementLifecycle.states[i].End; end != nil {
-		return end.After / module.DefaultDeadline * deadline
-	}
-	return 0
+	// The table's timeouts are multiples of the default deadline.
+	multiple := placementLifecycle.timeout(string(phase)) / module.DefaultDeadline
+	return multiple * deadline
 }

@@ -13,9 +13,9 @@ const (
 )
 
 // runLifecycle is stored in the blueprint, so it has no field in State.
-var runLifecycle = runRows()
+var runLifecycle = defineRunState()
 
-func runRows() *lifecycle {
+func defineRunState() *lifecycle {
 	const (
 		unstarted   = api.RunUnstarted
 		active      = api.RunActive
@@ -50,7 +50,8 @@ func runRows() *lifecycle {
 			{On: WriteOffPlacement, From: in(removing), To: gone,
 				Doc: "its node is fenced or has reverted the removal, it may run twice, or its guest is elsewhere"},
 			{On: WriteOffPlacement, From: in(gone), Already: true},
-			{On: ReturnPlacement, From: in(removing), To: undeploying, Doc: "its module is desired again, and its data was retained"},
+			{On: ReturnPlacement, From: in(removing), To: undeploying,
+				Doc: "its module is desired again, and its data was retained"},
 			{On: ReturnPlacement, From: in(gone), To: undeployed},
 			{On: RestoreActive, From: in(unstarted, active, pausing, paused, undeploying, undeployed, removing, gone), To: active},
 			{On: RestoreSuspended, From: in(active, pausing, paused), To: pausing},

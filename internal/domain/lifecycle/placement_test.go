@@ -30,13 +30,13 @@ func TestPlacementLifecycle(t *testing.T) {
 		} else if deadline == 0 {
 			continue
 		}
-		if next, allowed := applyAlone(l, phase, def.End.Raises); !allowed || string(next) != def.End.Leads {
-			t.Errorf("%s times out to %s, not %s", phase, next, def.End.Leads)
+		if next, allowed := applyAlone(l, phase, def.End.Raises); !allowed || string(next) != def.End.LeadsTo {
+			t.Errorf("%s times out to %s, not %s", phase, next, def.End.LeadsTo)
 		}
-		info, _ := Lookup(def.End.Out)
-		byOperator := info.By == Operator || def.End.Out == RemoveModule || def.End.Out == FenceNode
-		if next, _ := applyAlone(l, phase, def.End.Out); next == phase || !byOperator {
-			t.Errorf("%q is not an operator's exit from %s", def.End.Out, phase)
+		info, _ := Lookup(def.End.OperatorExit)
+		byOperator := info.By == Operator || def.End.OperatorExit == RemoveModule || def.End.OperatorExit == FenceNode
+		if next, _ := applyAlone(l, phase, def.End.OperatorExit); next == phase || !byOperator {
+			t.Errorf("%q is not an operator's exit from %s", def.End.OperatorExit, phase)
 		}
 	}
 }

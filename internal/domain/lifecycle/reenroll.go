@@ -7,26 +7,26 @@ import "muster.internal/api"
 type EnrollmentOutcome string
 
 const (
-	AsNew  EnrollmentOutcome = "new_node"  // it has no node, or its node is decommissioned
-	AsSame EnrollmentOutcome = "same_node" // it resumes its node, keeping placements, disks and labels
+	AsNew  EnrollmentOutcome = "new_node"  // the machine has no node, or its node is decommissioned
+	AsSame EnrollmentOutcome = "same_node" // the machine resumes its node, keeping placements, disks and labels
 	// AsReplacement means that new hardware takes over the node named by a token.
-	// PredictEnrollment never returns it, because it sees only one machine.
+	// PredictEnrollment sees only one machine, so it never returns this outcome.
 	AsReplacement   EnrollmentOutcome = "replaces_hardware"
-	RefusedLive     EnrollmentOutcome = "refused_live"
-	RefusedExpunged EnrollmentOutcome = "refused_expunged"
+	RefusedLive     EnrollmentOutcome = "refused_live"     // the machine is approved, and no token names its node
+	RefusedExpunged EnrollmentOutcome = "refused_expunged" // the machine must be readmitted first
 )
 
 // Refused reports whether the enrollment would be rejected.
 func (r EnrollmentOutcome) Refused() bool { return r == RefusedLive || r == RefusedExpunged }
 
-// PredictEnrollment returns the outcome of enrolling a machine in state s. named
-// reports whether an operator's token names the machine's active node. A machine in or
-// awaiting setup can join only by completing setup.
-func PredictEnrollment(s State, named bool) EnrollmentOutcome {
+// PredictEnrollment returns the outcome of enrolling a machine in state s. tokenNamesNode says whether
+// an operator's token names the machine's active node. A machine that is in setup or awaits setup
+// can join only by completing the setup.
+func PredictEnrollment(s State, tokenNamesNode bool) EnrollmentOutcome {
 	switch {
 	case s.Tombstone == Tombstoned:
 		return RefusedExpunged
-	case s.Registration == api.Approved && !named:
+	case s.Registration == api.Approved && !tokenNamesNode:
 		return RefusedLive
 	case nodeLive.holds(&s, -1, nil):
 		return AsSame

@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,8 +9,8 @@ import (
 	"muster.internal/api"
 )
 
-// A Refusal explains why an event is not allowed in the current state and lists the
-// events that are. It is usually returned as a 409.
+// A Refusal explains why an event is not allowed in the current state, and lists the events that
+// are allowed. The API usually returns it with the HTTP status 409.
 type Refusal struct {
 	Event     api.Event
 	Lifecycle string  // the lifecycle that owns the event
@@ -20,86 +21,89 @@ type Refusal struct {
 	// Apply does not know the name.
 	Subject string
 
-	verb      string
-	verbs     []string
-	stateText string // describes the state of a node or disk, replacing the generic message
+	verb         string   // the operator's verb for Event, or ""
+	allowedVerbs []string // the operator's verbs for Allowed
+	stateText    string   // describes the state of a node or disk, replacing the generic message
 }
 
-// describeState reports the actual state of a node or disk in place of its policy, and
-// describes both in the message.
-func (r *Refusal) describeState(s *State, i *Info, m int) {
-	switch i.Subject {
+// describeState adjusts the refusal of an event on a node or disk. Most such events are owned by the
+// policy's lifecycle, but r.State should be the actual state, and the message should name both.
+func (r *Refusal) describeState(s *State, info *Info, member int) {
+	switch info.Subject {
 	case Nodes:
 		if s.NodeState == NoNode {
 			return
 		}
-		r.State, r.stateText = string(s.NodeState), "it is "+s.NodeState.Describe()+" with policy "+string(s.NodePolicy)
+		r.State = string(s.NodeState)
+		r.stateText = "it is " + s.NodeState.Describe() + " with policy " + string(s.NodePolicy)
 		if s.NodeState == api.NodeDecommissioned {
 			r.stateText = "it is permanently decommissioned; its machine can rejoin only as a new node (muster auth token issue)"
 		}
 	case Disks:
-		if m < 0 || s.Disks[m].State == NoDisk {
+		if member < 0 || s.Disks[member].State == NoDisk {
 			return
 		}
-		d := s.Disks[m]
-		r.State, r.stateText = string(d.State), "it is "+d.State.Describe()+" with policy "+string(d.Policy)
+		d := s.Disks[member]
+		r.State = string(d.State)
+		r.stateText = "it is " + d.State.Describe() + " with policy " + string(d.Policy)
 		if d.State == api.DiskDecommissioned {
 			r.stateText = "it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)"
 		}
 	}
 }
 
-func (r *rules) newRefusal(s *State, i *Info, m int, unmet []*Fact) *Refusal {
-	l := r.handlers[i.Event][0].l
-	f := &Refusal{Event: i.Event, Lifecycle: l.name, State: l.at(s, m), Unmet: unmet, verb: i.Verb,
-		Allowed: r.withoutBlocked(unmet, s, m, r.allowedEvents(s, i.By, i.Subject, m))}
-	f.describeState(s, i, m)
-	if f.State == "" {
-		f.State = "none"
+// newRefusal explains why the event that info describes is not allowed in s. unmet lists the failed
+// preconditions, and is empty if the event is not allowed in this state at all.
+func (r *rules) newRefusal(s *State, info *Info, member int, unmet []*Fact) *Refusal {
+	owner := r.handlers[info.Event][0].l
+	alternatives := r.allowedEvents(s, info.By, info.Subject, member)
+	refusal := &Refusal{
+		Event:     info.Event,
+		Lifecycle: owner.name,
+		State:     cmp.Or(owner.at(s, member), "none"),
+		Unmet:     unmet,
+		Allowed:   r.withoutBlocked(unmet, s, member, alternatives),
+		verb:      info.Verb,
 	}
-	for _, e := range f.Allowed {
-		if v := r.info[e].Verb; v != "" && !slices.Contains(f.verbs, v) {
-			f.verbs = append(f.verbs, v)
+	refusal.describeState(s, info, member)
+	for _, e := range refusal.Allowed {
+		if verb := r.info[e].Verb; verb != "" && !slices.Contains(refusal.allowedVerbs, verb) {
+			refusal.allowedVerbs = append(refusal.allowedVerbs, verb)
 		}
 	}
-	return f
+	return refusal
 }
 
-// withoutBlocked removes from es the events that the unmet facts would also reject.
-func (r *rules) withoutBlocked(unmet []*Fact, s *State, m int, es []api.Event) []api.Event {
+// withoutBlocked removes the events that the unmet facts would also reject, so that a refusal does
+// not suggest an event that would fail for the same reason.
+func (r *rules) withoutBlocked(unmet []*Fact, s *State, member int, events []api.Event) []api.Event {
 	if len(unmet) == 0 {
-		return es
+		return events
 	}
-	f := allFacts
-	for _, u := range unmet {
-		if u.reads != nil && u.Field == "" { // the next request can correct a field
-			*u.reads(&f) = false
+	facts := allFacts
+	for _, fact := range unmet {
+		// An invalid request field blocks nothing, because the next request can correct it.
+		if fact.reads != nil && fact.Field == "" {
+			*fact.reads(&facts) = false
 		}
 	}
-	return slices.DeleteFunc(es, func(e api.Event) bool {
-		h := r.handlers[e][0]
-		row, _ := h.l.matchRow(h.rows, s, m, &f)
+	return slices.DeleteFunc(events, func(e api.Event) bool {
+		owner := r.handlers[e][0]
+		row, _ := owner.l.matchRow(owner.rows, s, member, &facts)
 		return row == nil
 	})
 }
 
 // Error returns a message of the form "cannot VERB SUBJECT: REASON".
 func (r *Refusal) Error() string {
-	verb := r.verb
-	if verb == "" {
-		verb = strings.ReplaceAll(string(r.Event), "_", "-")
-	}
-	switch r.Event {
+	verb := cmp.Or(r.verb, strings.ReplaceAll(string(r.Event), "_", "-"))
+	switch r.Event { // operators know these two events by their CLI commands
 	case Quiesce:
 		verb = "drain"
 	case NoProvision:
 		verb = "cordon"
 	}
-	subject := r.Subject
-	if subject == "" {
-		subject = "this machine"
-	}
-	return fmt.Sprintf("cannot %s %s: %s", verb, subject, r.Reason())
+	return fmt.Sprintf("cannot %s %s: %s", verb, cmp.Or(r.Subject, "this machine"), r.Reason())
 }
 
 // Reason returns the message without its "cannot VERB SUBJECT: " prefix.
@@ -117,7 +121,8 @@ func (r *Refusal) Reason() string {
 	return strings.Join(reasons, "; ")
 }
 
-// NoteCause returns the first thing to correct after a refusal of Admit, or "" if the boot policy is not the cause.
+// NoteCause returns why the boot policy refused to enroll a NIC with the event Admit. If there are
+// several causes, it returns the one to correct first. It returns "" if the policy is not the cause.
 func (r *Refusal) NoteCause() api.NoteCause {
 	switch {
 	case slices.Contains(r.Unmet, autoEnroll):
@@ -152,6 +157,6 @@ func (r *Refusal) Problem() *api.Problem {
 		code = api.CodeForbidden
 	}
 	p := api.Problemf(code, "%s", r.Error())
-	p.State, p.Allowed = r.State, r.verbs
+	p.State, p.Allowed = r.State, r.allowedVerbs
 	return p
 }

@@ -20,9 +20,9 @@ const (
 )
 
 // rolloutLifecycle belongs to no machine, so it has no field in State.
-var rolloutLifecycle = rolloutRows()
+var rolloutLifecycle = defineRollout()
 
-func rolloutRows() *lifecycle {
+func defineRollout() *lifecycle {
 	const (
 		progressing = api.RolloutProgressing
 		stalled     = api.RolloutStalled
@@ -50,7 +50,8 @@ func rolloutRows() *lifecycle {
 			{On: ResumeRollout, From: in(stalled, paused, halted), To: progressing},
 			{On: ResumeRollout, From: in(progressing), Already: true},
 			{On: HaltRollout, From: in(progressing, stalled, paused), To: halted},
-			{On: CompleteRollout, From: in(progressing, stalled, paused, halted), To: completed, Doc: "nothing is left to change, and everything is verified"},
+			{On: CompleteRollout, From: in(progressing, stalled, paused, halted), To: completed,
+				Doc: "nothing is left to change, and everything is verified"},
 			{On: UndoRollout, From: in(progressing, stalled, paused, halted, completed), To: rolledBack},
 			{On: UndoRollout, From: in(rolledBack), Already: true},
 			{On: SupersedeRollout, From: in(progressing, stalled, paused, halted), To: superseded},
@@ -63,16 +64,17 @@ func ApplyRollout(s api.RolloutState, e api.Event) (next api.RolloutState, allow
 	return applyAlone(rolloutLifecycle, s, e)
 }
 
-// applyAlone applies an event to a lifecycle that has no conditions and no field in State.
+// applyAlone applies an event to a lifecycle that has no conditions and no field in State. If the
+// event is not allowed in state s, next is s.
 func applyAlone[S ~string](l *lifecycle, s S, e api.Event) (next S, allowed bool) {
 	for _, r := range l.rows {
-		switch {
-		case r.On != e || !slices.Contains(r.From, string(s)):
-		case r.Already:
-			return s, true
-		default:
-			return S(r.To), true
+		if r.On != e || !slices.Contains(r.From, string(s)) {
+			continue
 		}
+		if r.Already {
+			return s, true
+		}
+		return S(r.To), true
 	}
 	return s, false
 }

@@ -27,10 +27,10 @@ type State struct {
 	Past         Past
 	NodePolicy   api.NodePolicy // policy of the machine's newest node
 	NodeState    api.NodeState  // NoNode if it never had a node
-	// Boots holds the records bound to this machine and the records of every MAC
-	// address it reported, even if bound to another machine.
+	// Boots holds the boot records that are bound to this machine. It also holds the record of every
+	// MAC address that the machine reported, even if that record is bound to another machine.
 	Boots []Boot
-	// Disks holds the disks of its newest node and of its approved setup plan.
+	// Disks holds the disks of the machine's newest node and of its approved setup plan.
 	Disks []Disk
 }
 
@@ -147,18 +147,18 @@ func (s State) Equal(o State) bool {
 	return s.core() == o.core() && slices.Equal(s.Boots, o.Boots) && slices.Equal(s.Disks, o.Disks)
 }
 
-// core is the comparable part of a State.
+// core is a State without its slices, so that it can be compared with == and used as a map key.
 type core struct {
-	r  api.RegistrationState
-	c  Code
-	k  Credential
-	b  Bundle
-	i  Image
-	t  Tombstone
-	p  Past
-	m  api.MachineState
-	np api.NodePolicy
-	ns api.NodeState
+	registration api.RegistrationState
+	code         Code
+	credential   Credential
+	bundle       Bundle
+	image        Image
+	tombstone    Tombstone
+	past         Past
+	machine      api.MachineState
+	nodePolicy   api.NodePolicy
+	nodeState    api.NodeState
 }
 
 func (s State) core() core {

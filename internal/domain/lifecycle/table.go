@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -21,15 +22,16 @@ const (
 	perPlacement
 )
 
-// A row is one transition of one lifecycle. States are typed, so using another
+// A row of the transition table is one transition of one lifecycle. States are typed, so using another
 // lifecycle's state does not compile.
 type row[S ~string] struct {
 	On   api.Event
 	From []S
-	// When selects among rows: the row applies only if all these facts hold. Needs are
-	// preconditions: if one fails, the event is rejected. Only the owning lifecycle may
-	// have Needs.
-	When  []*Fact
+	// When selects among rows with the same event and state. The row applies only if all these
+	// facts hold.
+	When []*Fact
+	// Needs are preconditions. If one of them fails, the event is rejected. Only the lifecycle that
+	// owns the event may have Needs.
 	Needs []*Fact
 	To    S
 	// Stay keeps the state unchanged. The event's data, such as a report or a new
@@ -49,15 +51,13 @@ type stateDef[S ~string] struct {
 	End   *stateExit[S]
 }
 
-// A stateExit defines how a transitional state ends. The event Raises fires once After
-// has elapsed or, if After is zero, on every control plane pass. The state is stable
-// while Unless holds.
+// A stateExit defines how a transitional state ends.
 type stateExit[S ~string] struct {
-	After  time.Duration
-	Raises api.Event
-	Leads  S
-	Out    api.Event // the operator event that leaves the state early
-	Unless *Fact
+	After        time.Duration // the timeout; if it is zero, the control plane tries the event on every pass
+	Raises       api.Event     // the event that the control plane raises after the timeout
+	LeadsTo      S             // the state after that event
+	OperatorExit api.Event     // the operator's event that leaves the state early
+	Unless       *Fact         // if it is not nil and holds, the state is stable and nothing is raised
 }
 
 // Untyped forms of row, stateDef and stateExit, used at run time.
@@ -75,56 +75,60 @@ type (
 		End        *anyStateExit
 	}
 	anyStateExit struct {
-		After  time.Duration
-		Raises api.Event
-		Leads  string
-		Out    api.Event
-		Unless *Fact
+		After        time.Duration
+		Raises       api.Event
+		LeadsTo      string
+		OperatorExit api.Event
+		Unless       *Fact
 	}
 )
 
+// setsState reports whether the row assigns its To state, as opposed to leaving the state alone.
+func (r *anyRow) setsState() bool { return !r.Stay && !r.Already }
+
 // A lifecycle is a named state machine with accessors for its field of State.
 type lifecycle struct {
-	name   string
-	doc    string
-	scope  scope
-	at     func(s *State, m int) string
-	set    func(s *State, m int, to string)
+	name  string
+	doc   string
+	scope scope
+	// at and set read and write the lifecycle's state. member is the index of the boot record or
+	// disk, or -1. They must not be called for a lifecycle that has no field in State.
+	at     func(s *State, member int) string
+	set    func(s *State, member int, to string)
 	states []anyStateDef
 	rows   []anyRow
 	// zeroName is what the documentation calls the state "", if not "none".
 	zeroName string
 }
 
-// define builds an untyped lifecycle from typed states and rows.
-func define[S ~string](name, doc string, sc scope, at func(s *State, m int) *S, places []stateDef[S], rows []row[S]) *lifecycle {
-	l := &lifecycle{name: name, doc: doc, scope: sc,
-		at:  func(s *State, m int) string { return string(*at(s, m)) },
-		set: func(s *State, m int, to string) { *at(s, m) = S(to) },
+// define builds an untyped lifecycle from typed states and rows. field returns the lifecycle's field
+// in a State, and is nil if it has none.
+func define[S ~string](name, doc string, sc scope, field func(s *State, member int) *S, states []stateDef[S], rows []row[S]) *lifecycle {
+	// If "" is not one of the states, an unset field means the first state.
+	var unsetState S
+	if !slices.ContainsFunc(states, func(def stateDef[S]) bool { return def.State == "" }) {
+		unsetState = states[0].State
 	}
-	if !slices.ContainsFunc(places, func(p stateDef[S]) bool { return p.State == "" }) {
-		// An unset state means the first state.
-		first, stored := string(places[0].State), l.at
-		l.at = func(s *State, m int) string {
-			if at := stored(s, m); at != "" {
-				return at
-			}
-			return first
-		}
+	l := &lifecycle{
+		name:  name,
+		doc:   doc,
+		scope: sc,
+		at:    func(s *State, member int) string { return string(cmp.Or(*field(s, member), unsetState)) },
+		set:   func(s *State, member int, to string) { *field(s, member) = S(to) },
 	}
-	for _, p := range places {
-		q := anyStateDef{State: string(p.State), Doc: p.Doc}
-		if p.End != nil {
-			q.End = &anyStateExit{p.End.After, p.End.Raises, string(p.End.Leads), p.End.Out, p.End.Unless}
+	for _, def := range states {
+		untyped := anyStateDef{State: string(def.State), Doc: def.Doc}
+		if end := def.End; end != nil {
+			untyped.End = &anyStateExit{end.After, end.Raises, string(end.LeadsTo), end.OperatorExit, end.Unless}
 		}
-		l.states = append(l.states, q)
+		l.states = append(l.states, untyped)
 	}
 	for _, r := range rows {
-		q := anyRow{r.On, nil, r.When, r.Needs, string(r.To), r.Stay, r.Already, r.Doc}
-		for _, f := range r.From {
-			q.From = append(q.From, string(f))
+		untyped := anyRow{r.On, nil, r.When, r.Needs, string(r.To), r.Stay, r.Already, r.Doc}
+		for _, from := range r.From {
+			untyped.From = append(untyped.From, string(from))
 		}
-		l.rows = append(l.rows, q)
+		l.rows = append(l.rows, untyped)
 	}
 	return l
 }
@@ -135,29 +139,29 @@ func in[S ~string](states ...S) []S { return states }
 // all builds a list of facts.
 func all(facts ...*Fact) []*Fact { return facts }
 
-// matchRow returns the row that applies in state old. If there is none, unmet lists the
-// failed preconditions of the rows whose From state matched.
-func (l *lifecycle) matchRow(rows []*anyRow, old *State, m int, f *Facts) (row *anyRow, unmet []*Fact) {
-	at := l.at(old, m)
+// matchRow returns the first of rows that applies to the given member of old. If there is none, unmet
+// lists the failed Needs of the rows whose From and When matched.
+func (l *lifecycle) matchRow(rows []*anyRow, old *State, member int, f *Facts) (row *anyRow, unmet []*Fact) {
+	current := l.at(old, member)
 	for _, r := range rows {
-		if !slices.Contains(r.From, at) || !allHold(r.When, old, m, f) {
+		if !slices.Contains(r.From, current) || !allHold(r.When, old, member, f) {
 			continue
 		}
-		if allHold(r.Needs, old, m, f) {
+		if allHold(r.Needs, old, member, f) {
 			return r, nil
 		}
-		for _, n := range r.Needs {
-			if !n.holds(old, m, f) {
-				unmet = append(unmet, n)
+		for _, need := range r.Needs {
+			if !need.holds(old, member, f) {
+				unmet = append(unmet, need)
 			}
 		}
 	}
 	return nil, unmet
 }
 
-func allHold(facts []*Fact, s *State, m int, f *Facts) bool {
-	for _, c := range facts {
-		if !c.holds(s, m, f) {
+func allHold(facts []*Fact, s *State, member int, f *Facts) bool {
+	for _, fact := range facts {
+		if !fact.holds(s, member, f) {
 			return false
 		}
 	}
@@ -170,8 +174,8 @@ type rules struct {
 	lifecycles []*lifecycle
 
 	info map[api.Event]*Info
-	// handlers maps an event to the lifecycles that handle it. The lifecycle of the
-	// object that the event is raised on comes first.
+	// handlers maps an event to the lifecycles that handle it. The lifecycle that owns the event
+	// comes first.
 	handlers map[api.Event][]handler
 }
 
@@ -185,12 +189,13 @@ type handler struct {
 // table is the transition table.
 var table = compileRules(allEvents(), allLifecycles())
 
-func compileRules(events []Info, ls []*lifecycle) *rules {
-	r := &rules{events: events, lifecycles: ls, info: map[api.Event]*Info{}, handlers: map[api.Event][]handler{}}
+// compileRules indexes the rows of the lifecycles by event.
+func compileRules(events []Info, lifecycles []*lifecycle) *rules {
+	r := &rules{events: events, lifecycles: lifecycles, info: map[api.Event]*Info{}, handlers: map[api.Event][]handler{}}
 	for i := range events {
 		e := &events[i]
 		r.info[e.Event] = e
-		for _, l := range ls {
+		for _, l := range lifecycles {
 			h := handler{l: l, owner: l.name == e.Owner}
 			for j := range l.rows {
 				if l.rows[j].On == e.Event {
@@ -208,13 +213,13 @@ func compileRules(events []Info, ls []*lifecycle) *rules {
 	return r
 }
 
-// allLifecycles returns every lifecycle.
+// allLifecycles returns the lifecycles that have a field in State.
 func allLifecycles() []*lifecycle {
-	return slices.Concat(registrationRows(), machineRows(), bootRows(), nodeRows(), diskRows())
+	return slices.Concat(defineRegistrationLifecycles(), defineMachineLifecycles(), defineBootLifecycles(), defineNodeLifecycles(), defineDiskLifecycles())
 }
 
-// Apply returns the state after event e. The owning lifecycle must accept the event;
-// the others then follow, each evaluated against the old state. member is the index of
+// Apply returns the state after event e. The owning lifecycle must accept the event. The other
+// lifecycles then follow, each evaluated against the old state. member is the index of
 // the boot record or disk that the event applies to, or -1 for the machine. The error
 // is a *Refusal unless the event or member does not exist.
 func Apply(old State, e api.Event, member int, facts Facts) (State, error) {
@@ -226,7 +231,11 @@ func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, erro
 	if info == nil {
 		return old, fmt.Errorf("unknown event %q", e)
 	}
-	if n := info.memberCount(&old); n >= 0 && (member < 0 || member >= n) || n < 0 && member != -1 {
+	isValidMember := member == -1
+	if count := info.memberCount(&old); count >= 0 {
+		isValidMember = 0 <= member && member < count
+	}
+	if !isValidMember {
 		return old, fmt.Errorf("event %s: %s index %d is out of range", e, info.Subject, member)
 	}
 	next, accepted, unmet := r.step(&old, info, member, f)
@@ -238,8 +247,9 @@ func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, erro
 
 // step is like apply, but assumes that the event and member exist.
 func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, accepted bool, unmet []*Fact) {
-	hs := r.handlers[info.Event]
-	row, unmet := hs[0].l.matchRow(hs[0].rows, old, member, f)
+	handlers := r.handlers[info.Event]
+	owner := handlers[0]
+	row, unmet := owner.l.matchRow(owner.rows, old, member, f)
 	switch {
 	case row == nil:
 		return *old, false, unmet
@@ -247,7 +257,7 @@ func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, 
 		return *old, true, nil
 	}
 	next = old.clone()
-	for _, h := range hs {
+	for _, h := range handlers {
 		for m := range h.l.affectedMembers(old, info, member) {
 			if row, _ := h.l.matchRow(h.rows, old, m, f); row != nil && !row.Stay {
 				h.l.set(&next, m, row.To)
@@ -269,14 +279,16 @@ func (i *Info) memberCount(s *State) int {
 	return -1
 }
 
-// affectedMembers yields the indexes of the boot records or disks of l that an event
-// affects: all of them for a machine event, otherwise only the named one.
+// affectedMembers yields the indexes of the boot records or disks for which l must handle an event.
+// An event on the machine affects all of them, and an event on one member affects only that member.
+// For a lifecycle of the machine itself, it yields just -1.
 func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
 		switch {
 		case l.scope == perMachine:
 			yield(-1)
 		case member >= 0:
+			// An event on a boot record does not affect the disks' lifecycles, and vice versa.
 			if (l.scope == perRecord) == (i.Subject == BootRecords) {
 				yield(member)
 			}
@@ -296,28 +308,28 @@ func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield fu
 
 // allowedEvents returns the events that actor by could trigger on a subject in s if all
 // caller-supplied facts held. It omits idempotent repeats.
-func (r *rules) allowedEvents(s *State, by Actor, on Subject, member int) (es []api.Event) {
+func (r *rules) allowedEvents(s *State, by Actor, on Subject, member int) (allowed []api.Event) {
 	for i := range r.events {
 		info := &r.events[i]
-		hs := r.handlers[info.Event]
 		if info.By != by || info.Subject != on {
 			continue
 		}
 		if n := info.memberCount(s); n >= 0 && (member < 0 || member >= n) {
 			continue
 		}
-		f := allFacts
-		if row, _ := hs[0].l.matchRow(hs[0].rows, s, member, &f); row != nil && !row.Already {
-			es = append(es, info.Event)
+		owner := r.handlers[info.Event][0]
+		facts := allFacts
+		if row, _ := owner.l.matchRow(owner.rows, s, member, &facts); row != nil && !row.Already {
+			allowed = append(allowed, info.Event)
 		}
 	}
-	return es
+	return allowed
 }
 
 // allFacts has every fact set to true.
 var allFacts = func() (f Facts) {
-	for _, p := range f.all() {
-		*p = true
+	for _, field := range f.all() {
+		*field = true
 	}
 	return f
 }()
@@ -346,16 +358,16 @@ func ByVerb(on Subject, verb string) (Info, bool) {
 // StateNames returns the non-empty states of the named lifecycle, for SQL CHECK
 // constraints.
 func StateNames(name string) []string {
-	var words []string
+	var states []string
 	for _, l := range table.lifecycles {
 		if l.name != name {
 			continue
 		}
-		for _, p := range l.states {
-			if p.State != "" {
-				words = append(words, p.State)
+		for _, def := range l.states {
+			if def.State != "" {
+				states = append(states, def.State)
 			}
 		}
 	}
-	return words
+	return states
 }

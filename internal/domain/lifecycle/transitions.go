@@ -1,6 +1,10 @@
 package lifecycle
 
-import "muster.internal/api"
+import (
+	"slices"
+
+	"muster.internal/api"
+)
 
 // A Transition is a state change that an event causes in its owning lifecycle.
 type Transition struct {
@@ -14,25 +18,16 @@ type Transition struct {
 // omits rows that leave the state unchanged.
 func Transitions(by Actor) []Transition {
 	var all []Transition
-	seen := map[Transition]bool{}
-	for _, i := range table.events {
-		if i.By != by {
+	for _, info := range table.events {
+		if info.By != by {
 			continue
 		}
-		for _, l := range table.lifecycles {
-			if l.name != i.Owner {
-				continue
-			}
-			for _, r := range l.rows {
-				if r.On != i.Event || r.Stay || r.Already {
-					continue
-				}
-				for _, from := range r.From {
-					t := Transition{i.Event, i.Subject, i.Verb, from, r.To}
-					if from != r.To && !seen[t] {
-						seen[t] = true
-						all = append(all, t)
-					}
+		owner := table.handlers[info.Event][0]
+		for _, r := range owner.rows {
+			for _, from := range r.From {
+				t := Transition{info.Event, info.Subject, info.Verb, from, r.To}
+				if r.setsState() && from != r.To && !slices.Contains(all, t) {
+					all = append(all, t)
 				}
 			}
 		}
