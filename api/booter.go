@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// BooterSilence is how long a running booter may go without reporting. After that it is shown as silent,
+// and its boot bus sessions count as lost. It is three report intervals.
+const BooterSilence = 45 * time.Second
+
 // BooterAdminService adds, lists and removes booters. Running booters call BooterService.
 type BooterAdminService interface {
 	// Booters returns every booter that has joined, with its last status if it has reported one.
@@ -268,6 +272,8 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// StagingErrors repeats those Errors that concern an image, by the image's manifest digest.
+	StagingErrors map[string]string `json:"staging_errors,omitempty"`
 	// Networks names the networks that an admin has assigned to the booter. The control plane fills
 	// it in, and ignores the value in a booter's report.
 	Networks []string `json:"networks,omitempty"`

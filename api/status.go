@@ -134,6 +134,8 @@ type AttentionItem struct {
 	// BurnIn is the state of the machine's burn-in. It is set only if the burn-in keeps the machine
 	// from being approved.
 	BurnIn BurnInState `json:"burn_in,omitempty"`
+	// ClockSkewSeconds is set for AttentionClockSkew. It is how far the clock is ahead.
+	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
 }
 
 // An ObjectRef identifies the subject of an attention item.

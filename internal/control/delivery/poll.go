@@ -11,7 +11,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/ratelimit"
@@ -279,7 +278,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		return a, false, err
 	}
 	if len(undelivered) > 0 {
-		err = q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered)
+		if err := q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered); err != nil {
+			return a, false, err
+		}
 	}
 
 	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
@@ -292,7 +293,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if hasRequest {
 		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update
 	}
-	return a, unseen.HasNews() || hasRequest, err
+	return a, unseen.HasNews() || hasRequest, nil
 }
 
 // addCommands adds to response a those commands in n that may be delivered now. It returns the kinds of
@@ -362,7 +363,7 @@ func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (b
 	if err != nil {
 		return false, err
 	}
-	since := q.service.Now().Add(-netboot.BooterSilence)
+	since := q.service.Now().Add(-api.BooterSilence)
 	if since.Before(q.service.History.ServingSince()) {
 		// musterd has just started, so a silent booter may be running and not have reconnected yet.
 		since = time.Time{}

@@ -97,7 +97,7 @@ func defineMode() *lifecycle {
 		[]stateDef[api.BootMode]{
 			{State: api.NormalMode, Doc: "served according to its state"},
 			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &stateExit[api.BootMode]{
-				After: RescueDefault, Raises: ExpireRescue, LeadsTo: api.NormalMode, OperatorExit: RescueOff}},
+				After: api.DefaultRescueDuration, Raises: ExpireRescue, LeadsTo: api.NormalMode, OperatorExit: RescueOff}},
 		},
 		[]R{
 			{On: RescueOn, From: in(api.NormalMode), To: api.RescueMode},

@@ -8,7 +8,8 @@
 // goes in the report and does not affect the rest.
 //
 // pass.go lists the steps in order. The inventory may be stale, so each step compares
-// its generation with the blueprint's before trusting it.
+// its generation with the blueprint's before trusting it. Health belongs to a revision: a placement
+// is available only after a probe made since its current version was applied.
 //
 // Three checks guard every dangerous change: stop.go for stopping a placement, start.go for starting
 // a placement that must not run twice, and data.go for giving up data. The other main files are:

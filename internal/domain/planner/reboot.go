@@ -25,7 +25,8 @@ type Booter struct {
 	Offline  bool     // it is running, but cannot serve
 	Seq      int64    // change feed position that it has applied
 	Staged   []string // digests of the images that it can serve
-	Errors   []string // its current errors; an error in staging an image contains the image's digest
+	// StagingErrors says why it cannot stage an image, by the digest of the image.
+	StagingErrors map[string]string
 }
 
 // A Boot is what reboot rollouts need to know about a node.
