@@ -348,7 +348,8 @@ func (p *plan) countUnavailable() {
 			// nodes. It must not use the budget that those removals need.
 			onlyAwaitsQuorum := n.input.QuorumWait != "" && !n.anyPlacement(isNotGone)
 			isDrained := n.planned.State == api.NodeQuiesced && !onlyAwaitsQuorum
-			unavailable = isDrained || n.isReachable() && p.isBeingEmptied(n)
+			isEmptying := n.isReachable() && p.isBeingEmptied(n)
+			unavailable = unavailable || isDrained || isEmptying
 		}
 		if unavailable || !n.input.Disconnected && p.isDrainingDNS(n) {
 			p.markUnavailable(n)

@@ -375,6 +375,23 @@ func TestNodeRestartedDuringItsDrainKeepsTheBudget(t *testing.T) {
 	}
 }
 
+// A node is down for its reboot even if the blueprint does not have it as drained, and whatever its
+// policy has become since.
+func TestRebootingNodeKeepsTheBudgetWhenItsRemovalIsRequested(t *testing.T) {
+	u := newReboot(t, 2, eachNode)
+	u.budget.MaxUnavailable = "1"
+	n1 := u.node("n1")
+	n1.Claims = []string{"kubernetes"}
+	u.expect(api.RolloutProgressing, "draining pending")
+	n1.Boot.RestartedAt = u.now // an operator restarts it before it is drained
+	u.expect(api.RolloutProgressing, "rebooting pending")
+
+	n1.Policy, n1.Boot.Delivered = api.PolicyGracefulRemove, true
+	u.node("n2").Policy = api.PolicyQuiesce
+	u.plan()
+	u.wantReport("node n2 is not drained yet: the disruption budget allows 1 unavailable node, and is in use by n1")
+}
+
 func TestWithdrawnTurnExcusesNothingLater(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.node("n1").Claims, u.node("n1").Boot.ApplyFailed = []string{"kubernetes"}, true
