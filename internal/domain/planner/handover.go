@@ -80,6 +80,22 @@ func (p *plan) evacuationWait(mod *moduleState, r placementRef) string {
 	return ""
 }
 
+// cannotStartToEvacuate reports whether r, a stopped placement that startBlocker holds back, has to run
+// for its evacuation while placements that stay are all the copies that the module may run. That
+// follows a scale-down of an exclusive module, and waiting does not end it.
+func (p *plan) cannotStartToEvacuate(mod *moduleState, r placementRef) bool {
+	if !mod.tasks.leaving[r] || !mod.desired.IsExclusive() {
+		return false
+	}
+	staying := 0
+	for _, other := range mod.placements {
+		if _, pl := p.resolve(other); runsInPlace(pl) && !mod.tasks.leaving[other] {
+			staying++
+		}
+	}
+	return staying >= mod.desired.Copies()
+}
+
 // departureInProgress returns a wait that names an ended placement of the module which the
 // application may still count as a member, because it has not stopped or is not forgotten yet. It
 // returns "" if there is none.

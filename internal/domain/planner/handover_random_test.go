@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/testbed"
@@ -56,7 +57,7 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 				n.Policy = api.PolicyInService
 			}
 		}
-		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses() || w.f.releaseBlockingData(); {
+		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses() || w.followHandOverAdvice(); {
 			w.f.convergeDNS()
 		}
 		w.checkConverged()
@@ -66,6 +67,29 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 			}
 		}
 	})
+}
+
+// followHandOverAdvice does one thing that the report asks of an operator, and reports whether there was any.
+func (w *randomFleet) followHandOverAdvice() bool {
+	return w.f.releaseBlockingData() || w.repeatScaleDown()
+}
+
+func isBlockedEvacuation(l api.PlanLine) bool {
+	return strings.Contains(l.Text, "cannot start for its evacuation")
+}
+
+// repeatScaleDown does what the report asks for when a stopped replica cannot start for its evacuation.
+func (w *randomFleet) repeatScaleDown() bool {
+	i := slices.IndexFunc(w.f.report.Refused, isBlockedEvacuation)
+	if i < 0 {
+		return false
+	}
+	name := w.f.report.Refused[i].Module
+	replicas := module.Find(w.f.modules, name).Place.Replicas
+	w.wantReplicas(name, maxRandomReplicas)
+	w.f.convergeDNS()
+	w.wantReplicas(name, replicas)
+	return true
 }
 
 // releaseBlockingData does what the report asks for when a removed module's data blocks a removal.

@@ -292,6 +292,13 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 		}
 	}
 	if w := p.startBlocker(mod, n, pl); w.reason != "" {
+		if p.cannotStartToEvacuate(mod, r) {
+			p.reportRefusal(n.subjectOf(pl),
+				"%s on %s cannot start for its evacuation, because %s must not run more than %s; "+
+					"restore its earlier replicas or pins until %s is up, and then repeat the change",
+				pl.Name, n.title(), mod.name, api.Count(mod.desired.Copies(), "placement"), pl.Name)
+			return false
+		}
 		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
 		return false
 	}

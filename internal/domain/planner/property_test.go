@@ -63,12 +63,14 @@ func TestRegressionSeeds(t *testing.T) {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomHistory)
 	}
-	for _, seed := range []string{"11566532070996208626", "12058738180166760056", "2837741299904213601", "2362759018674757058", "148376"} {
+	for _, seed := range []string{"11566532070996208626", "12058738180166760056", "2837741299904213601", "2362759018674757058", "148376", "7007260", "20008911", "40000253"} {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomDNSHistory)
 	}
-	flag.Set("rapid.seed", "4964786062557755160")
-	rapid.Check(t, runRandomBudgetHistory)
+	for _, seed := range []string{"4964786062557755160", "7234955"} {
+		flag.Set("rapid.seed", seed)
+		rapid.Check(t, runRandomBudgetHistory)
+	}
 }
 
 func runRandomHistory(rt *rapid.T) {
@@ -126,9 +128,14 @@ func (w *randomFleet) addNode() {
 	w.f.add(fmt.Sprintf("n%02d", w.names), rapid.IntRange(0, 3).Draw(w.T, "disks"), labels)
 }
 
+const maxRandomReplicas = 4
+
 func (w *randomFleet) want(name string) {
+	w.wantReplicas(name, rapid.IntRange(1, maxRandomReplicas).Draw(w.T, "count"))
+}
+
+func (w *randomFleet) wantReplicas(name string, count int) {
 	w.version++
-	count := rapid.IntRange(1, 4).Draw(w.T, "count")
 	w.f.want(strings.NewReplacer("VERSION", fmt.Sprint(w.version), "COUNT", fmt.Sprint(count)).Replace(templates[name]))
 }
 

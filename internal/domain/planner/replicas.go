@@ -23,6 +23,7 @@ func (p *plan) placeReplicas() {
 			p.cancelObsoleteReplacements(mod)
 		}
 		s := p.classifyReplicas(mod)
+		s.markSurplusDeparting()
 		s.addMissing()
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
 		s.unlinkCanceled()
@@ -69,7 +70,8 @@ type replicaSet struct {
 // A departingReplica is a replica that must move or be replaced.
 type departingReplica struct {
 	placementRef
-	reason departure
+	reason    departure
+	isSurplus bool // the module has enough replicas without it, so it gets no replacement
 }
 
 // classifyReplicas divides a module's replicas into those that stay and those that must leave their
@@ -85,7 +87,7 @@ func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
 		}
 		switch reason := p.departureReason(n, pl, mod.desired); {
 		case reason != noDeparture:
-			s.departing = append(s.departing, departingReplica{r, reason})
+			s.departing = append(s.departing, departingReplica{placementRef: r, reason: reason})
 		case pl.State == api.PlacementMoving:
 			moving = append(moving, r)
 		default:
@@ -105,11 +107,11 @@ func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
 		n, pl := p.resolve(r)
 		_, hasReplacement := s.replacements[pl.ID]
 		if hasReplacement && p.updatesBySurge(mod, pl) {
-			s.departing = append(s.departing, departingReplica{r, oldVersion})
+			s.departing = append(s.departing, departingReplica{placementRef: r, reason: oldVersion})
 			continue
 		}
 		if hasReplacement && n.mustKeepPlacements() {
-			s.departing = append(s.departing, departingReplica{r, moveStarted})
+			s.departing = append(s.departing, departingReplica{placementRef: r, reason: moveStarted})
 			continue
 		}
 		s.cancelMove(r)
@@ -249,7 +251,7 @@ func (s *replicaSet) addMissing() {
 	for i := range s.departing {
 		d := &s.departing[i]
 		n, pl := p.resolve(d.placementRef)
-		if _, hasReplacement := s.replacements[pl.ID]; hasReplacement || missing == 0 {
+		if _, hasReplacement := s.replacements[pl.ID]; hasReplacement || d.isSurplus {
 			continue
 		}
 		switch {
@@ -435,7 +437,7 @@ func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
 // others remain.
 func (s *replicaSet) removeUnreplaced(d departingReplica) {
 	n, pl := s.p.resolve(d.placementRef)
-	if len(s.staying) < s.mod.desired.Place.Replicas {
+	if !d.isSurplus && len(s.staying) < s.mod.desired.Place.Replicas {
 		return // addMissing reported why it has no replacement
 	}
 	if reason := s.removeDeparting(d, "enough replicas remain"); reason != "" {

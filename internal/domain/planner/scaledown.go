@@ -15,7 +15,7 @@ func (s *replicaSet) removeSurplus() {
 		return
 	}
 	p := s.p
-	for _, r := range s.removalOrder()[:extra] {
+	for _, r := range s.removalOrder(s.staying)[:extra] {
 		n, pl := p.resolve(r)
 		if n.mustKeepPlacements() {
 			p.reportWait(n.subjectOf(pl),
@@ -38,6 +38,34 @@ func (s *replicaSet) removeSurplus() {
 			s.removeSurplus() // the replica that r was to replace stays after all, so count and rank again
 			return
 		}
+	}
+}
+
+// markSurplusDeparting marks the departing replicas that exceed the desired count. A departing
+// replica counts until it has a replacement, which it may never get if no node has room.
+// removeSurplus does not see these replicas, because it considers only those that stay.
+func (s *replicaSet) markSurplusDeparting() {
+	missing := s.mod.desired.Place.Replicas - len(s.staying)
+	if missing <= 0 {
+		return // removeUnreplaced removes them all
+	}
+	var unreplaced []placementRef
+	for _, d := range s.departing {
+		_, pl := s.p.resolve(d.placementRef)
+		if _, hasReplacement := s.replacements[pl.ID]; !hasReplacement {
+			unreplaced = append(unreplaced, d.placementRef)
+		}
+	}
+	extra := len(unreplaced) - missing
+	if extra <= 0 {
+		return
+	}
+	surplus := map[placementRef]bool{}
+	for _, r := range s.removalOrder(unreplaced)[:extra] {
+		surplus[r] = true
+	}
+	for i := range s.departing {
+		s.departing[i].isSurplus = surplus[s.departing[i].placementRef]
 	}
 }
 
@@ -115,10 +143,10 @@ func (s *replicaSet) worthOf(r placementRef) int {
 	return worthNeverUp
 }
 
-// removalOrder returns the staying replicas in the order in which a scale-down removes them: first
+// removalOrder returns the given replicas in the order in which a scale-down removes them: first
 // those of the lowest worth, then those in the most crowded group of the spread label (such as a
 // rack), then those on the most crowded node.
-func (s *replicaSet) removalOrder() []placementRef {
+func (s *replicaSet) removalOrder(replicas []placementRef) []placementRef {
 	type rank struct {
 		placementRef
 		worth int
@@ -126,8 +154,8 @@ func (s *replicaSet) removalOrder() []placementRef {
 		// longest.
 		inNode, inGroup int
 	}
-	all := make([]rank, len(s.staying))
-	for i, r := range s.staying {
+	all := make([]rank, len(replicas))
+	for i, r := range replicas {
 		all[i] = rank{placementRef: r, worth: s.worthOf(r)}
 	}
 

@@ -1,0 +1,60 @@
+package planner_test
+
+import (
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+)
+
+// A scale-down must also remove replicas that have to leave their nodes and have nowhere to go. As
+// always, a stopped replica goes before one that serves.
+func TestScaleDownRemovesReplicasThatCannotMove(t *testing.T) {
+	f := appFleet(t, 3, "one", `"place":{"replicas":3}`)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.node("n2").Policy = api.PolicyGracefulRemove
+	f.converge()
+	if f.on("app", "n1") == nil {
+		t.Fatalf("the drain did not keep its replica:\n%s", f.lastReport())
+	}
+
+	f.want(appModule(2, "one", `"place":{"replicas":2}`))
+	f.converge()
+	if p := f.on("app", "n1"); p != nil {
+		t.Fatalf("the surplus replica %s is still on n1:\n%s", p.Name, f.lastReport())
+	}
+	if got := f.where("app"); !slices.Equal(got, []string{"n2", "n3"}) {
+		t.Errorf("app runs on %v, want n2 and n3", got)
+	}
+	f.wantReport("must leave n2")
+}
+
+// A stopped replica has to run for its evacuation, but an exclusive module must not run more copies
+// than it has replicas. Only an operator can resolve that.
+func TestScaleDownIsRefusedIfAnEvacuationCannotStart(t *testing.T) {
+	const one, two = `{"replicas":1},"moves":"restart"`, `{"replicas":2},"moves":"restart"`
+	f := newStoreFleet(t, two)
+	nodes := f.where("store")
+	stopped := f.node(nodes[1])
+	stopped.Policy = api.PolicyQuiesce
+	f.converge()
+	f.want(storeModule(2, one))
+	f.converge()
+	stopped.Policy = api.PolicyInService
+	f.converge()
+	if len(f.report.Refused) != 1 || !isBlockedEvacuation(f.report.Refused[0]) {
+		t.Fatalf("the report does not refuse the evacuation:\n%s", f.lastReport())
+	}
+	if got := f.where("store"); !slices.Equal(got, nodes[:1]) {
+		t.Fatalf("store runs on %v, want %v", got, nodes[:1])
+	}
+
+	// Follow the advice of the refusal.
+	f.want(storeModule(3, two))
+	f.converge()
+	f.want(storeModule(4, one))
+	f.converge()
+	if len(f.where("store")) != 1 || len(f.app.forgotten) != 1 || f.lastReport() != "" {
+		t.Errorf("store runs on %v, and has forgotten %v:\n%s", f.where("store"), f.app.forgotten, f.lastReport())
+	}
+}
