@@ -34,6 +34,11 @@ func moduleSubject(name string) subject { return newSubject("module "+name, api.
 // An itemList collects attention items, which are the problems that "muster status" shows.
 type itemList []api.AttentionItem
 
+func (l *itemList) addClockSkew(s subject, seconds int64, message, command string) {
+	l.add(api.AttentionClockSkew, s, message, command)
+	(*l)[len(*l)-1].ClockSkewSeconds = seconds
+}
+
 // add appends an item. command is the suggested next command, without the program's name.
 func (l *itemList) add(kind api.AttentionKind, s subject, message, command string) {
 	*l = append(*l, api.AttentionItem{
@@ -236,7 +241,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		l.add(api.AttentionAgentRolledBack, node, b.String(), "machine show "+name)
 	}
 	if problem := n.Link.ClockProblem(); problem != "" {
-		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
+		l.addClockSkew(node, n.Link.ClockSkewSeconds, problem, "machine show "+name)
 	}
 	// A drain does not stop a node's own workloads, so they are checked even on a drained node.
 	for _, reason := range f.Nodes[n.ID].OwnProblems {
@@ -267,9 +272,6 @@ func diskStatus(d api.NodeDisk) string {
 	}
 	return string(d.Policy)
 }
-
-// BooterSilence is how long a running booter can go without reporting.
-const BooterSilence = 45 * time.Second
 
 func (f *Fleet) booterStatus(b *api.BooterStatus) string { return OfBooter(b, f.AsOf, f.BooterSilence) }
 
@@ -539,7 +541,7 @@ func (f *Fleet) checkBooters(l *itemList) {
 			continue
 		}
 		if problem := b.ClockProblem(); problem != "" {
-			l.add(api.AttentionClockSkew, booter, problem, "boot booter ls")
+			l.addClockSkew(booter, b.ClockSkewSeconds, problem, "boot booter ls")
 		}
 		for _, e := range b.Errors {
 			l.add(api.AttentionBooterError, booter, e, "boot booter ls")
