@@ -13,7 +13,7 @@ type BootExplanation struct {
 	// BootRefused. Otherwise it names what is blocking the machine.
 	Cause       string     `json:"cause,omitempty"`
 	Summary     string     `json:"summary"`         // one or two sentences
-	Since       *time.Time `json:"since,omitempty"` // when the verdict began to apply
+	Since       *time.Time `json:"since,omitempty"` // when the boot entered the status in Verdict
 	LastRequest *time.Time `json:"last_request,omitempty"`
 
 	Record   BootRecord        `json:"record"`
@@ -24,8 +24,8 @@ type BootExplanation struct {
 	Now     *BootVerdict      `json:"now,omitempty"`
 	Booters []ExplainedBooter `json:"booters"`
 	Steps   []ExplainedStep   `json:"steps"` // from all booters, oldest first
-	// Others lists the requests for this NIC's files that came from an address other than the
-	// NIC's. They do not affect the verdict.
+	// Others lists the requests for this NIC's boot files that came from an IP address other than
+	// the NIC's. They do not affect Verdict.
 	Others []ExplainedStep `json:"others,omitempty"`
 	Advice []BootAdvice    `json:"advice"`
 }
@@ -54,7 +54,7 @@ type ExplainedMachine struct {
 	Hostname    string            `json:"hostname,omitempty"`
 	Serial      string            `json:"serial,omitempty"`
 	LastSeen    time.Time         `json:"last_seen"`
-	Surveyed    bool              `json:"surveyed"`
+	Surveyed    bool              `json:"surveyed"` // the machine's disks have been inspected
 	SurveyError string            `json:"survey_error,omitempty"`
 	LastError   string            `json:"last_setup_error,omitempty"`
 	Conflicts   int               `json:"conflicts,omitempty"`
@@ -69,7 +69,7 @@ const (
 	SenderSystem   BootSender = "system"
 )
 
-// String names the sender in a sentence.
+// String returns the sender's name in a form that can be used within a sentence.
 func (s BootSender) String() string {
 	switch s {
 	case SenderIPXE:
@@ -88,7 +88,7 @@ type BootFirmware struct {
 	Name             string     `json:"name"` // name of the architecture
 	Class            string     `json:"class,omitempty"`
 	UUID             string     `json:"uuid,omitempty"`
-	Giaddr           string     `json:"giaddr,omitempty"`
+	Giaddr           string     `json:"giaddr,omitempty"` // address of the DHCP relay that forwarded the message
 	Circuit          string     `json:"circuit_id,omitempty"`
 	Server           string     `json:"server,omitempty"` // option 54: the DHCP server that the client selected
 	RequestedAddress string     `json:"requested_address,omitempty"`
@@ -99,8 +99,8 @@ type ExplainedBooter struct {
 	Booter   string     `json:"booter"`
 	LastSeen *time.Time `json:"last_seen,omitempty"`
 	Alive    bool       `json:"alive"`  // the booter reported within the last two minutes
-	Behind   int64      `json:"behind"` // number of change feed entries that the booter has not applied
-	Staged   bool       `json:"staged"` // the booter has the NIC's image, or the NIC has no image
+	Behind   int64      `json:"behind"` // number of entries in the control plane's feed of changes that the booter has not applied
+	Staged   bool       `json:"staged"` // the booter has the image that the NIC is to boot, or the NIC has no image
 	Seen     bool       `json:"seen"`   // the booter has seen this NIC
 	Errors   []string   `json:"errors,omitempty"`
 }

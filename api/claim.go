@@ -6,9 +6,10 @@ import (
 )
 
 // ClaimService manages workload claims, by which other schedulers (Kubernetes, Nomad, a
-// VM manager) record that they still need a node or disk. They are unrelated to the
-// approval codes used for enrollment. Draining and graceful removal ask each claim to
-// drain and wait for it; an expunge does not wait.
+// VM manager) record that they still need a node or disk. Claims are unrelated to the
+// approval codes used for enrollment. A drain or graceful removal asks the scheduler behind each
+// claim to move its workloads away, and waits for the claim to end. An expunge (a forced,
+// permanent removal) does not wait.
 //
 // Only the caller that created a claim can renew or release it. A claim that is not
 // renewed expires with its lease in any state, so a dead scheduler blocks a node for at
@@ -120,7 +121,8 @@ type Claim struct {
 	NodeName string `json:"node_name,omitempty"`
 }
 
-// Deadline returns the time at which the workload claim expires unless it is renewed.
+// Deadline returns the time at which the workload claim expires unless it is renewed. That is
+// ExpiresAt, or GraceUntil if it is set and ExpiresAt has passed.
 func (c Claim) Deadline(now time.Time) time.Time {
 	if c.GraceUntil != nil && !now.Before(c.ExpiresAt) {
 		return *c.GraceUntil
@@ -163,8 +165,8 @@ type ClaimFilter struct {
 	Search string `query:"search" maxLength:"256" doc:"Text in the ID, holder or reason, ignoring case"`
 }
 
-// A ClaimWait makes a request wait up to Wait for a workload claim to leave state
-// Unless.
+// A ClaimWait delays the response to a request until a workload claim has left the state given in
+// the field Unless, but at most for the duration Wait.
 type ClaimWait struct {
 	Unless ClaimState    `query:"unless" enum:"active,draining,released" doc:"With wait: respond once the claim is not in this state"`
 	Wait   time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for the claim to leave the state given by unless"`

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// MaxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
-// the key the wrong expiry.
+// MaxKeyTTL is the maximum lifetime of an API key. A much larger value would overflow a
+// time.Duration and give the key the wrong expiry.
 const MaxKeyTTL = 100 * 365 * 24 * time.Hour
 
 // KeyService manages API keys.
@@ -77,7 +77,7 @@ const MaxKeyOverlap = 7 * 24 * time.Hour
 
 // A KeyRotation sets how long the old secret stays valid alongside the new one.
 type KeyRotation struct {
-	Overlap int `json:"overlap_seconds,omitempty"` // 0 revokes it immediately; at most MaxKeyOverlap
+	Overlap int `json:"overlap_seconds,omitempty"` // 0 revokes the old secret immediately; at most MaxKeyOverlap
 }
 
 // A KeyFilter selects API keys.

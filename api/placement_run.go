@@ -8,7 +8,8 @@ const (
 	// RunActive means that the placement is declared as running. It is the zero value because
 	// nearly all placements are active, and a blueprint omits it.
 	RunActive RunState = ""
-	// RunUnstarted means that the placement has its capacity, but has never been declared.
+	// RunUnstarted means that the placement has capacity reserved on its node, but has never been
+	// in the node's declaration.
 	RunUnstarted RunState = "unstarted"
 	// RunPausing and RunPaused mean that the placement stays in the declaration, with its workloads
 	// declared as stopped. RunPausing becomes RunPaused when the agent confirms the stop.
@@ -16,11 +17,12 @@ const (
 	RunPaused  RunState = "paused"
 	// RunUndeploying and RunUndeployed mean that the placement has run and keeps its capacity, but
 	// is left out of the declaration. RunUndeploying becomes RunUndeployed when the agent confirms
-	// that. A removed placement that is desired again returns in one of these states.
+	// that it has removed the placement. A placement that had ended and is desired again returns in
+	// one of these two states.
 	RunUndeploying RunState = "undeploying"
 	RunUndeployed  RunState = "undeployed"
 	// RunRemoving means that the placement has ended but may still run. RunGone means that the planner
-	// no longer waits for it, so it can be cleaned up.
+	// no longer waits for the ended placement to stop, so the placement can be cleaned up.
 	RunRemoving RunState = "removing"
 	RunGone     RunState = "gone"
 )

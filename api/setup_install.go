@@ -9,16 +9,17 @@ const (
 )
 
 // An ImageInstall is the part of a setup plan that writes a cloud image to a disk. Such a
-// plan has no pool. Its only member is the target disk, and its Image is the cloud image.
+// plan creates no storage pool. The only disk that it uses is the one to be written, and its Image
+// field names the cloud image.
 type ImageInstall struct {
 	Arch string `json:"arch"`
 	// File is the disk image, compressed with zstd. While the setup runs, the booter serves
 	// it to the machine like any other image file.
 	File ImageFile `json:"file"`
 	Disk DiskImage `json:"disk"`
-	// SSHKeys may log in as the image's default user.
+	// SSHKeys are the public keys that are authorized for the image's default user.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
-	// NetworkConfig is the content of cloud-init's network-config file, in version 2.
+	// NetworkConfig is the content of cloud-init's network-config file, in version 2 of that format.
 	NetworkConfig string `json:"network_config"`
 	// UserDataSize is the size of the cloud-init user data in bytes. The user data can hold
 	// secrets, so the plan contains neither the data nor its hash.
@@ -57,5 +58,5 @@ const (
 // MountedDisks lists the disks that hold a mounted file system.
 type MountedDisks struct {
 	Path  string `json:"path"`
-	Disks []Disk `json:"disks"` // without their contents
+	Disks []Disk `json:"disks"` // without the description of what is stored on each disk
 }

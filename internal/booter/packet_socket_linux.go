@@ -38,8 +38,8 @@ func openPacketSocket() (*packetSocket, error) {
 }
 
 // filterServerReplies makes fd receive only incoming, unfragmented replies from the
-// DHCP server port. Relays forward client requests from the same port; those are most
-// of the traffic, and must not wake the process.
+// DHCP server port. It checks the DHCP opcode too, because relays forward client requests from the
+// same port. Those requests are most of the traffic, and must not wake the process.
 func filterServerReplies(fd int) error {
 	ld, jump := uint16(unix.BPF_LD|unix.BPF_ABS), uint16(unix.BPF_JMP|unix.BPF_K)
 	// Offsets count from the IPv4 header. Each test that fails jumps to the last instruction.
@@ -72,10 +72,10 @@ func (f *packetSocket) bind(index int) error {
 	if err != nil {
 		return err
 	}
-	closed := raw.Control(func(fd uintptr) {
+	controlErr := raw.Control(func(fd uintptr) {
 		err = unix.Bind(int(fd), &unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Ifindex: index})
 	})
-	return errors.Join(closed, err)
+	return errors.Join(controlErr, err)
 }
 
 // send sends a UDP datagram to hardware address m, on the interface with this index. It is not safe

@@ -9,7 +9,8 @@ import (
 )
 
 // JoinBooter registers a new booter and returns its keys. It is for a program that has admin rights
-// and also sets up the booter: it issues a join token through admin, and redeems the token through c.
+// and also sets up the booter: it issues a join token with the client in the argument admin, and then
+// uses that token as the credential of the client c to join.
 func JoinBooter(ctx context.Context, admin api.BooterAdminService, c *client.Client, name string, networks ...string) (api.BooterKeys, error) {
 	issued, err := admin.IssueBooterToken(ctx, api.BooterNetworks{Networks: networks})
 	if err != nil {

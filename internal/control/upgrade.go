@@ -11,8 +11,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// openAndMigrate opens the server's database. It migrates an older schema only after
-// prepareMigration, because a migration stops the older replicas and cannot be undone.
+// openAndMigrate opens the server's database. It migrates an older schema only once
+// prepareMigration has succeeded, because a migration cannot be undone, and stops the replicas that run
+// an older musterd.
 func (c *Control) openAndMigrate(ctx context.Context, o store.Options) (*store.Store, error) {
 	o.KeepSchema = true
 	s, err := openStore(ctx, c.cfg, o)
@@ -28,7 +29,8 @@ func (c *Control) openAndMigrate(ctx context.Context, o store.Options) (*store.S
 	return openStore(ctx, c.cfg, o)
 }
 
-// prepareMigration checks that this replica has the master key, and copies a SQLite database.
+// prepareMigration checks that this replica has the database's master key. If the database is
+// SQLite, it also saves a copy, which allows a downgrade.
 func (c *Control) prepareMigration(ctx context.Context, version int64) error {
 	masters, err := keys.ReadMasterKeys(c.cfg.keyFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -90,7 +90,7 @@ func (u *agentUpdater) Update(r *resource.Resource, text string, current resourc
 	return nil
 }
 
-// install downloads the agent's package ref from the control plane, verifies it and installs it.
+// install downloads the given package of the agent from the control plane, verifies it and installs it.
 func (u *agentUpdater) install(ref api.PackageRef) error {
 	ctx, cancel := context.WithTimeout(context.Background(), packageDownloadTimeout)
 	defer cancel()
@@ -125,8 +125,8 @@ type packageSource interface {
 	LinkPackageFile(ctx context.Context, ref api.PackageRef) (io.ReadCloser, error)
 }
 
-// downloadPackage writes the package ref to file. It returns nil only if one of the PEM certificates in ca has
-// signed exactly this content for ref.
+// downloadPackage downloads the package that ref identifies to the given file. It returns nil only if one of the
+// PEM certificates in ca has signed exactly the downloaded content as that package.
 func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api.PackageRef, file string) error {
 	p, err := from.LinkPackage(ctx, ref)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -152,7 +152,8 @@ func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api
 	if err = errors.Join(err, out.Close()); err != nil {
 		return fmt.Errorf("the download of %s failed: %w", p.Name, err)
 	}
-	// If the control plane's storage fails midway, a response without a length ends with no error.
+	// If the control plane's storage fails midway, a response without a Content-Length just ends early,
+	// without an error, so check the size.
 	if size < p.Size {
 		return fmt.Errorf("the download of %s ended after %d of %d bytes; "+
 			"if that repeats, check blob %s in the control plane's storage", p.Name, size, p.Size, p.Digest)

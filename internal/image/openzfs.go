@@ -36,7 +36,8 @@ type openZFSBuild struct {
 	logf    func(format string, args ...any)
 }
 
-// buildOpenZFS returns the directory of the OpenZFS modules for the variant's kernel.
+// buildOpenZFS returns the directory of the OpenZFS modules for the kernel of this variant (one
+// architecture) of the image. It compiles them unless they are cached.
 func (g *variantInputs) buildOpenZFS(ctx context.Context, a *apt) (string, error) {
 	source, err := a.download(ctx, []string{openZFSSource})
 	if err != nil {
@@ -74,7 +75,8 @@ func foreignArchError(arch, cache string) error {
 		arch, runtime.GOARCH, filepath.Join(cache, openZFSCache))
 }
 
-// zfsImplementation describes the variant's ZFS for its manifest.
+// zfsImplementation returns the name and version of the ZFS implementation among g's packages, for
+// the image's manifest.
 func (g *variantInputs) zfsImplementation() *api.ZFSImplementation {
 	byPackage := map[string]api.ZFSName{"zfsutils-linux": api.OpenZFS, "zfs-fuse": api.ZFSFuse}
 	for _, d := range g.debs {
@@ -181,9 +183,11 @@ func (b openZFSBuild) compile(ctx context.Context, out, logName string) error {
 		args = append(args, "--customize-hook="+hook)
 	}
 	c := exec.CommandContext(ctx, "mmdebstrap", slices.Concat(args, []string{b.suite, "-"}, b.sources)...)
-	// Debian 13's headers depend on the kernel package; INITRD skips its initramfs.
+	// Debian 13's kernel headers depend on the kernel package. INITRD=No keeps that package from building
+	// an initramfs when it is installed.
 	c.Env = append(os.Environ(), "LC_ALL=C", "INITRD=No", "MUSTER_SCRIPT="+openZFSScript)
-	// mmdebstrap unmounts and removes its root only if its children end before it does.
+	// mmdebstrap unmounts and removes its temporary root only if its children end before it does, so a
+	// cancellation must reach its whole process group.
 	cancelAsGroup(c)
 	c.WaitDelay = 2 * time.Minute
 	output, err := c.StdoutPipe()
@@ -237,6 +241,7 @@ func (b openZFSBuild) reportProgress(output io.Reader) (cause string) {
 // checkOpenZFS returns an error unless dir holds zfs.ko, and all its modules were built for this kernel release.
 func checkOpenZFS(dir, kernel string) error {
 	m := modules{dir: kernel, path: map[string]string{}, infos: map[string]map[string][]string{}}
+	// m is used only because addExternal rejects a module that was built for another kernel release.
 	if err := m.addExternal(dir); err != nil {
 		return err
 	}

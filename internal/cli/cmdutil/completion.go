@@ -27,18 +27,21 @@ type Completer func(ctx context.Context, f Fleet, request CompletionRequest) ([]
 type CompletionRequest struct {
 	Verb string   // the name of the command, such as "drain"; see AllowedStates
 	Args []string // the arguments that are already typed
-	// ReadOnly is set if the command only displays data, and so also accepts decommissioned objects.
+	// ReadOnly is set if the command only displays data, and so also accepts decommissioned
+	// objects, such as former nodes, as arguments.
 	ReadOnly bool
 }
 
-// AllowedStates returns the states of an object in which the lifecycle table allows the command
-// being completed. on is the kind of object. It returns nil if the command is not a lifecycle
-// transition, which means that any state will do.
-func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
+// AllowedStates returns the states that an object of the given kind must be in for the command
+// being completed to apply to it. It returns nil if the command causes no state transition of
+// package lifecycle, which means that any state will do.
+func (r CompletionRequest) AllowedStates(kind lifecycle.Subject) map[string]bool {
 	states := map[string]bool{}
 	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
-		command, _, _ := strings.Cut(lifecycle.Command(on, t.Verb), " --")
-		if t.Subject == on && t.Verb != "" && strings.HasSuffix(command, " "+r.Verb) {
+		// Take the transition's CLI command, such as "machine drain", without any flags, and compare
+		// its last word with the command being completed.
+		command, _, _ := strings.Cut(lifecycle.Command(kind, t.Verb), " --")
+		if t.Subject == kind && t.Verb != "" && strings.HasSuffix(command, " "+r.Verb) {
 			states[t.From] = true
 		}
 	}
@@ -48,8 +51,8 @@ func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	return states
 }
 
-// ForVerb returns a Completer that calls list as if the command were named verb. With an empty
-// verb, list offers objects whatever their lifecycle state.
+// ForVerb wraps a Completer so that it sees the given verb as the name of the command, and no
+// arguments. With an empty verb, the Completer offers objects whatever their lifecycle state.
 func ForVerb(list Completer, verb string) Completer {
 	return func(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 		return list(ctx, f, CompletionRequest{Verb: verb})
@@ -61,7 +64,7 @@ type completionKey struct {
 	word    string
 }
 
-// Complete registers list as the shell completion for the given words, in c and the commands below
+// Complete registers a Completer as the shell completion for the given words, in c and the commands below
 // it, and returns c. A word is a placeholder of the usage line, such as NAME, or a flag, such as
 // --holder.
 func (a *App) Complete(c *cobra.Command, list Completer, words ...string) *cobra.Command {
@@ -91,7 +94,7 @@ func Files(extensions ...string) cobra.CompletionFunc {
 	return cobra.FixedCompletions(extensions, cobra.ShellCompDirectiveFilterFileExt)
 }
 
-// FromFleet returns a completion function that connects to the control plane, calls list, and offers
+// FromFleet returns a completion function that connects to the control plane, calls list(), and offers
 // the candidates that start with what has been typed. After an error it offers no candidates,
 // because a shell completion cannot display an error.
 func (a *App) FromFleet(list Completer) cobra.CompletionFunc {
@@ -114,8 +117,9 @@ func (a *App) FromFleet(list Completer) cobra.CompletionFunc {
 	}
 }
 
-// Candidates returns one candidate for each distinct word that describe returns. The description may
-// be empty.
+// Candidates turns objects into the "word<TAB>description" lines that a Completer returns. The
+// describe function supplies both parts, and may leave the description empty. Repeated words are
+// dropped.
 func Candidates[T any](all []T, describe func(T) (word, description string)) (words []string) {
 	seen := map[string]bool{}
 	for _, object := range all {
@@ -144,6 +148,7 @@ func (a *App) registerCompletions(c *cobra.Command) {
 			if strings.HasSuffix(c.Use, "]...") {
 				position = min(position, len(placeholders)-2)
 			}
+			// In a command that takes a list of machines, every argument is completed like the first.
 			if strings.HasSuffix(c.Use, "MACHINE...") {
 				position = 0
 			}
@@ -177,7 +182,8 @@ func (a *App) completionOf(c *cobra.Command, word string) cobra.CompletionFunc {
 	return cobra.NoFileCompletions
 }
 
-// argPlaceholders returns the argument placeholders in a command's usage line.
+// argPlaceholders returns the argument placeholders in a command's usage line: the words between
+// the command's name and its first flag, without brackets and ellipses.
 func argPlaceholders(c *cobra.Command) []string {
 	use, _, _ := strings.Cut(c.Use, " --")
 	return strings.Fields(strings.NewReplacer("[", "", "]", "", "...", "").Replace(use))[1:]

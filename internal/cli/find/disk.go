@@ -16,6 +16,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	if !api.IsCode(err, api.CodeNotFound) {
 		return d, err
 	}
+	// ref may name another kind of object, such as a machine, that leads to exactly one disk.
 	id, err := OtherKind(ctx, f, ref, KindDisk, err)
 	if err != nil {
 		return d, err

@@ -15,8 +15,9 @@ import (
 // A Record is a kind of record that a machine can have, such as its registration or its node. Its
 // methods resolve a machine's name to the ID of that record, which the API's operations take.
 //
-// The control plane lists the machines that a name can stand for. A Record picks the entry that has
-// the record only if all entries may describe the same physical machine; see status.IsAmbiguous.
+// A name can match several entries in the control plane's list of machines. If they may all describe
+// the same physical machine (see status.IsAmbiguous), the entry that has this kind of record is
+// chosen. Having the record never decides between different machines.
 type Record struct {
 	// id returns the ID of a machine's record, or "" if the machine has no such record.
 	id func(api.MachineView) string
@@ -24,8 +25,9 @@ type Record struct {
 	// missingCode is that error's code, and defaults to CodeNotFound.
 	missingText string
 	missingCode api.Code
-	// preferred, if set, picks among several entries that a name matches, such as a machine and an
-	// identity conflict with it. A selector matches only the preferred entries.
+	// preferred, if set, picks among several entries that a name matches, such as a known machine
+	// and a newcomer that reports the same identifiers. Select returns only the entries for which
+	// this function is true.
 	preferred func(api.MachineView) bool
 	// allowsDeleted lets a full UUID stand for a machine that muster no longer lists.
 	allowsDeleted bool
@@ -47,7 +49,8 @@ var (
 		missingText: "has not registered, so its hardware is unchecked; until then muster reads no health from its BMC",
 	}
 	// RegistrationsOrDeleted is like Registrations, but also accepts the UUID of a deleted machine. It is
-	// for commands that act on data which outlives a registration, such as a tombstone.
+	// for commands that act on data which outlives a registration, such as the marker (tombstone)
+	// that keeps an expunged machine from registering again.
 	RegistrationsOrDeleted = Record{id: serverUUID, missingText: Registrations.missingText, allowsDeleted: true}
 	// Imports finds the row that "muster machine import" stored for a machine.
 	Imports = Record{id: func(v api.MachineView) string { return v.ExpectedID }, missingText: "has no imported row"}
@@ -65,7 +68,8 @@ var (
 		missingCode:   api.CodeConflict,
 		allowsDeleted: true,
 	}
-	// Views finds the ID of a machine's api.MachineView, if the machine has more than a boot record.
+	// Views finds the ID of a machine's api.MachineView, unless muster knows the machine only from
+	// its network boot requests.
 	Views = Record{
 		id:          func(v api.MachineView) string { return idIf(v.MachineID != "" || v.PowerID() != "", v.ID) },
 		missingText: "is neither registered nor imported",
@@ -98,7 +102,7 @@ func (r Record) existsFor(v api.MachineView) bool { return r.id(v) != "" }
 // ID returns the record's ID for the machine that ref names: by its hostname, serial number, MAC address,
 // IP address or UUID, or by the ID of any of its records.
 func (r Record) ID(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if cmdutil.IsTargetID(ctx, ref) {
+	if cmdutil.IsTargetID(ctx, ref) { // ref is an ID that the command has already resolved
 		return ref, nil
 	}
 	t, err := r.target(ctx, f, ref)
@@ -124,6 +128,7 @@ func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Ta
 		return deleted, nil
 	}
 	missing := api.Problemf(cmp.Or(r.missingCode, api.CodeNotFound), "machine %s %s", v.Name, r.missingText)
+	// Lacking substitutes a more helpful error if the machine is still in its first network boot.
 	return cmdutil.Target{}, Lacking(ctx, f, v, cmdutil.WithHint(missing, "muster machine show "+v.ID))
 }
 
@@ -131,13 +136,14 @@ func (r Record) targetOf(v api.MachineView) cmdutil.Target {
 	return cmdutil.Target{ID: r.id(v), Name: Title(v)}
 }
 
-// Machine returns the one machine that ref names, preferring a machine that has the record. The caller
-// must expect a machine without the record too.
+// Machine returns the one machine that ref names, preferring a machine that has this kind of
+// record. The result may still lack the record; that is not an error.
 func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineView, error) {
 	v, err := r.lookUp(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
 		return v, err
 	}
+	// ref may name another kind of object, such as a placement, that leads to exactly one machine.
 	id, err := OtherKind(ctx, f, ref, KindMachine, err)
 	if err != nil {
 		return v, err
@@ -155,9 +161,9 @@ func (r Record) lookUp(ctx context.Context, f api.Fleet, ref string) (v api.Mach
 		return v, err
 	}
 
-	// If different machines have the name, choose the one with the most trusted claim to it. A destructive
-	// command does not guess, because the operator may mean a machine that is not approved yet. Nor does
-	// it matter here which of the machines has the record.
+	// If different machines have the name, choose the one whose name is most reliable: for example, an
+	// approved machine wins over an unapproved one. Which of them has the record plays no part. A
+	// destructive command does not guess, because the operator may mean the unapproved machine.
 	mayGuess := !cmdutil.IsDestructive(ctx)
 	if mayGuess && status.IsAmbiguous(ref, found) {
 		found = status.MostTrusted(ref, found)
@@ -179,6 +185,7 @@ func (r Record) lookUp(ctx context.Context, f api.Fleet, ref string) (v api.Mach
 	// Prefer the entries that have the record. A machine in an identity conflict stays a candidate too, so
 	// that a destructive command meant for it cannot hit the known machine that it conflicts with.
 	found = prefer(found, func(v api.MachineView) bool { return r.existsFor(v) || v.MachineState == api.MachineConflict })
+	// If ref is the UUID under which one of the entries is registered, that entry wins.
 	found = prefer(found, func(v api.MachineView) bool { return r.existsFor(v) && strings.EqualFold(v.ServerUUID, ref) })
 	if r.preferred != nil {
 		found = prefer(found, r.preferred)
@@ -206,7 +213,7 @@ func formerNode(ctx context.Context, f api.Fleet, ref string) (v api.MachineView
 		ns = slices.DeleteFunc(ns, func(n api.Node) bool { return n.ID != low && !api.SameUUID(n.ServerUUID, low) })
 	}
 
-	// Keep only the newest node of each machine.
+	// A node whose ID is ref wins. Otherwise keep only the newest node of each machine.
 	var found []api.MachineView
 	for _, n := range slices.Backward(prefer(ns, func(n api.Node) bool { return n.ID == low })) {
 		if !slices.ContainsFunc(found, func(v api.MachineView) bool { return v.UUID == n.ServerUUID }) {
@@ -350,7 +357,7 @@ func Names(ctx context.Context, f api.Fleet) map[string]string {
 	return names
 }
 
-// MachineViews returns every server that matches filter.
+// MachineViews returns every machine that matches filter, reading all pages of the list.
 func MachineViews(ctx context.Context, f api.StatusService, filter api.MachineViewFilter) ([]api.MachineView, error) {
 	views := []api.MachineView{}
 	filter.Limit = api.MaxPageSize

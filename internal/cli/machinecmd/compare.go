@@ -88,8 +88,8 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 	}
 }
 
-// printMachineComparison prints how a machine compares with others of its model. Unless all is set, the
-// table has only the notable properties, such as those that differ.
+// printMachineComparison prints how a machine compares with others of its model. Unless the argument all
+// is true, the table has only the properties that display.IsNotable selects, such as those that differ.
 func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison, all bool) {
 	var rows [][]any
 	counts := map[api.ComparisonVerdict]int{}

@@ -61,7 +61,8 @@ func sharedAdd(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// sharedArgs returns a validator for the KIND and VALUE arguments, which stores the first in *kind.
+// sharedArgs returns a validator for the KIND and VALUE arguments, which also stores the parsed
+// KIND in *kind.
 func sharedArgs(kind *api.SharedKind) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) (err error) {
 		if err := cmdutil.ExactArgs("KIND", "VALUE")(c, args); err != nil {
@@ -89,8 +90,8 @@ func sharedRm(a *cmdutil.App) *cobra.Command {
 	return a.Complete(c, completeSharedValues, "VALUE")
 }
 
-// completeSharedValues completes the shared identifiers that operators have added, of the kind that the
-// first argument names.
+// completeSharedValues completes the identifiers that operators have marked as shared by many machines.
+// It offers only those of the kind (uuid, serial or mac) that the command's first argument names.
 func completeSharedValues(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
 	all = slices.DeleteFunc(all, func(s api.SharedIdentity) bool { return string(s.Kind) != request.Args[0] || s.AddedBy == "" })

@@ -95,7 +95,8 @@ func SpendKey(t *store.Tx) error {
 	return err
 }
 
-// revokeBooterTokens revokes the unused booter tokens of an operator who may no longer issue them.
+// revokeBooterTokens revokes the unused tokens for joining a booter that an operator has issued. It is
+// for an operator who has lost the right to issue such tokens.
 func revokeBooterTokens(t *store.Tx, operator string) error {
 	ids, err := db.Select[string](t, joinKeysQuery, api.Caller{Operator: operator}.String())
 	if err != nil {
@@ -122,7 +123,8 @@ func DropKey(t *store.Tx, id string, scope api.Scope) error {
 func (s *Service) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey], error) {
 	q := keyList.Page(f.Paging)
 	db.EqualOneOf(q, "scope", "scope", f.Scope, api.Scopes)
-	// With another scope this condition is redundant, but it lets the database use the partial index.
+	// If the filter names a scope other than agent, "scope <> 'agent'" is redundant, but it lets the
+	// database use the partial index that leaves out agent keys.
 	wantsOtherScope := f.Scope != "" && f.Scope != api.ScopeAgent
 	q.WhereIf(f.ExcludeAgents || wantsOtherScope, "scope <> 'agent'")
 	q.Search(f.Search, "id", "comment", "server_uuid")
@@ -186,7 +188,8 @@ func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, sourc
 }
 
 // AuthenticateExpunged returns the caller identified by the revoked key of an expunged
-// machine. The caller's NodeID is set only if the key was the last one that the machine had.
+// machine. Such a machine may still confirm that its workloads have stopped. The result's NodeID is
+// set only if the key was the last one that the machine had.
 func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source string) (api.Caller, error) {
 	id, ok := store.ParseSecretID(api.KeyPrefix, secret)
 	if !ok {
@@ -241,8 +244,9 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return err
 		}
 		if !found {
-			// The ID may be that of an agent's replacement key, which is pending until its first use,
-			// or that of a revoked key.
+			// The ID may be that of a revoked key, or of an agent's replacement key, which is stored
+			// separately until its first use. A replacement key yields a caller with Expired set, who
+			// may only obtain a new certificate.
 			pending, isPending, err := store.FindPendingKey(r, id)
 			if err != nil {
 				return err
@@ -329,8 +333,8 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 }
 
 // secretExpiry returns when the secret with givenHash expires, or nil if it never does. The key's
-// current secret expires with the key. The secret from before the last rotation expires at the end
-// of the overlap at the latest. Any other secret is rejected.
+// current secret expires with the key. The secret from before the last rotation expires with the
+// key or at the time that the rotation set for it, whichever is first. Any other secret is rejected.
 func secretExpiry(from db.Querier, k api.APIKey, currentHash, givenHash []byte) (*time.Time, error) {
 	if store.ConstantTimeEqual(currentHash, givenHash) {
 		return k.ExpiresAt, nil
@@ -384,10 +388,10 @@ func Unauthenticated() error {
 	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
 }
 
-// unknownKeyError returns the error for a key that does not exist. A caller who proves that it held
-// the key is not guessing, so it learns the reason: the agent of an expunged machine is told to stop
-// retrying, and the agent of a reset machine is told to restart the machine. givenHash is the hash
-// of the presented secret, or nil if the caller showed a certificate that was issued for the key.
+// unknownKeyError returns the error for a key that does not exist. Only a caller who proves that it
+// once held the key is told why the key was revoked: the agent of an expunged machine is told to
+// stop retrying, and the agent of a reset machine is told to restart the machine. givenHash is the
+// hash of the presented secret, or nil if the caller showed a certificate that was issued for the key.
 func unknownKeyError(r db.Querier, id string, givenHash []byte) error {
 	var hash []byte
 	var uuid string

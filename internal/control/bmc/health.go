@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// The prefixes of the keys of a BMC's conditions.
+// Each hardware fault (condition) that a BMC reports has a key, which starts with one of these
+// prefixes.
 const (
 	keyHealth = "health/"
 	keySensor = "sensor/"
@@ -60,8 +61,9 @@ func (h *healthCheck) add(f condition.Finding) {
 	h.Findings = append(h.Findings, f)
 }
 
-// skip marks the conditions whose keys start with prefix as unchecked, because reading part failed with
-// err. If it is called again for the same prefix, the first reason stays.
+// skip records that the faults whose keys start with prefix could not be checked, because a read from
+// the BMC failed with err. The argument part names what was being read, for the message. If skip is
+// called again for the same prefix, the first message stays.
 func (h *healthCheck) skip(prefix, part string, err error) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = errors.New("the BMC is too slow")
@@ -69,7 +71,7 @@ func (h *healthCheck) skip(prefix, part string, err error) {
 	h.Unchecked[prefix] = cmp.Or(h.Unchecked[prefix], h.redact(fmt.Sprintf("cannot read %s: %v", part, err)))
 }
 
-// A partKind is a kind of hardware. Its value is used in the keys of conditions.
+// A partKind is a kind of hardware. Its value appears in the keys that identify hardware faults.
 type partKind string
 
 const (
@@ -120,7 +122,8 @@ func (e event) mayCorrupt() bool {
 
 func (e event) isCritical() bool { return e.mayCorrupt() && e.severity == api.SeverityCritical }
 
-// addEvents reports the newest event of each key. events are in the order in which they happened.
+// addEvents adds a finding for the newest event of each key, unless that event says that the fault is
+// over. The events must be in the order in which they happened.
 //
 // An event is reported as critical only if it may have corrupted data. Other events become warnings,
 // because a log entry may be years old, and a fault that persists also shows in a sensor or health rating.

@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// An import takes two requests. The dialog checks the input, and the browser then sends the file to
+// Importing an image takes two requests. The dialog checks the input, and the browser then sends the file to
 // imageUploadPath. There the console converts the file as the CLI does, and adds the result through
 // the API.
 const (
@@ -217,6 +217,7 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	if reason := r.deniedReason(imageImportAction); reason != "" {
 		return i, api.Problemf(api.CodeForbidden, "%s", reason)
 	}
+	// If any fields are invalid, report an arbitrary one of them.
 	for field, problem := range in.problems() {
 		return i, api.Invalid(field, "%s", problem)
 	}
@@ -272,8 +273,8 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	return r.api.AddImage(ctx, i, in.replace)
 }
 
-// convert turns the file source, which is a cloud image or a SmartOS platform archive, into the image
-// directory out.
+// convert reads a cloud image or a SmartOS platform archive from the path source, and writes it as a
+// muster image to the directory at the path out.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	isPlatform, err := cloud.IsPlatform(ctx, source)
 	if err != nil {
@@ -297,8 +298,8 @@ func (in imageImport) convert(ctx context.Context, source, out string, progress 
 	return errorOf(cloud.ImportPlatform(ctx, image.Platform{From: source, Out: out, Name: in.name, KeepReserve: true}))
 }
 
-// receiveFile stores the request's body in the file name. It gives up if a chunk of the body does not
-// arrive within transferTimeout.
+// receiveFile stores the request's body in a file with the given name. It gives up if a chunk of the
+// body does not arrive within transferTimeout.
 func receiveFile(ctx context.Context, r *request, name string) error {
 	switch maxBytes, tooLarge, err := r.console.uploadLimit(); {
 	case err != nil:

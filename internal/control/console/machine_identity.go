@@ -84,7 +84,7 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 			Destructive: e == lifecycle.Forget,
 		},
 		Blocker: func(m api.MachineView) string {
-			// The API spells these actions with hyphens, and the events have underscores.
+			// ConflictActions has the names of lifecycle events, but with hyphens for underscores.
 			isEvent := func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }
 			if !slices.ContainsFunc(m.ConflictActions, isEvent) {
 				return "This does not resolve this kind of conflict."

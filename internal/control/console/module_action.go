@@ -110,8 +110,9 @@ var moduleActions = []*action{{
 	},
 }}
 
-// buildModuleAdd completes a dialog that adds module m. m is nil while the input is invalid. source
-// holds the arguments that name the module in the equivalent command, such as a file name.
+// buildModuleAdd completes a dialog that adds module m. m is nil while the input is invalid. The
+// dialog shows an equivalent "muster module add" command; the source arguments are appended to that
+// command to name the module, for example by a file name.
 func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) error {
 	storeOnly := d.checkbox(field{Name: "store_only", Label: "Store this version without deploying it"}, false)
 	d.Wide = true
@@ -168,8 +169,8 @@ func buildSetDesired(r *request, d *dialog) error {
 		return err
 	}
 
-	// The list offers the newest versions. It starts at the version in the URL, or else at the newest
-	// that is not desired. An older version in the URL is added to the list.
+	// The drop-down list offers the newest versions. It preselects the version in the URL, or else the
+	// newest one other than the desired version. An older version in the URL is added to the list.
 	f := field{Name: "version", Label: "Version", Value: r.query("version")}
 	for _, v := range versions.Items {
 		c := choice{
@@ -201,7 +202,8 @@ func buildSetDesired(r *request, d *dialog) error {
 	d.Command = command("module", "use", d.Subject, number)
 	d.Revision = fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
-		// Choosing the desired version again is allowed only to acknowledge a rollback.
+		// The operator may choose the version that is already desired only to acknowledge that a failed
+		// rollout of another version was rolled back.
 		failed, err := findRolledBack(r, v.Name)
 		if failed == nil {
 			d.Blocked = "This is already the desired version."

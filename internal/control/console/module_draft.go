@@ -36,16 +36,17 @@ func buildModuleStart(r *request, d *dialog) error {
 	args := append([]string{"module", "init", orPlaceholder(choices.Name, "NAME")}, addFields(d, &choices)...)
 
 	source, m, err := choices.Render()
-	valid := &m
+	validModule := &m // nil if the input is invalid
 	if slices.ContainsFunc(d.Fields, func(f *field) bool { return f.invalid != "" }) {
-		valid = nil
+		validModule = nil
 	} else if err != nil {
-		valid = nil
+		validModule = nil
 		d.Blocked = sentence(err.Error())
 	} else {
 		d.Appendix = code{Label: "Definition, which you can edit later", Text: string(source)}
 	}
-	err = buildModuleAdd(r, d, valid, "-")
+	// The equivalent command line is "muster module init ... | muster module add -".
+	err = buildModuleAdd(r, d, validModule, "-")
 	d.Command = command(args...) + " | " + d.Command
 	return err
 }

@@ -93,7 +93,8 @@ func warningNotice(w api.Warning, source string, now time.Time) notice {
 	return n
 }
 
-// handOverNotices returns a notice for each placement that is being evacuated or forgotten.
+// handOverNotices returns a notice for each of the given hand-overs, which shows its progress and
+// links to the explanation of its placement.
 func handOverNotices(all ...api.HandOverStatus) (notices []component) {
 	for _, h := range all {
 		n := notice{
@@ -117,7 +118,8 @@ func dnsStatus(s api.DNSStatus) value {
 	return text(stateLabel(s))
 }
 
-// placementState returns a badge only for the states that need attention.
+// placementState shows a placement's state: the normal state, placed, as plain text, and any other
+// as a badge.
 func placementState(p api.PlacementRecord) value {
 	v := badge(p.State)
 	if p.State == api.PlacementPlaced {
@@ -188,7 +190,7 @@ func findPlacement(r *request, ref string) (api.PlacementDetail, error) {
 }
 
 // placementTab returns the page function for one tab of a placement's page. That function loads the
-// placement and adds what all tabs share, and then calls build for the tab's own content.
+// placement and adds what all tabs share, and then calls build() for the tab's own content.
 func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
 		d, err := findPlacement(r, r.PathValue("id"))
@@ -233,7 +235,9 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 
 func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
-	request, _ := explain.Request(d) // this page has a button that reverses the request
+	// Describe what an operator has requested for the placement, if anything. The second result, the CLI
+	// command that reverses the request, is not needed, because this page has a button for that.
+	request, _ := explain.Request(d)
 	if request != "" {
 		p.add(notice{Tone: display.Busy, Text: sentence(request)})
 	}

@@ -47,8 +47,9 @@ func newCookie(r *http.Request, name string) *http.Cookie {
 
 const (
 	sessionCookie = "muster_session"
-	// deviceCookie holds api.Token.Device, and outlives the session. The browser presents it at its next
-	// sign-in, so that failed sign-ins by others at the same address do not delay that sign-in.
+	// deviceCookie holds api.Token.Device, and outlives the session. It proves that this browser
+	// has signed in before, so that its next sign-in is not throttled because of failed sign-ins by
+	// others at the same IP address.
 	deviceCookie    = "muster_device"
 	deviceCookieTTL = 365 * 24 * time.Hour
 )
@@ -84,7 +85,8 @@ func (r *request) checkCSRF(token string) bool {
 	return true
 }
 
-// withOperator calls serve for a signed-in operator, and sends anyone else to the sign-in page.
+// withOperator returns a handler that calls the serve function for a signed-in operator, and sends
+// anyone else to the sign-in page.
 func (c *Console) withOperator(serve func(*request)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, hr *http.Request) {
 		cookie, err := hr.Cookie(newCookie(hr, sessionCookie).Name)
@@ -126,14 +128,16 @@ func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
 
 func requireSignIn(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet || isPartial(r) {
-		// Without a redirect, the console's script can keep the page and what the operator has typed.
+		// For a form submission or a request for part of a page, respond with 401 and not a redirect, so
+		// that the console's script can keep the page and what the operator has typed.
 		http.Error(w, "your session has ended; sign in again", http.StatusUnauthorized)
 		return
 	}
 	http.Redirect(w, r, withQuery("/signin", "next", r.URL.RequestURI()), http.StatusSeeOther)
 }
 
-// startSession stores the token in the browser and redirects to next.
+// startSession stores the token in the browser's cookies, and redirects to the path in the argument
+// next, or to "/" if that path is not on this site.
 func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Token, next string) {
 	cookie := newCookie(r, sessionCookie)
 	cookie.Value = t.Token
@@ -214,7 +218,8 @@ func signOut(r *request) {
 	http.Redirect(r.w, r.Request, "/signin", http.StatusSeeOther)
 }
 
-// signInLinks holds the tokens of unused sign-in links, by the digest of their code.
+// signInLinks holds the tokens of unused sign-in links, by the SHA-256 hash of the random code in
+// each link's URL.
 type signInLinks struct{ sync.Map }
 
 type signInLink struct {
@@ -223,7 +228,7 @@ type signInLink struct {
 }
 
 // NewSignInLink returns a path that starts a session with token t. It works once, within
-// an hour, and only with this process.
+// an hour, and only at this process, because the link is kept in memory.
 func (c *Console) NewSignInLink(t api.Token) string {
 	code := rand.Text()
 	c.links.Store(sha256.Sum256([]byte(code)), signInLink{t, c.now().Add(signInLinkTTL)})

@@ -9,8 +9,9 @@ import (
 
 const (
 	ssoStartPath = "/signin/sso"
-	// ssoCookie holds the handle of a login in progress, and the page to open afterwards. The handle
-	// binds the identity provider's response to the browser that started the login.
+	// ssoCookie holds the handle (the encrypted state) of a login in progress, and the page to open
+	// afterwards. The handle binds the identity provider's response to the browser that started
+	// the login.
 	ssoCookie = "muster_sso"
 	// maxSSOCookieBytes is below the size at which browsers drop a cookie.
 	maxSSOCookieBytes = 3800
@@ -48,7 +49,7 @@ func (c *Console) startSSO(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, login.URL, http.StatusSeeOther)
 }
 
-// finishSSO handles the identity provider's redirect. It keeps the cookie after a failure, so that
+// finishSSO handles the identity provider's redirect. It keeps ssoCookie after a failure, so that
 // a forged or stale redirect cannot cancel a login in progress.
 func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	var saved url.Values
@@ -68,7 +69,8 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if result.Token == nil {
-		// This happens if the cookie held the handle of a device login that is still pending.
+		// This happens if the cookie held the handle of a login by the OAuth device flow, which the
+		// identity provider has not approved yet.
 		c.showSignInError(w, r, p, api.Problemf(api.CodeUnauthenticated,
 			"single sign-on failed: the identity provider has not approved it; sign in again"))
 		return

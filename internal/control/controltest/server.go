@@ -28,8 +28,8 @@ import (
 )
 
 // A Server is a running control plane with a client for each kind of caller. Its
-// clock advances only when a test advances it, but starts at the real time, which TLS
-// uses to check certificates.
+// clock advances only when a test advances it. The clock starts at the real time, because TLS
+// checks the control plane's certificates against the real time.
 type Server struct {
 	testing.TB
 	Control  *control.Control
@@ -38,14 +38,16 @@ type Server struct {
 	Logged   *testbed.Buffer
 	Mu       sync.Mutex // guards Now
 	Now      time.Time
-	// Provider replaces the real grant providers if it is not nil.
+	// Provider, if not nil, replaces the real clients of the external services, such as PostgreSQL, at
+	// which the control plane creates accounts for nodes.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
-	// If systemClock is set, the next start ignores Now, and uses the production clock on top of this
-	// system clock.
+	// If systemClock is set, the next Start ignores Now. The control plane then keeps time as it does
+	// in production, but reads this function in place of the operating system's clock.
 	systemClock          func() time.Time
 	booterKey, EnrollKey string
 	FirstLogin           api.Login
-	// RefuseLoopback applies the default restrictions on webhook targets at the next start.
+	// RefuseLoopback makes the control plane refuse loopback addresses for webhooks, BMCs and
+	// providers, as it does by default in production. It takes effect at the next Start.
 	RefuseLoopback bool
 	// BootID is the boot ID of the control plane's machine. It takes effect at the next start.
 	BootID string
@@ -65,8 +67,8 @@ func ForEachServer(t *testing.T, f func(p *Server)) {
 	})
 }
 
-// ForEachServerWithReplicas is ForEachServer for a test that adds replicas. They need PostgreSQL, so
-// "make test" runs it there too.
+// ForEachServerWithReplicas is ForEachServer for a test that adds replicas. Replicas need
+// PostgreSQL, so even "make test" runs such a test on PostgreSQL as well as on SQLite.
 func ForEachServerWithReplicas(t *testing.T, f func(p *Server)) { forEachServer(t, PostgresURL, f) }
 
 func forEachServer(t *testing.T, postgresURL func(testing.TB) string, f func(p *Server)) {
@@ -75,7 +77,7 @@ func forEachServer(t *testing.T, postgresURL func(testing.TB) string, f func(p *
 	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(NewServer(t, postgresURL(t))) })
 }
 
-// NewServer starts a control plane until the test ends. An empty storeURL selects SQLite.
+// NewServer starts a control plane that runs until the test ends. An empty storeURL selects SQLite.
 func NewServer(t testing.TB, storeURL string, options ...func(*Server)) *Server {
 	t.Helper()
 	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: storeURL, Logged: new(testbed.Buffer), Now: time.Now().UTC().Truncate(time.Second)}
@@ -128,7 +130,7 @@ func (p *Server) ConnectBooter() {
 	p.Booter, p.Enroll = p.Anonymous.WithToken(p.booterKey), p.Anonymous.WithToken(p.EnrollKey)
 }
 
-// WithViewer creates an operator with the viewer role.
+// WithViewer creates an operator with the viewer role, and sets p.Viewer to that operator's client.
 func (p *Server) WithViewer() {
 	p.Helper()
 	MustCall(p, func(ctx context.Context) (api.Operator, error) {
@@ -209,7 +211,7 @@ func (p *Server) Advance(d time.Duration) {
 	p.Now = p.Now.Add(d)
 }
 
-// AddSecrets adds values that must not leak.
+// AddSecrets adds to the values that CheckNoSecrets searches for.
 func (p *Server) AddSecrets(secrets ...string) { p.Secrets = append(p.Secrets, secrets...) }
 
 // NewKeyClient returns a client with a new API key.
@@ -218,7 +220,7 @@ func (p *Server) NewKeyClient(s api.Scope) *client.Client {
 	return p.Anonymous.WithToken(p.NewKeySecret(s))
 }
 
-// NewKeySecret creates an API key and returns its secret, which must not leak.
+// NewKeySecret creates an API key and returns its secret, which it also adds to p.Secrets.
 func (p *Server) NewKeySecret(s api.Scope) string {
 	p.Helper()
 	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
@@ -294,8 +296,8 @@ func (p *Server) CheckNoSecrets(where, text string) {
 	}
 }
 
-// WalkStateFiles calls f for each file in the state directory except the keys and the
-// first-login file.
+// WalkStateFiles calls f for each file in the state directory except those that are meant to hold
+// secrets: the *.key files and the file with the first operator's password.
 func (p *Server) WalkStateFiles(f func(path string, content string)) {
 	p.Helper()
 	p.OK(filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
@@ -311,7 +313,9 @@ func (p *Server) WalkStateFiles(f func(path string, content string)) {
 	}))
 }
 
-// RawRequest sends a request that package client would not send.
+// RawRequest sends an arbitrary HTTP request, such as one that package client would not send. It
+// returns the status code and, for an error status, the decoded body. It reports any failure to get a
+// response as status 413.
 func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem) {
 	p.Helper()
 	pool := x509.NewCertPool()
@@ -322,7 +326,8 @@ func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem)
 	req.Header.Set("Authorization", "Bearer "+token)
 	resp, err := h.Do(req)
 	if err != nil {
-		// The server responded and closed the connection before reading the whole body.
+		// Assume that the server refused a body that was too large, and closed the connection while
+		// the body was still being sent.
 		return http.StatusRequestEntityTooLarge, api.Problem{}
 	}
 	defer resp.Body.Close()

@@ -28,7 +28,8 @@ type refusalDetail struct {
 	Count                            int
 }
 
-// NextRefusal waits for the first audit entry after seq that records a refused request for operation.
+// NextRefusal waits for the first audit entry after seq that records a refused request for the API
+// operation with the given ID. It returns the entry and its decoded detail.
 func (p *Server) NextRefusal(seq int64, operation string) (e api.AuditEntry, d refusalDetail) {
 	p.Helper()
 	page, err := p.Admin.Audit(p.Context(), api.AuditFilter{Paging: api.AfterSeq(seq), Subject: "request/" + operation, Wait: time.Minute})
@@ -43,7 +44,8 @@ func (p *Server) NextRefusal(seq int64, operation string) (e api.AuditEntry, d r
 }
 
 // WantCheck runs the checks of "muster doctor", and matches the named check's "STATUS: MESSAGE" against
-// a regular expression. It calls the control plane directly, because a login token would expire when
+// a regular expression. The check must suggest a next step exactly if its status is not OK.
+// WantCheck bypasses HTTP, because a login token would expire when
 // the test advances the clock.
 func (p *Server) WantCheck(name, pattern string) {
 	p.Helper()
@@ -102,7 +104,8 @@ func (s *PowerSwitch) PowerOn(string) error { s.Off.Store(false); return nil }
 // PowerOff turns the switch off.
 func (s *PowerSwitch) PowerOff() error { s.Off.Store(true); return nil }
 
-// WaitForGrant waits until the node's newest grant is in the given state.
+// WaitForGrant waits until the node's newest grant (its account at an external service) is in the
+// given state.
 func (p *Server) WaitForGrant(node string, state api.GrantState) (g api.Grant) {
 	p.Helper()
 	p.WaitOnClock("the grant to be "+string(state), func() error {
@@ -132,7 +135,7 @@ func (p *Server) WaitOnClock(what string, check func() error) {
 	}
 }
 
-// GrantAt returns a node's newest grant at a provider.
+// GrantAt returns a node's newest grant (account) at the named external service, or the zero value.
 func (p *Server) GrantAt(node, provider string) (newest api.Grant) {
 	p.Helper()
 	for _, g := range MustCall(p, func(ctx context.Context) ([]api.Grant, error) { return p.Admin.NodeGrants(ctx, node) }) {
@@ -156,7 +159,7 @@ func (p *Server) WaitForGrants(node string, state api.GrantState, providers ...s
 	})
 }
 
-// WaitForOverdue waits until the status shows n overdue revocations.
+// WaitForOverdue waits until the fleet status shows n grants whose revocation is overdue.
 func (p *Server) WaitForOverdue(n int) {
 	p.Helper()
 	p.WaitOnClock(fmt.Sprint(n, " overdue revocations"), func() error {
@@ -171,7 +174,7 @@ func (p *Server) WaitForOverdue(n int) {
 	})
 }
 
-// An IdleProvider accepts every request.
+// An IdleProvider is a provider.Provider that accepts every request and does nothing.
 type IdleProvider struct{}
 
 // Check accepts all roles.
@@ -207,12 +210,12 @@ func (p *Server) WantErrorText(err error, text string) {
 }
 
 // SetEnrollmentImage adds an image with the given name and kind, and makes it the enrollment image. It
-// reuses the first files of the image from, and gives them the listed roles.
-func (p *Server) SetEnrollmentImage(from api.Image, name string, kind api.ImageKind, roles ...string) {
+// takes one file of the source image for each of the roles, in order, and gives the file that role.
+func (p *Server) SetEnrollmentImage(source api.Image, name string, kind api.ImageKind, roles ...string) {
 	p.Helper()
 	variant := api.ImageVariant{Arch: "amd64"}
 	for n, role := range roles {
-		file := from.Variants[0].Files[n]
+		file := source.Variants[0].Files[n]
 		file.Role = role
 		variant.Files = append(variant.Files, file)
 	}

@@ -16,7 +16,8 @@ import (
 
 var machineOfNodeQuery = db.Define("audit/machine-of-node", `SELECT server_uuid FROM nodes WHERE node_id = $1`)
 
-// machineOf returns the UUID of the machine whose node or registration is subject, or "".
+// machineOf returns the UUID of the machine that an audit subject of the form "node/ID" or
+// "registration/UUID" refers to. It returns "" for any other subject, and for an unknown node.
 func (s *Service) machineOf(ctx context.Context, subject string) (string, error) {
 	switch subjectType, id, _ := strings.Cut(subject, "/"); subjectType {
 	case "registration":
@@ -57,6 +58,8 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	if err != nil {
 		return page, err
 	}
+	// An operator who is limited to some nodes may see a machine's audit entries only from a certain
+	// sequence number on. Drop the changes of state before it.
 	first, err := op.FirstVisible(ctx, store.RegistrationSubject(uuid))
 	if err != nil {
 		return page, err
@@ -95,8 +98,9 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	return page, err
 }
 
-// markArchived inserts a note between the live rows and the archived rows of a history, which is sorted
-// newest first. seq is the sequence number of the newest archived row.
+// markArchived inserts a note into a history, which is sorted newest first. The note separates the rows
+// whose audit entries are still in the database from those whose entries were archived. seq is the
+// sequence number of the newest archived row.
 func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntry, seq int64) ([]api.HistoryEntry, error) {
 	// The note has the time of the oldest entry in the database. Nothing else of that entry is shown, so
 	// the search may ignore the caller's limit to certain nodes.
@@ -112,11 +116,12 @@ func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntr
 	return slices.Insert(history, at, mark), err
 }
 
-// stateEntries reconstructs the audit entry that began each of a machine's periods in one state, newest
-// first. It leaves out the entries whose sequence number is greater than last.
-func stateEntries(uuid string, periods []api.Period, last int64) (entries []api.AuditEntry) {
+// stateEntries reconstructs the audit entries for a machine's changes of registration state, newest
+// first. Each period is the time spent in one state, and yields the entry that began it. Entries whose
+// sequence number is greater than maxSeq are left out.
+func stateEntries(uuid string, periods []api.Period, maxSeq int64) (entries []api.AuditEntry) {
 	for _, p := range slices.Backward(periods) {
-		if p.Seq <= last {
+		if p.Seq <= maxSeq {
 			detail, _ := json.Marshal(api.Cause{Reason: p.Reason}) // cannot fail: a Cause has only strings
 			entries = append(entries, api.AuditEntry{
 				Seq: p.Seq, At: p.Since, Actor: p.By, Action: string(p.Event), Subject: store.RegistrationSubject(uuid), Detail: detail,

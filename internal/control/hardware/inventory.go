@@ -100,16 +100,17 @@ func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.
 	return cs, err
 }
 
-// DiffInventory compares two hardware snapshots of a node's machine, given by their numbers. If to is 0,
-// it uses the newest snapshot. If from is 0, it uses the previous one from the same source.
+// DiffInventory compares two hardware snapshots of a node's machine, given by their numbers. A
+// number of 0 selects a default: the newest snapshot for the argument to, and an earlier snapshot for
+// the argument from (see defaultDiffRange).
 func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
 	if to == 0 || from == 0 {
 		all, err := s.NodeInventories(ctx, nodeID)
 		if err != nil {
 			return d, err
 		}
-		// An operator with a selector must not see snapshots from a time when the machine was a node
-		// outside that selector.
+		// An operator who is limited to some nodes must not see snapshots from a time when the machine
+		// was a different node, to which the operator has no access.
 		limit := db.LimitOf(ctx)
 		all = slices.DeleteFunc(all, func(c api.Collection) bool { return c.NodeID != "" && !limit.Allows(c.NodeID) })
 		if from, to, err = defaultDiffRange(nodeID, all, from, to); err != nil {
@@ -145,9 +146,10 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 	return d, err
 }
 
-// defaultDiffRange fills in those of the snapshot numbers from and to that are 0. all is sorted newest
-// first. to defaults to the newest snapshot. from defaults to the last snapshot before to that has the
-// same source as the newest, or else to the second newest.
+// defaultDiffRange returns the two snapshot numbers to compare, with a default in place of each 0.
+// The list of snapshots must be sorted newest first. The end of the range defaults to the newest
+// snapshot. The start defaults to the latest snapshot before the end that has the same Source as the
+// newest, or else to the second newest snapshot.
 func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
 	if len(all) == 0 || (from == 0 && len(all) < 2) {
 		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s; a comparison needs two", nodeID, api.Count(len(all), "collection"))
@@ -168,9 +170,9 @@ func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int6
 }
 
 // findOtherLocation returns the machine that has a disk now or had it most recently, or nil. It ignores
-// the machine whose UUID is except.
-func findOtherLocation(from db.Querier, identity, except string) (*api.DiskLocation, error) {
-	at, err := db.OrNil(db.Get[api.DiskLocation](from, otherDiskLocationsQuery, identity, except))
+// the machine with the UUID exceptUUID.
+func findOtherLocation(from db.Querier, identity, exceptUUID string) (*api.DiskLocation, error) {
+	at, err := db.OrNil(db.Get[api.DiskLocation](from, otherDiskLocationsQuery, identity, exceptUUID))
 	if err != nil {
 		return nil, err
 	}
@@ -230,7 +232,7 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 		return nil
 	}
 
-	// Settings are stored apart from the snapshot, so they may change although it does not.
+	// h.Settings is not part of the snapshot, so save it even if the snapshot turns out to be unchanged.
 	if from != api.SourceSurvey {
 		if err := t.SaveSettings(m.UUID, comparison.AgentSettings, h.Settings); err != nil {
 			return err
@@ -305,7 +307,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 }
 
 // SaveForeignWorkloads records the workloads on a machine that muster does not manage. It
-// deletes entries only if the agent's scan was complete.
+// deletes the recorded workloads that h does not list only if the agent's scan was complete.
 func SaveForeignWorkloads(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	if !h.ForeignScanned && len(h.Foreign) == 0 {
 		return nil
@@ -321,7 +323,8 @@ func SaveForeignWorkloads(t *store.Tx, m *store.Machine, h api.Hardware) error {
 			}
 		}
 	}
-	// After an incomplete scan no row was deleted, so new names could accumulate without limit.
+	// After an incomplete scan no row was deleted, so repeated scans could add rows without limit. Add
+	// only as many as fit under the maximum.
 	if !h.ForeignScanned {
 		remaining := max(0, store.MaxForeignWorkloads-len(blockers.Foreign))
 		h.Foreign = h.Foreign[:min(len(h.Foreign), remaining)]

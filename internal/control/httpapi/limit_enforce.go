@@ -22,19 +22,20 @@ import (
 
 // isMetered reports whether the route's JSON body is read through a meteredBody. A route that accepts only
 // small bodies needs no metering, because they cannot take much memory when decoded. But a route with a
-// queue always needs it, because the meteredBody is what joins the queue.
+// queue always needs a meteredBody, which makes the request wait in that queue once the body has arrived.
 func (r *route) isMetered() bool {
 	return r.limits.Body > api.SmallBodyLimit || r.limits.Queue != api.NoQueue
 }
 
-// admission holds the state of the limits in ratelimit/limits_api.go.
+// admission holds the budgets, queues and rate limiter that bound the API's use of resources. Their
+// sizes are defined in ratelimit/limits_api.go.
 type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
 	anonymousDecodes, largeDecodes, hugeDecodes *ratelimit.Queue
 	nodes, expensive, documentReads             *ratelimit.Queue
 
-	fleet *ratelimit.Queue // from Options.FleetQueue; may be nil
+	fleet *ratelimit.Queue // for small requests from nodes; from Options.FleetQueue; may be nil
 
 	failureLog *ratelimit.FailureLimiter
 }
@@ -74,7 +75,7 @@ func (t *queueTicket) await(ctx context.Context, q *ratelimit.Queue) *api.Proble
 	return nil
 }
 
-// acquire waits for a slot in q, and records it for release.
+// acquire waits for a slot in q, and records it in the ticket so that t.release frees it.
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if p := t.await(ctx, q); p != nil {
 		return p
@@ -144,8 +145,8 @@ func queueKey(c api.Caller) string {
 	return cmp.Or(c.Operator, c.KeyID)
 }
 
-// documentReads are the operations that return what a node has uploaded, so that a node decides how large
-// their responses are. A caller is served one such request at a time, and its next request waits until
+// documentReads are the operations that return what a node has uploaded, which means that a node can make
+// their responses large. A caller is served one such request at a time, and its next request waits until
 // the previous response has been written.
 var documentReads = []*api.Operation{
 	api.OpFleetSoftware,
@@ -206,7 +207,7 @@ func busyProblem(format string, args ...any) *api.Problem {
 // decoded.
 func (a *API) LongestWait() time.Duration { return a.admission.largeDecodes.LongestWait() }
 
-// joinQueues waits for a slot in the route's queue, which kind selects, and then in the queue for decoding
+// joinQueues waits for a slot in the route's queue of the given kind, and then in the queue for decoding
 // a body of this size. A request may need either, both or neither. The slots are recorded in t.
 func (a *API) joinQueues(
 	ctx context.Context,
@@ -226,8 +227,8 @@ func (a *API) joinQueues(
 	}
 	switch {
 	case body.bytes <= ratelimit.LargeBody && body.values <= ratelimit.LargeValues:
-		// A node's small report waits in the fleet's queue. A larger report need not, because the queue
-		// for its size admits fewer requests at once.
+		// A node's small report waits in the queue that all nodes share. A larger report skips that
+		// queue, because the decoding queue that it gets below admits fewer requests at once anyway.
 		if kind == api.NodeQueue {
 			decode = a.admission.fleet
 		}
@@ -260,8 +261,9 @@ func (a *API) joinQueues(
 	return nil
 }
 
-// A meteredBody checks the shape of a JSON body as it arrives, before anything decodes it.
-// Its errors are problems, which newError passes on.
+// A meteredBody checks the size of a JSON body and its numbers of values and objects as it arrives,
+// before anything decodes it. It refuses a body with an *api.Problem, which newError passes on to the
+// client.
 type meteredBody struct {
 	io.ReadCloser
 	route    *route
@@ -342,8 +344,9 @@ func (b *meteredBody) checkPart(part []byte, isLast bool) *api.Problem {
 		return nil
 	}
 	b.complete = nil
-	// Only a large body counts with what escaping can add to it. A small body, such as a few log lines,
-	// must not have to queue behind large reports because of its escapes.
+	// The size passed to complete selects the decoding queue. For a large body, it includes the bytes
+	// that escaping its text for storage can add. For a small body, such as a few log lines, it does
+	// not, so that those bytes cannot make the body queue behind large reports.
 	shape := b.scanner.jsonShape
 	if shape.bytes > ratelimit.LargeBody {
 		shape.bytes += b.scanner.growth
@@ -356,7 +359,7 @@ func (b *meteredBody) checkPart(part []byte, isLast bool) *api.Problem {
 func (b *meteredBody) checkSize() *api.Problem {
 	limits := &b.route.limits
 	size := int64(b.scanner.bytes)
-	isUntrusted := limits.Stores != ""
+	isUntrusted := limits.Stores != "" // every route for anonymous clients, nodes or booters sets Stores
 	maxStored := max(limits.Body, ratelimit.HugeBody)
 	switch {
 	case size > limits.Body:
@@ -369,8 +372,8 @@ func (b *meteredBody) checkSize() *api.Problem {
 	return nil
 }
 
-// acquireSlot enforces the limits on concurrent large bodies, long polls, and streams of operators with a
-// selector. It returns a function that frees whatever the request has taken.
+// acquireSlot enforces the limits on concurrent large bodies, long polls, and the streams of operators
+// who are limited to some nodes. It returns a function that frees whatever the request has taken.
 func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (release func(), p *api.Problem) {
 	size := contentLength(ctx)
 	if size < 0 {
@@ -381,8 +384,8 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 	var callers string
 	switch {
 	case ctx.Context().Value(requestInfoKey{}).(*requestInfo).isRehearsal:
-		// The outer request already holds a slot for this body. If that is the last slot, waiting for
-		// another would never end.
+		// This is a dry run that came in the body of another request, which already holds a slot for
+		// that body. If that is the last slot, waiting for another would never end.
 		return func() {}, nil
 	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > ratelimit.LargeBody:
 		return a.reserveBody(caller.KeyID, size)
@@ -445,8 +448,8 @@ func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Probl
 // requestsWait reports whether the wait parameter of a long poll is non-zero.
 func requestsWait(seconds string) bool { return seconds != "" && seconds != "0" }
 
-// takesJSON reports whether o has a JSON body. Blob uploads do not, and have no size
-// limit.
+// takesJSON reports whether o has a JSON request body. Blob uploads do not, and the limits on body
+// size do not apply to them.
 func takesJSON(o *huma.Operation) bool {
 	return o.RequestBody != nil && o.RequestBody.Content["application/json"] != nil
 }

@@ -17,7 +17,8 @@ import (
 
 var setReservoirQuery = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
 
-// actionReservoir is the audit action for capacity that is withheld from the planner.
+// actionReservoir is the audit action for a change of a node's reservoir: the part of its capacity
+// that the planner may not give to placements.
 const actionReservoir = "reservoir"
 
 // ChangeMachines applies a change of settings to all the given machines, or to none if any part of it
@@ -26,7 +27,8 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 	if err := op.checkChange(c); err != nil {
 		return nil, err
 	}
-	if c.RootPassword != nil || c.ClearRootPassword { // recovery mode bars access to machines' secrets
+	if c.RootPassword != nil || c.ClearRootPassword {
+		// While the control plane is in recovery mode, machines' secrets may not be accessed.
 		if err := op.History.CheckNotRecovering(ctx); err != nil {
 			return nil, err
 		}
@@ -65,8 +67,8 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 	return all, err
 }
 
-// assumeSettings records a change of hostname or labels for the impact preview of a dry run. Those are
-// the settings that affect modules.
+// assumeSettings tells a dry run which change of hostname or labels to preview the impact of. The
+// other settings are left out of the preview.
 func assumeSettings(ctx context.Context, targets []settingsTarget, c api.MachineChange) {
 	if c.Hostname == nil && c.Labels.IsEmpty() {
 		return
@@ -108,7 +110,7 @@ func (op Operations) checkChange(c api.MachineChange) error {
 		}
 	}
 	const maxReservoir = 1 << 50
-	r := c.Reservoir.Apply(module.Capacity{})
+	r := c.Reservoir.Apply(module.Capacity{}) // the values that c sets, and 0 for the others
 	switch {
 	case len(c.IDs) == 0:
 		return api.Invalid("ids", "name at least one machine")
@@ -122,11 +124,11 @@ func (op Operations) checkChange(c api.MachineChange) error {
 	return nil
 }
 
-// A settingsTarget has the records that hold the settings of one machine.
+// A settingsTarget groups the database records in which one machine's settings are stored.
 type settingsTarget struct {
 	id       string       // as the request gives it
-	uuid     string       // empty during an identity conflict
-	identity *api.Machine // nil if the machine was forgotten
+	uuid     string       // empty while the machine's identifiers conflict with another machine's
+	identity *api.Machine // the row of the table machines; nil if it was deleted
 	node     api.Node     // the machine's live or newest node; zero if it never had one
 }
 
@@ -174,7 +176,7 @@ func (s *settingsTarget) isNode() bool {
 	return s.node.ID != "" && s.node.State != api.NodeDecommissioned
 }
 
-// checkHas returns a conflict if the machine lacks the record that holds one of the settings in c. For
+// checkHas returns a CodeConflict error if the machine lacks the record that holds one of the settings in c. For
 // example, only a node has labels, and only a registered machine has a root password.
 func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	needsNode := c.Hostname != nil || !c.Labels.IsEmpty() || c.Reservoir != api.ReservoirChange{}
@@ -195,8 +197,8 @@ func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	return nil
 }
 
-// change applies all of c to the machine except the labels. The caller applies those to all machines
-// together, so that it can check their combined impact.
+// change applies all of c to the machine except the labels. The caller applies the labels to all
+// machines together, so that it can check the combined impact of the new labels.
 func (s *settingsTarget) change(t *store.Tx, c api.MachineChange, passwordHash string) error {
 	if c.Hostname != nil {
 		if err := rename(t, &s.node, *c.Hostname); err != nil {

@@ -11,14 +11,16 @@ import (
 // ActionRename is the audit action for a new name of a node.
 const ActionRename = "rename"
 
-// rename sets a node's hostname, and updates n. If the node has reported another hostname, this also
-// clears the warning about that name, whether or not it is the one being set. It is idempotent.
+// rename sets a node's hostname, and updates n. A node that reports a hostname other than the stored
+// one has a warning about that. rename clears the warning, whether or not the new name is the reported
+// one. It is idempotent.
 func rename(t *store.Tx, n *api.Node, name string) error {
 	m, err := t.LoadMachineByNode(n.ID)
 	if err != nil {
 		return err
 	}
-	// The current name and the name that the node has reported are accepted even if they are not valid labels.
+	// The current name and the name that the node has reported are accepted even if they are not
+	// valid DNS labels.
 	isKnown := name != "" && (name == n.Hostname || name == m.Registration.Pending(api.SourceHostname))
 	if !isKnown && !api.ValidHostname(name) {
 		return api.Invalid("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", name)

@@ -28,7 +28,7 @@ func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
 	return findBudgetOr(from, s.InitialBudget)
 }
 
-// findBudgetOr returns the stored budget, or initial if none has been set.
+// findBudgetOr returns the stored budget, or the given initial budget if none is stored.
 func findBudgetOr(from db.Querier, initial api.Budget) (b api.Budget, err error) {
 	var document string
 	found, err := from.Get(getBudgetQuery, nil, &document)
@@ -64,7 +64,8 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		}
 		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
 		if patch := api.RecurringPatchOf(err); patch != nil {
-			// The change would start recurring patches and is not confirmed. A dry run shows their impact.
+			// The error says that the new budget would start recurring package updates, which the caller
+			// has not confirmed. Record those updates, so that a dry run can show their impact.
 			turns := recurringTurns(patch)
 			turns.Window = new(windowStatus(b.Windows, t.Now))
 			core.Assume(ctx, turns)
@@ -85,8 +86,8 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 	return b, err
 }
 
-// Budget returns the disruption budget with its current use, and the last maintenance window if that
-// missed its patch.
+// Budget returns the disruption budget with its current use. If the recurring package update was missed
+// in the last maintenance window, the result reports that too.
 func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 	in, _, err := s.ReadInput(ctx, true)
 	if err != nil {
@@ -97,7 +98,7 @@ func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 	return status, err
 }
 
-// windowStatus returns whether one of the maintenance windows is open at now, and when a window last
+// windowStatus returns whether one of the maintenance windows is open at the given time, and when a window last
 // opened and next opens. If there are no windows, the status is not Closed.
 func windowStatus(windows []api.MaintenanceWindow, now time.Time) (s api.WindowStatus) {
 	s.Closed = len(windows) > 0

@@ -8,11 +8,12 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// correctAlive withdraws the warning that a node is still alive if its BMC has seen it powered off since its
-// last poll. The planner sets that warning from the agent's connection alone.
+// correctAlive clears Alive for each node whose BMC has reported it powered off since its agent last
+// polled the control plane. The planner sets Alive from the agent's connection alone.
 //
-// The warning guards an expunge, so withdrawing it takes the same evidence as fencing. Unlike
-// api.Node.ApplyPower, this accepts neither a power cycle nor a reading during a pending power operation.
+// Alive warns an operator against expunging a node that still runs, so clearing it takes the same
+// evidence as fencing (confirming that a node is off). Unlike api.Node.ApplyPower, correctAlive accepts
+// neither a power cycle nor a power state that was read during a pending power operation.
 func (s *Service) correctAlive(ctx context.Context, nodes []api.NodeImpact) error {
 	return s.Snapshot(ctx, "reading power states", func(r *db.ReadTx) error {
 		for i := range nodes {

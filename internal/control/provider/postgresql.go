@@ -68,7 +68,7 @@ func (p postgresql) Check(ctx context.Context, roles []string) error {
 	})
 }
 
-// checkRevocable returns an error if a member of role could give itself another login, which would outlast a
+// checkRevocable returns an error if a member of the given role could give itself another login, which would outlast a
 // revocation. With SET ROLE, a member can act as any role that it belongs to. It could then set the password
 // of a role that has LOGIN, or create a new role.
 func checkRevocable(ctx context.Context, t pgx.Tx, role string) error {
@@ -128,9 +128,10 @@ func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context
 			if err := checkRevocable(ctx, t, r.MemberOf); err != nil {
 				return err
 			}
-			// This transaction now holds the role's lock, so no other attempt can succeed before it ends. If the
-			// grant is still pending, the node therefore has not received the password. Even if this commit
-			// comes after a revocation, it gives the node no access.
+			// Commit only if the account is still waiting to be created. This transaction holds the role's
+			// lock, so no other attempt to create the role can succeed before it ends. A node gets the
+			// password only after a successful attempt, so it cannot have the password yet. Even if the
+			// account is revoked between this check and the commit, the commit gives the node no access.
 			return stillWanted(ctx)
 		})
 	})
@@ -212,10 +213,10 @@ func terminate(ctx context.Context, c *pgx.Conn, role string) (sessions int, err
 	return sessions, err
 }
 
-// disconnect terminates a role's sessions on one server, until the role has none and cannot log in. expected
-// says that the role exists on the primary. A standby that lacks it has then not replayed its creation yet,
-// so disconnect waits for that.
-func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) error {
+// disconnect terminates a role's sessions on one server, until the role has none and cannot log in. If
+// existsOnPrimary is set, a standby that lacks the role has not replayed the role's creation yet, so
+// disconnect also waits for the role to appear.
+func disconnect(ctx context.Context, c *pgx.Conn, role string, existsOnPrimary bool) error {
 	timeout := fmt.Errorf("role %s can still log in or has a session; if this is a standby, check its replication", role)
 	lockedOut := func() (bool, error) {
 		exists, canLogIn, err := readRole(ctx, c, role)
@@ -223,13 +224,14 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) er
 			return false, err
 		}
 		sessions, err := terminate(ctx, c, role)
-		isBehind := expected && !exists
+		isBehind := existsOnPrimary && !exists
 		return sessions == 0 && !canLogIn && !isBehind, err
 	}
 	if err := poll(ctx, timeout, lockedOut); err != nil {
 		return err
 	}
-	// A session that is still starting does not show its role yet, so wait for those and search once more.
+	// A session that is still starting does not show its role in pg_stat_activity yet. Wait until all such
+	// sessions have started, and then terminate the role's sessions once more.
 	if err := db.SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) }); err != nil {
 		return err
 	}

@@ -16,16 +16,16 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A preparedSetup holds a setup plan and the inputs that its approval is bound to.
+// A preparedSetup holds a setup plan and the inputs that it was built from.
 type preparedSetup struct {
 	SetupInputs
 	plan      api.SetupPlan
 	image     api.Image    // the enrollment image
-	addresses []netip.Addr // the static addresses of a cloud image
+	addresses []netip.Addr // the machine's static IP addresses, if the plan installs a cloud image
 }
 
 // prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
-// fields default to the imported values for the machine.
+// fields default to the values that "muster machine import" stored for the machine.
 func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequest) (p preparedSetup, err error) {
 	if p.SetupInputs, err = s.SetupInputs(ctx, uuid); err != nil {
 		return p, err
@@ -91,7 +91,8 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 	if p.LocalBoot && image.SupportsLocalBoot() && !image.InitrdOnly() {
 		disklayout.AddLocalBoot(&p.plan)
 	}
-	// The policy's enrollment image may have changed since the machine booted, to one that lacks its ZFS.
+	// The boot policy's enrollment image may have changed since the machine booted. The new image, which
+	// the machine boots after its setup, may be unable to import the ZFS pool that the running one creates.
 	if reason := image.PoolBlocker(p.plan); reason != "" {
 		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, "+
 			"which could not import a ZFS pool: %s; "+
@@ -111,7 +112,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 }
 
 // withNameAndLabels returns q with the hostname and all the labels that the new node gets, and with its
-// note normalized. It adds a warning to in if the machine cannot have the name of its former node.
+// note normalized. It appends to in.Warnings if the machine cannot have the name of its former node.
 func (s *Service) withNameAndLabels(ctx context.Context, in *SetupInputs, q api.SetupRequest) (_ api.SetupRequest, err error) {
 	wantsKeptName := q.Hostname == "" && !in.Kept.IsZero()
 	if q.Hostname, err = s.chooseHostname(ctx, *in, q.Hostname); err != nil {
@@ -133,9 +134,9 @@ func (s *Service) withNameAndLabels(ctx context.Context, in *SetupInputs, q api.
 	return q, err
 }
 
-// withImportedDefaults fills unset request fields from the expected machine's imported
-// values. A layout belongs to a pool kind, so the imported layout is ignored if the
-// request selects a different kind.
+// withImportedDefaults fills the request's unset Pool and Layout from x, the row that "muster machine
+// import" stored for the machine. A disk layout applies to one kind of pool, such as ZFS or btrfs, so
+// the imported layout is ignored if the request selects a different kind.
 func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
 	importedPool := cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))
 	if q.Layout == "" && (q.Pool == "" || q.Pool == importedPool) {

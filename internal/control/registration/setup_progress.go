@@ -29,6 +29,8 @@ WHERE operation_id = $1 AND n > $2
 ORDER BY n`)
 )
 
+// SetupProgress validates the progress lines that a booter reports for a machine's running setup, and
+// appends them to the setup's log.
 func (op Operations) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -49,8 +51,8 @@ func (op Operations) SetupProgress(ctx context.Context, serverUUID string, p api
 	return op.SaveSetupProgress(ctx, now, op.by, uuid, p)
 }
 
-// SaveSetupProgress appends progress lines to a running setup's log. They are not audited
-// and do not advance the change feed.
+// SaveSetupProgress appends progress lines to a running setup's log. The lines are not audited,
+// and add no entry to the feed of changes.
 func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
 	return s.Write(ctx, "saving setup progress", now, by, func(t *store.Tx) error {
 		r, err := store.FindRegistrationEitherOrder(t, serverUUID)
@@ -67,7 +69,7 @@ func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.C
 				"cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session",
 				serverUUID, p.Attempt)
 		}
-		dropped := min(max(p.Dropped, 0), 1<<20) // the booter's count of lost lines is not trusted
+		dropped := min(max(p.Dropped, 0), 1<<20) // clamp the booter's untrusted count of lost lines
 		return t.AppendSetupSteps(r.ServerUUID, p.Steps, dropped)
 	})
 }
@@ -101,6 +103,7 @@ func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.Insta
 		if ctx.Err() != nil { // the client disconnected or the server is stopping
 			return l, nil
 		}
+		// Pause briefly, so that a burst of commits causes only one more read.
 		ctxtime.Sleep(waiting, feed.CommitBatchDelay)
 	}
 }
@@ -154,8 +157,9 @@ func findLogLines(from db.Querier, operation string, after int64) ([]api.Install
 }
 
 // InstallProgressSince returns the logs of running installs, each with only the lines that were added since
-// the previous call. seen maps operation IDs to the number of the last line that was read; pass next as seen
-// in the following call. An install that has ended since then is returned with its remaining lines.
+// the previous call. The argument seen maps each install's operation ID to the number of the last line that
+// was read, and the result next is the map to pass in the following call. An install that has ended since
+// the previous call is returned with its remaining lines.
 func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
 	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
 		logs, next = nil, map[string]int64{}

@@ -135,7 +135,8 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 		api.ComparedSame, api.ComparedDiffers, api.ComparedAccepted, api.ComparedUnchecked)
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
-	// If a query fails, its gauge is left out. muster_database_up shows the failure.
+	// This gauge needs a database query, and is left out if the query fails. The gauge muster_database_up
+	// shows a failure of the database.
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil {
 		metrics.AddCounts(scrape, diskHealthGauge, health,
 			api.DiskHealthy, api.DiskWarning, api.DiskFailing, api.DiskUnknown, api.DiskPending)
@@ -208,7 +209,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	scrape.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
 }
 
-// addConditionCounts exports the number of conditions for every combination of source, severity and
+// addConditionCounts exports the number of hardware faults for every combination of source, severity and
 // acknowledgement, including the combinations that have none.
 func addConditionCounts(s metrics.Scrape, byMachine map[string][]api.Condition) {
 	counts := map[[3]string]int{}
@@ -227,7 +228,9 @@ func addConditionCounts(s metrics.Scrape, byMachine map[string][]api.Condition) 
 	}
 }
 
-// addQuorumCounts exports the number of trust quorums by status, and the number of disks that wait for them.
+// addQuorumCounts exports the number of trust quorums (groups of nodes that jointly unlock their encrypted
+// disks) by status, and the number of disks that are still locked. A quorum's margin is the number of
+// members that it could lose and still unlock disks.
 func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
 	counts, locked := map[string]int{}, 0
 	for i := range all {
@@ -249,8 +252,9 @@ func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
 	s.Add(lockedDisks, float64(locked))
 }
 
-// exportedModules returns the names of up to maxModuleSeries modules. Modules that are down, are below their
-// minimum or have warnings come first, so that the limit cannot silence an alert.
+// exportedModules returns the names of up to maxModuleSeries modules. Modules that are down, have fewer healthy
+// placements than their minimum, or have warnings come first, so that the limit does not drop the series
+// on which an alert would fire.
 func exportedModules(all map[string]api.ModuleStatus, warnings map[string]map[api.WarningLevel]int) []string {
 	rank := func(name string) int {
 		switch m := all[name]; {

@@ -15,7 +15,7 @@ func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
 	return db.Collect(from, NodeDisksQuery, []any{nodeID}, ScanNodeDisk)
 }
 
-// DisksInService holds disks that are in service anywhere in the fleet, by identity.
+// DisksInService holds disks that are in service anywhere in the fleet, keyed by api.Disk.Identity.
 type DisksInService map[string][]api.NodeDisk
 
 // A BatchQuerier runs batch queries. Both write transactions and reads implement it.
@@ -23,8 +23,8 @@ type BatchQuerier interface {
 	EachBatch(q *db.BatchQuery, keys []any, f func(scan db.Scan) error) error
 }
 
-// FindDisksInService returns the disks that are in service anywhere in the fleet under an identity of
-// one of the attached disks.
+// FindDisksInService takes the disks that are attached to a machine, and returns the records of the
+// in-service disks, on any node, that share a hardware identifier with one of them.
 func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService, error) {
 	var identities []string
 	for _, d := range attached {
@@ -51,8 +51,8 @@ func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bo
 	return api.NodeDisk{}, false
 }
 
-// DescribeMisplaced returns a message about disk k, which was found in another machine. The message
-// names the node that owns the disk, and the next step.
+// DescribeMisplaced returns a message about disk k, which belongs to one node but was found in
+// another machine. The message names the node that owns the disk, and says what to do.
 func DescribeMisplaced(k api.NodeDisk) string {
 	node := api.NodeTitle(k.NodeID, k.NodeName, "")
 	whose := fmt.Sprintf("it is still in service on node %s, as disk %s", node, k.Title())

@@ -39,12 +39,13 @@ type IdempotencyKey struct {
 // idempotencyHashes are derived from an idempotency key and one master key.
 type idempotencyHashes struct{ lookup, fingerprint, responseKey []byte }
 
-// responseOwnerFormat is the owner, for Tx.Seal, of a response's outer encryption. That layer uses
-// only the master key, so that a rotation can re-encrypt it without the idempotency key.
+// responseOwnerFormat formats the owner argument of Tx.Seal, which ties the outer of a saved response's two
+// encryption layers to the response's row. The outer layer uses only the master key, so that a rotation of
+// the master key can re-encrypt it without the idempotency key.
 const responseOwnerFormat = "response %x"
 
-// NewIdempotencyKey returns a caller's key for the request with the given digest. execution
-// must be unique; it distinguishes this request from its duplicates.
+// NewIdempotencyKey returns a caller's key for the request with the given digest. The
+// argument execution must be a unique ID, which distinguishes this request from its duplicates.
 func (s *Store) NewIdempotencyKey(by api.Caller, key string, digest []byte, execution string) *IdempotencyKey {
 	return &IdempotencyKey{caller: by.String(), execution: execution, scope: fmt.Sprintf("%q %q", by, key), digest: digest}
 }
@@ -67,15 +68,17 @@ func (k *IdempotencyKey) Bind(ctx context.Context) context.Context {
 	return context.WithValue(ctx, idempotencyContextKey{}, k)
 }
 
-// An IdempotencyKeyUse describes the request that made a change with a key.
+// An IdempotencyKeyUse describes the request that has already made a change under an idempotency key.
 type IdempotencyKeyUse struct {
+	// SameRequest is set if that request had the same digest as the current one. SameExecution is set
+	// if it is the current request itself, and not a duplicate.
 	SameRequest, SameExecution bool
 
 	response, responseKey []byte
 }
 
-// findUse returns the unexpired use of k, or nil. It tries each of keys, because the master key may
-// have been rotated since that use.
+// findUse returns the unexpired record of a request that used k, or nil. It tries the lookup keys of
+// each master key in turn, because the master key may have been rotated since that request.
 func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []LookupKeys) (*IdempotencyKeyUse, error) {
 	for _, key := range keys {
 		var fingerprint, response []byte
@@ -103,8 +106,9 @@ func (s *Store) IdempotencyKeyUse(ctx context.Context, now time.Time, k *Idempot
 	})
 }
 
-// writeOnce runs f and records the idempotency key that is bound to ctx, if any. Work that a
-// request does on behalf of the system does not use the key.
+// writeOnce runs f and records the idempotency key that is bound to ctx, if any. It fails without running f
+// if a duplicate of the request has recorded the key. The key is ignored in a transaction whose caller is
+// not the key's, such as one that the request runs as api.SystemCaller.
 func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	k, _ := ctx.Value(idempotencyContextKey{}).(*IdempotencyKey)
 	if k == nil || k.caller != t.Caller.String() {
@@ -136,6 +140,7 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, t.Now); err != nil {
 		return err
 	}
+	// Each caller's keys are numbered consecutively. Keep only its newest MaxIdempotencyKeys.
 	if last < MaxIdempotencyKeys {
 		return nil
 	}
@@ -163,7 +168,7 @@ func (s *Store) SaveIdempotentResponse(ctx context.Context, now time.Time, k *Id
 		return err
 	}
 	return s.Write(ctx, "saving a response", now, api.SystemCaller, func(t *Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // this write is only bookkeeping, and has no audit entry
 		sealed, err := t.Seal(inner, fmt.Sprintf(responseOwnerFormat, h.lookup))
 		if err != nil {
 			return err
@@ -192,7 +197,7 @@ func (u *IdempotencyKeyUse) DecodeResponse(v any) (bool, error) {
 // PurgeIdempotencyKeys deletes the expired keys and their responses.
 func (s *Store) PurgeIdempotencyKeys(ctx context.Context, now time.Time) error {
 	return s.Write(ctx, "purging idempotency keys", now, api.SystemCaller, func(t *Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // this write is only bookkeeping, and has no audit entry
 		_, err := t.Exec(purgeIdempotencyKeysQuery, t.Now.Add(-api.IdempotencyTTL))
 		return err
 	})

@@ -12,8 +12,9 @@ import (
 // What an operator has recorded about a machine (its note, name and labels) outlives its node, in the
 // machine's row of the table machines.
 //
-// The note is always stored there. The name and labels select modules, secrets and operators, so they
-// have an effect only while a node holds them. When the node is decommissioned, they are copied to the
+// The note is always stored there. The name and labels decide which modules and secrets a node gets and
+// which operators may access it, so they have an effect only while they are stored on a node.
+// When the node is decommissioned, they are copied to the
 // machine's row, where only a setup plan reads them. A new node gets exactly the labels of the plan
 // that an admin approved.
 
@@ -43,9 +44,10 @@ func (t *Tx) setKept(uuid string, k api.Kept) error {
 	return err
 }
 
-// syncRecord updates a machine's note and its kept name and labels for the transition from old to
-// next. An expunge clears all three. Decommissioning a node keeps its name and labels, until the
-// machine has a node again. Call it after the node has been saved, and before the registration is.
+// syncRecord updates a machine's note and m.Kept (the name and labels of its former node) when the
+// machine's lifecycle state changes. An expunge clears both. Decommissioning a node copies its name and
+// labels to m.Kept, where they stay until the machine has a node again. Call syncRecord after the node
+// has been saved, and before the registration is saved.
 func (t *Tx) syncRecord(m *Machine, old, next lifecycle.State) error {
 	hadNode := old.NodeState != "" && old.NodeState != api.NodeDecommissioned
 	nodeEnds := hadNode && m.Node.State == api.NodeDecommissioned
@@ -62,15 +64,16 @@ func (t *Tx) syncRecord(m *Machine, old, next lifecycle.State) error {
 		m.Kept = api.Kept{}
 	}
 	m.restoreName(old, next)
+	// Kept is only ever filled in or cleared, so comparing its emptiness detects a change.
 	if m.Kept.IsZero() == before.IsZero() {
 		return nil
 	}
 	return t.setKept(m.UUID, m.Kept)
 }
 
-// restoreName gives a machine that awaits setup the name of its former node. That replaces a name that
-// the machine has reported or that a failed setup has left. If a former node is reset and its name was
-// not kept, as after an expunge, the machine's name is cleared.
+// restoreName gives a machine that awaits setup the name of its former node. It overwrites any name
+// that the machine has reported or that a failed setup has left. If the machine of a former node is reset
+// and m.Kept is empty, as after an expunge, the machine's name is cleared.
 func (m *Machine) restoreName(old, next lifecycle.State) {
 	if next.Registration != api.AwaitingSetup {
 		return

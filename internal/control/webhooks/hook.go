@@ -15,7 +15,7 @@ import (
 )
 
 // A call of a module's on_expunge hook is a delivery to a webhook that belongs to the module. That
-// webhook exists while it has deliveries, follows no events, and is hidden from the webhook operations.
+// webhook exists only while it has deliveries, subscribes to no events, and is hidden from the webhook operations.
 
 // Audit actions for hook calls.
 const (
@@ -27,7 +27,7 @@ const (
 const (
 	// hookIDHeader carries the call ID, which lets receivers detect duplicates.
 	hookIDHeader = "Muster-Hook-Id"
-	// hookSigningSecret names the secret with which hook calls are signed, if it is set.
+	// hookSigningSecret is the name of the secret that signs hook calls, if such a secret exists.
 	hookSigningSecret = "hook_signing_key"
 )
 
@@ -56,7 +56,8 @@ ORDER BY webhooks.name`)
 DELETE FROM webhooks WHERE name = $1 AND NOT EXISTS (SELECT 1 FROM webhook_deliveries d WHERE d.webhook = $1)`)
 )
 
-// A HookCall tells a module's receiver that a placement was lost.
+// A HookCall is an HTTP request to a module's on_expunge URL. It reports that one of the module's
+// placements was lost with its node or disk.
 type HookCall struct {
 	ID                  string // lets the receiver detect duplicates
 	Module, URL         string
@@ -76,7 +77,8 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 	// The webhook's name has only a hash of the URL, because names are logged and the URL may hold a token.
 	sum := sha256.Sum256([]byte(c.URL))
 	name := fmt.Sprintf("%s/%x", c.Module, sum[:16])
-	// Store the encrypted URL again for every call, in case it was encrypted with a master key that is lost.
+	// Encrypt and store the URL even if the webhook exists, because the stored copy may have been
+	// encrypted with a master key that is lost.
 	receiver := api.Webhook{Name: name, Receiver: module.WebhookOrigin(c.URL), CreatedBy: t.Caller.String()}
 	if err := putRow(t, row{Webhook: receiver, Module: c.Module}, Endpoint{URL: c.URL}); err != nil {
 		return err
@@ -93,6 +95,7 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 		t.Now, c.PlacementID, c.NodeID, string(c.Body)); err != nil {
 		return err
 	}
+	// Record the new delivery's number as the webhook's last.
 	return t.UpdateOne(advanceQuery, name, w.FeedSeq, w.LastNumber+1)
 }
 
@@ -118,7 +121,7 @@ func auditHookResult(t *store.Tx, nodeID string, d api.WebhookDelivery, failure 
 		detail["error"] = failure
 		detail["given_up"] = d.State == api.DeliveryFailed
 	}
-	t.LastSeenOnly = false // with an audit entry, the transaction is more than bookkeeping
+	t.LastSeenOnly = false // the flag is for transactions without an audit entry
 	_, err := t.Audit(action, store.NodeSubject(nodeID), detail)
 	return err
 }

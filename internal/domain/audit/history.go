@@ -12,8 +12,8 @@ import (
 )
 
 // phrases has the words for each action that a machine's history shows. A key is an action, or
-// TYPE.ACTION for one type of subject. {NAME} stands for a field of the detail. An operator's action
-// needs no phrase to be shown.
+// TYPE.ACTION for one type of subject. {NAME} stands for a field of the detail. An action that
+// an operator took is shown even if it has no phrase here.
 var phrases = map[string]string{
 	"register":            "asked to join",
 	"redeem":              "joined with an enrollment token",
@@ -140,8 +140,8 @@ var rebootNames = map[api.CommandKind]string{
 	api.CommandReboot:        "reboot without a drain",
 }
 
-// describe returns a phrase for what e records. The phrase does not include the entry's cause, c.
-// notable reports whether a history shows the entry by default.
+// describe returns a phrase for what e records, and whether a machine's history shows e by default. c
+// says who or what caused e; it affects only the second result.
 func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	d := detailOf(e)
 	verb := api.CommandKind(d.text("verb"))
@@ -155,7 +155,7 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 		return "rebooted", true
 	case e.Action == "command" && reboot != "":
 		return reboot + " started", true
-	case e.Action == "command_void" && d["told"] == true:
+	case e.Action == "command_void" && d["told"] == true: // the command had already been sent to the agent
 		return "request to " + verb.Describe() + " dropped, which the agent may have carried out", true
 	case e.Action == "command_void" && reboot == "":
 		return "request to " + verb.Describe() + " canceled", c.By == e.Actor
@@ -184,7 +184,7 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	switch e.Action {
 	case "quiesce", "quiesced", "resume", "no_provision":
 		notable = c.Rollout == "" // in a rollout, these actions are only steps of a reboot
-	case "raised", "cleared": // disks and pools have their own entries
+	case "raised", "cleared": // hide the faults of disks and pools, which entries such as disk_failing cover
 		notable = !strings.HasPrefix(d.text("condition"), string(api.SourceDisk)+"/")
 	case "override_budget":
 		notable = d.text("operation") != string(api.CommandReboot)
@@ -217,8 +217,9 @@ func describeLabels(e api.AuditEntry, d detail) string {
 	return phrase
 }
 
-// historyRows returns the rows that one audit entry adds to a machine's history. An entry that is not
-// notable adds none, unless all is set.
+// historyRows returns the rows that one audit entry adds to a machine's history: one for each change of a
+// module that it records, or else one for the entry itself. That single row is left out if describe finds
+// the entry not notable, unless the argument all is true.
 func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	add := func(phrase string, c api.Cause) {
 		if c.By != "" && endsRequest(e) {
@@ -242,8 +243,8 @@ func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	return rows
 }
 
-// endsRequest reports whether e records an end of a request that the requester did not bring about. Its
-// row then says "requested by" instead of "by".
+// endsRequest reports whether e records an outcome, such as a failed power action, that the person who
+// made the request did not bring about. The history then says "requested by NAME" instead of "by NAME".
 func endsRequest(e api.AuditEntry) bool {
 	switch e.Action {
 	case "power_failed", "pass_burn_in", "fail_burn_in", "interrupt_burn_in", "expire_burn_in":
@@ -271,7 +272,7 @@ func isReport(e api.AuditEntry) bool {
 // History turns the audit entries of a machine, newest first, into its history. periods lists the
 // states that the machine's registration went through.
 //
-// Unless all is set, History leaves out internal steps, the request for a reboot or power action whose
+// Unless the argument all is true, History leaves out internal steps, the request for a reboot or power action whose
 // result is shown, and the duplicates that one change causes when it is recorded for several subjects.
 func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.HistoryEntry {
 	history := []api.HistoryEntry{}
@@ -292,6 +293,8 @@ func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.His
 		}
 
 		d := detailOf(e)
+		// Match requests with their results, which come first because the entries are newest first. A
+		// reboot is identified by its verb, and a power action by its operation ID.
 		work := d.text("verb") + d.text("operation_id")
 		isRedundant := false
 		switch e.Action {

@@ -18,19 +18,20 @@ var (
 // results are valid only until the next call.
 type Exchange struct {
 	Packet   dhcp.Packet
-	Request  Request // as parsed, before quirks
+	Request  Request // as parsed, before workarounds for firmware quirks are applied
 	Record   *api.BootRecord
 	Decision Decision
 
 	out, buf []byte
 }
 
-// A Judge decides a boot request and returns the boot record that it used. See Decide.
+// A Judge decides whether and how to answer a boot request. It also returns the NIC's boot record, on
+// which it based the decision. See Decide.
 type Judge func(Request) (Decision, *api.BootRecord)
 
 // Answer returns the reply to a datagram. A nil reply with a nil error means not to
-// answer; x.Decision has the reason. atPXE reports whether the datagram arrived on port
-// 4011. URLs in the reply use the ports of s and the booter address that the decision chose.
+// answer; x.Decision has the reason. atPXE is true if the datagram arrived on the PXE
+// port, 4011. URLs in the reply use the ports of s and the booter address that the decision chose.
 func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site) ([]byte, error) {
 	if err := x.Packet.Parse(msg); err != nil {
 		return nil, err

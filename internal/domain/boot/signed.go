@@ -40,20 +40,24 @@ func IsGRUB(loader string) bool {
 
 // offersSignedChain reports whether firmware gets shim instead of iPXE. DHCP does not tell
 // whether Secure Boot is on, so all x64 UEFI firmware gets shim, if the booter has shim and GRUB.
-// The exception is HTTP boot through a proxy, after which GRUB cannot report its netmask.
+// The exception is UEFI HTTP boot while the booter acts as a proxy DHCP server (another server assigns
+// the addresses). After such a boot, GRUB cannot report its netmask.
 func (d *Decision) offersSignedChain(env *Env) bool {
 	if env.Proxy && d.Class == dhcp.HTTPClass {
 		return false
 	}
+	// An architecture counts as x64 UEFI if the x64 build of iPXE is among its loaders.
 	isX64UEFI := slices.Contains(archOf(d.Arch).loaders, x64Loaders[0])
 	return isX64UEFI && HasSignedChain(env.HasLoader)
 }
 
-// HasSignedChain reports whether has returns true for both shim and GRUB for x64.
+// HasSignedChain reports whether both shim and GRUB for x64 are available, according to the given
+// lookup by file name.
 func HasSignedChain(has func(name string) bool) bool { return has(x64Chain.Shim) && has(x64Chain.GRUB) }
 
-// matchLoaderToImage replaces shim with iPXE for SmartOS, which GRUB cannot start. It leaves a
-// loader alone that a quirk chose.
+// matchLoaderToImage replaces shim with iPXE for SmartOS, which GRUB cannot start. It keeps shim
+// if a firmware quirk has named the loader explicitly. It returns Served, or else the reason why iPXE
+// cannot be offered.
 func (d *Decision) matchLoaderToImage(env *Env) Reason {
 	if d.Loader == x64Chain.Shim && d.Quirks.loader() == "" && d.BootsSmartOS() {
 		return d.chooseIPXE(archOf(d.Arch), env)

@@ -29,9 +29,9 @@ func without(all, except []string) []string {
 
 func orEmpty(value string) string { return cmp.Or(value, "(empty)") }
 
-// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". who is the subject
-// and verb of the second half, here "r2-n07 has". If isOneMachine is set, the sentence also names the
-// parts that the machine lacks.
+// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". The argument who is
+// the subject and verb of the second half, here "r2-n07 has". If isOneMachine is set, the sentence also
+// names the parts that the machine lacks.
 func (f finding) describe(who string, isOneMachine bool) string {
 	t := f.tally
 	usual := f.name + " " + orEmpty(t.usual)
@@ -69,7 +69,7 @@ func (f finding) lacks() string {
 	return ""
 }
 
-// message describes a finding of the machine.
+// message returns a sentence about f, which is one of the machine's unusual values.
 func (r *result) message(f finding) string {
 	switch {
 	case f.followsFrom != "":
@@ -80,9 +80,9 @@ func (r *result) message(f finding) string {
 	return f.describe(r.Name+" has", true)
 }
 
-// compared returns a machine's value of property e together with the model's usual value. The verdict
-// assumes that the value is not a finding; for a finding, the caller replaces it. t is the property's
-// tally, or nil if there is none.
+// compared returns a machine's value of property e together with the usual value for the machine's model.
+// It sets Verdict and Message as if the value had not been found unusual; for an unusual value, the caller
+// overwrites both. t counts the values that the model's machines have for the property, and may be nil.
 func compared(e *entry, value string, t *tally) api.ComparedProperty {
 	p := api.ComparedProperty{Property: e.name, Setting: e.setting, Value: value, Verdict: api.ComparedIgnored}
 	if t != nil {
@@ -106,7 +106,7 @@ func compared(e *entry, value string, t *tally) api.ComparedProperty {
 	return p
 }
 
-// report converts one of the machine's findings to its API form.
+// report converts one of the machine's unusual values to its API form.
 func (r *result) report(f finding) api.ComparedProperty {
 	p := compared(f.entry, f.value, f.tally)
 	p.Verdict, p.Message = r.verdictOf(f), r.message(f)
@@ -151,7 +151,8 @@ func (r *result) unchecked() string {
 	return ""
 }
 
-// Machine returns every property of a machine, its differences first.
+// Machine returns every property of the machine with the given UUID, compared with the other machines
+// of its model. The properties that differ come first.
 func (f *Fleet) Machine(uuid string) (c api.MachineComparison, found bool) {
 	r := f.machines[uuid]
 	if r == nil {
@@ -192,7 +193,8 @@ func (f *Fleet) Machine(uuid string) (c api.MachineComparison, found bool) {
 	return c, true
 }
 
-// Differences describes the differences of a machine that have not been accepted.
+// Differences returns a sentence for each way in which a machine differs from others of its model, except
+// for the differences that an admin has accepted as deliberate.
 func (f *Fleet) Differences(uuid string) (all []string) {
 	if r := f.machines[uuid]; r != nil {
 		for _, finding := range r.findings {
@@ -207,8 +209,8 @@ func (f *Fleet) Differences(uuid string) (all []string) {
 // A Summary is the comparison of one machine in brief.
 type Summary struct {
 	Verdict api.ComparisonVerdict
-	// Message describes the machine's first difference that was not accepted, and counts the others. It
-	// leaves out parts that have disappeared, because those are reported as hardware conditions.
+	// Message describes the machine's first difference that no admin has accepted, and counts the others.
+	// It leaves out parts that have disappeared, because those are reported as hardware faults.
 	Message string
 }
 
@@ -235,7 +237,8 @@ func (f *Fleet) Summaries() map[string]Summary {
 	return all
 }
 
-// verdict returns the machine's overall verdict, in which an open difference outranks an accepted one.
+// verdict returns the overall result of comparing the machine with its model. It is ComparedAccepted
+// only if the machine has differences and an admin has accepted all that are not ignored.
 func (r *result) verdict() api.ComparisonVerdict {
 	for _, v := range []api.ComparisonVerdict{api.ComparedDiffers, api.ComparedAccepted} {
 		if slices.ContainsFunc(r.findings, func(f finding) bool { return r.verdictOf(f) == v }) {
@@ -278,8 +281,8 @@ func (f *Fleet) Models() []api.ModelComparison {
 	return all
 }
 
-// differences returns the findings of the model's machines, with one item for all machines that have the
-// same unusual value. The most important items come first.
+// differences returns the unusual values of the model's machines, with one item for all machines that have
+// the same unusual value. The most important items come first.
 func (m *model) differences() (all []api.HardwareDifference) {
 	type identity struct {
 		key
@@ -302,7 +305,8 @@ func (m *model) differences() (all []api.HardwareDifference) {
 				continue
 			}
 			if f.tally == nil {
-				// The finding names the parts that this machine has lost, so it is never grouped.
+				// The finding names the parts that this machine has lost, so it must not share a group.
+				// Putting the machine's UUID into the group's key ensures that.
 				id.given = r.UUID
 			}
 			if byIdentity[id] == nil {
@@ -313,8 +317,9 @@ func (m *model) differences() (all []api.HardwareDifference) {
 		}
 	}
 
-	// Open differences precede accepted differences. Next, nodes precede waiting machines, which anyone on
-	// the boot network can invent. Last, parts precede settings.
+	// Rank the groups. Differences that no admin has accepted come first. Next, nodes precede machines that
+	// await approval, because anyone on the boot network can fake such a machine. Last, differences in parts
+	// precede differences in settings.
 	for _, g := range groups {
 		slices.SortFunc(g.machines, func(a, b *result) int {
 			return cmp.Or(a.vote().waiting-b.vote().waiting, cmp.Compare(a.Name, b.Name), cmp.Compare(a.UUID, b.UUID))

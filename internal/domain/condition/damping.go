@@ -6,19 +6,21 @@ import (
 	"muster.internal/internal/domain/backoff"
 )
 
-// A condition that is not a one-time event normally ends with the first report that lacks it, so that
-// a repair shows at once. A flapping condition is held instead: it is still shown until it has been
-// absent for a time that doubles with each return.
+// A condition (a hardware fault) that is not a one-time event normally ends with the first report that
+// lacks it, so that a repair shows at once. A condition that keeps ending and returning (flapping) is
+// "held" instead: it is still shown until it has been absent for a time that doubles with each return.
 const (
-	// flapWindow is how long an ended condition is remembered, and the longest hold. A condition that stays
-	// in one phase for this long no longer counts as flapping.
+	// flapWindow is how long an ended condition is remembered, and the longest time that an absent
+	// condition is still shown. A condition that stays in one Phase for this long no longer counts as
+	// flapping.
 	flapWindow = 4 * time.Hour
-	// firstHeldReturn is how often a condition must have returned before it is held. A single return may
-	// just be a second fault, or a repair that failed.
+	// firstHeldReturn is how often a condition must have returned to count as flapping. A single return
+	// may just be a second fault, or a repair that failed.
 	firstHeldReturn = 2
-	// firstHold is the length of the first hold.
+	// firstHold is how long an absent condition is still shown when it first counts as flapping.
 	firstHold = 15 * time.Minute
-	// acknowledgementGrace is the longest absence that an acknowledgement survives.
+	// acknowledgementGrace is how long a condition may be absent and still keep an operator's
+	// acknowledgement when it returns.
 	acknowledgementGrace = time.Hour
 )
 
@@ -33,8 +35,8 @@ type Phase string
 
 const (
 	Found Phase = "found" // listed in the last report
-	Held  Phase = "held"  // absent or milder, and still shown as it was
-	Eased Phase = "eased" // a warning that was critical
+	Held  Phase = "held"  // absent from the last report or less severe in it, but still shown as before
+	Eased Phase = "eased" // was critical, and is now only a warning
 	Gone  Phase = "gone"  // ended, and remembered in case it returns
 )
 
@@ -47,9 +49,9 @@ type Damping struct {
 
 func (d Damping) isRecent(now time.Time) bool { return now.Sub(d.PhaseSince) < flapWindow }
 
-// enter returns d after the condition has moved to phase p at the time now. Moving back to Found counts
-// as a return, and the count restarts if the previous phase lasted for flapWindow. Neither applies to a
-// condition that was Held, because to operators it never went away.
+// enter returns d after the condition has moved to phase p at the time now. If the previous phase lasted
+// for flapWindow, Returns is reset to 0. Otherwise moving back to Found increments Returns. Leaving the
+// phase Held does neither, because operators never saw the condition go away.
 func (d Damping) enter(p Phase, now time.Time) Damping {
 	switch {
 	case p == d.Phase:
@@ -62,8 +64,8 @@ func (d Damping) enter(p Phase, now time.Time) Damping {
 	return Damping{p, now, d.Returns}
 }
 
-// hold decides whether a condition is still shown unchanged although its source now finds it milder, or
-// does not find it at all. If stays is true, the condition is flapping, and the result is the record to store.
+// hold is for a condition that the latest report omits or rates as less severe. If the result stays is
+// true, the condition is flapping and is still shown as before; the caller then stores the returned record.
 func (r Record) hold(now time.Time) (_ Record, stays bool) {
 	if r.Phase != Found && r.Phase != Held {
 		return r, false
@@ -75,5 +77,6 @@ func (r Record) hold(now time.Time) (_ Record, stays bool) {
 	if doublings < 0 {
 		return r, false // the condition has not returned often enough to count as flapping
 	}
+	// The condition stays for firstHold, doubled for each further return, but at most for flapWindow.
 	return r, now.Sub(r.PhaseSince) < backoff.Delay(firstHold, flapWindow, doublings)
 }

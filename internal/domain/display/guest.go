@@ -23,7 +23,8 @@ func GuestDisks(g api.GuestDetail) (all []string) {
 	return all
 }
 
-// GuestAddresses returns a guest's IP addresses, or "" if it has no network.
+// GuestAddresses returns a guest's IP addresses, "unknown" if it has a NIC but no address is known,
+// or "" if it has no network.
 func GuestAddresses(g api.GuestDetail) string {
 	if g.MAC != "" && len(g.Addresses) == 0 {
 		return "unknown"

@@ -14,7 +14,7 @@ type ModuleInput struct {
 	DesiredVersion int64 // 0 if it has none
 	Status         api.ModuleStatus
 	Placements     []api.PlacementRecord // with their status
-	Blueprint      *api.Blueprint        // the target, or nil
+	Blueprint      *api.Blueprint        // the current target blueprint, or nil
 
 	Target     api.BlueprintTarget
 	Preview    api.PlanReport       // report of a plan preview made now
@@ -37,8 +37,8 @@ func Module(in ModuleInput) api.Explanation {
 	return x
 }
 
-// explainUnknownNodes suggests explaining the first few nodes on which a placement's health is unknown. The
-// cause then lies with the node, and not with the module.
+// explainUnknownNodes suggests "muster machine explain" for the first few nodes on which a placement's
+// health is unknown, because unknown health points to a problem of the node, and not of the module.
 func (in *ModuleInput) explainUnknownNodes() (actions []api.SuggestedAction) {
 	const maxNodes = 3
 	for _, p := range in.Placements {
@@ -122,12 +122,13 @@ func describePausedPlanning(t api.BlueprintTarget) string {
 		"no further changes are made until it is resumed (muster admin blueprint enable)", t.SetBy, t.Reason)
 }
 
-// planLines returns the report lines that about selects, by section. They come from a preview, supplemented by
-// the waits and refusals of the last real plan. last may be nil.
-func planLines(preview api.PlanReport, last *api.PlanRun, about func(api.PlanLine) bool) (next, waits, refused, notes []api.PlanLine) {
+// planLines returns the lines of a planner's report for which isRelevant is true, by section. They come from
+// the preview, supplemented by the waits and refusals of the last real planning run, which may be nil. What
+// the preview lists as done has not happened yet, and so becomes the result next.
+func planLines(preview api.PlanReport, last *api.PlanRun, isRelevant func(api.PlanLine) bool) (next, waits, refused, notes []api.PlanLine) {
 	if last != nil {
 		preview.Waits = slices.Concat(preview.Waits, LinesExcept(last.Report.Waits, preview.Waits))
 		preview.Refused = slices.Concat(preview.Refused, LinesExcept(last.Report.Refused, preview.Refused))
 	}
-	return Lines(preview.Done, about), Lines(preview.Waits, about), Lines(preview.Refused, about), Lines(preview.Notes, about)
+	return Lines(preview.Done, isRelevant), Lines(preview.Waits, isRelevant), Lines(preview.Refused, isRelevant), Lines(preview.Notes, isRelevant)
 }

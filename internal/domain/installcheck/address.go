@@ -10,7 +10,7 @@ import (
 // StaticAddresses returns the static addresses in a network configuration that must be unique in the
 // fleet. network may be nil. It leaves out the addresses that many machines commonly share: link-local
 // addresses, addresses of the loopback interface or of a bridge without ports, and a /32 or /128 on an
-// interface that also has a main address of the same family.
+// interface that also has a main address of the same family, meaning one from DHCP or with a shorter prefix.
 func StaticAddresses(network *resource.Network) (all []netip.Addr) {
 	if network == nil {
 		return nil

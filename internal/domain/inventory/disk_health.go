@@ -9,24 +9,26 @@ import (
 	"muster.internal/api"
 )
 
-// StaleVerdictReason explains a healthy verdict that has become unknown with age.
+// StaleVerdictReason is the reason given for a disk whose health is unknown because its last health
+// check, which it passed, is too old.
 const StaleVerdictReason = "its last verdict is too old"
 
-// conditionsByWeight ranks disk conditions. If the paths of one disk have different verdicts, the
-// condition that is latest in this list applies.
+// conditionsByWeight ranks the results of a disk's health check. A disk can have several device paths,
+// which are checked separately. If their results differ, the one that is latest in this list applies.
 var conditionsByWeight = []api.DiskCondition{
 	api.DiskUnknown, api.DiskPending, api.DiskHealthy, api.DiskWarning, api.DiskFailing,
 }
 
-// VerdictOn returns the health verdict for the disk d, given all the verdicts that its agent reported,
-// which are per device path. It ignores verdicts with a condition that this version does not know.
+// VerdictOn returns the result of the health check of disk d, given all the results that the agent has
+// reported, one per device path. If d has several paths, conditionsByWeight decides among them. A result
+// whose Condition this version of muster does not know is ignored.
 func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 	if d.Unusable != "" {
 		return api.DiskVerdict{Condition: api.DiskWarning, Reason: d.Unusable}
 	}
 	best := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}
 	weight := -1
-	fileSystemErrors := "" // from any path, not only from the path with the best verdict
+	fileSystemErrors := "" // from any path, not only from the one whose result is returned
 	for _, v := range all {
 		if !slices.Contains(d.AllPaths(), v.Path) {
 			continue
@@ -40,8 +42,8 @@ func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 	return best
 }
 
-// NextDiskHealth returns a disk's health after a verdict that arrived at now. was is the disk's previous
-// health, and is zero for a disk that is new to its node.
+// NextDiskHealth returns a disk's health after the result v of a health check has arrived at the given
+// time. The argument was holds the disk's previous health, and is zero for a disk that is new to its node.
 func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.DiskHealth {
 	const maxAgeSeconds = 365 * 24 * 60 * 60
 	age := time.Duration(min(max(v.AgeSeconds, 0), maxAgeSeconds)) * time.Second
@@ -52,13 +54,13 @@ func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.Di
 	case was.Failing() && (v.Condition == api.DiskUnknown || v.Condition == api.DiskPending):
 		return was // a failing disk stays failing until a new check says otherwise
 	case v.Condition == api.DiskPending && was.Condition != "":
-		return was // keep the previous verdict while the check is running
+		return was // keep the previous health while the check is running
 	case v.Condition == api.DiskWarning, v.FileSystemErrors != "" && v.Condition != api.DiskFailing:
 		var reasons []string
 		if v.Condition == api.DiskWarning {
 			reasons = append(reasons, cmp.Or(v.Reason, "the drive gave no reason"))
 		} else if v.Condition != api.DiskHealthy {
-			age = 0 // the drive gave no verdict, so the warning is as new as the file system's error count
+			age = 0 // the warning rests only on the file system's error count, which is current
 		}
 		if v.FileSystemErrors != "" {
 			reasons = append(reasons, "its file system has counted "+v.FileSystemErrors)
@@ -72,8 +74,8 @@ func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.Di
 	return api.DiskHealth{Condition: v.Condition, Reason: v.Reason, CheckedAt: was.CheckedAt}
 }
 
-// AdoptionWarnings returns what a person should know before adopting a disk. Each warning
-// prevents automatic adoption.
+// AdoptionWarnings returns what a person should know before adopting a disk, that is, putting it
+// into service on its node. Each warning prevents automatic adoption.
 func AdoptionWarnings(d api.HardwareDisk, h api.DiskHealth, minimums []api.FirmwareMinimum) []string {
 	all := BelowMinimum(api.Hardware{Disks: []api.HardwareDisk{d}}, minimums)
 	if h.Failing() {
@@ -95,14 +97,15 @@ func (p *Pool) Lacks(d api.NodeDisk) bool {
 		return m.State != MemberOnline && !m.Incoming
 	}
 
-	// The pool cannot report the identity of a disk that is gone, so infer whether a gap belongs to d.
+	// The pool cannot report the identity of a disk that is gone, so if a group of the pool is short
+	// of a member, infer whether that member is d.
 	if len(p.incompleteGroups()) == 0 {
 		return false
 	}
 	if d.State == api.DiskInService {
 		return d.Replaces == "" // a replacement disk may simply not have joined the pool yet
 	}
-	return d.ReplacedBy == "" // the gap of a disk that was replaced has been filled
+	return d.ReplacedBy == "" // if d was replaced, its replacement has taken its place in the pool
 }
 
 // ErrorsOn returns the errors that the pool has counted on a disk.

@@ -8,10 +8,11 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file computes the impact of the changes that take effect without a plan, and so
-// without the disruption budget.
+// This file computes the impact of the changes that take effect at once. The planner does not
+// schedule them, so the disruption budget does not limit them.
 
-// RestoreImpacts returns the impact of making b the target in place of in.Parent.
+// RestoreImpacts returns the impact of restoring blueprint b, so that it replaces in.Parent as the
+// blueprint that the fleet follows.
 func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	restored := map[string]*api.BlueprintPlacement{}
 	for i := range b.Nodes {
@@ -23,12 +24,12 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	all := sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, m *module.Module) effect {
 		switch next := restored[pl.ID]; {
 		case next == nil || next.HasEnded():
-			if pl.Since > 0 {
+			if pl.Since > 0 { // the placement has been in its node's declaration
 				return effect{fate: fateEnds, atOnce: true, abandons: m.HoldsData()}
 			}
 		case !next.Declared():
 			return effect{fate: fateStops, atOnce: true}
-		case next.Since != pl.Since:
+		case next.Since != pl.Since: // the two blueprints declare the placement in different forms
 			return effect{fate: fateRestarts, atOnce: true}
 		}
 		return effect{}
@@ -45,8 +46,8 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	return all
 }
 
-// RevocationImpacts returns the impact of revoking the nodes' grants at a provider, or at all of
-// them if provider is empty.
+// RevocationImpacts returns the impact of revoking the accounts (grants) that the given nodes have
+// at the named external service, or at all such services if the argument provider is empty.
 func RevocationImpacts(in Input, nodeIDs []string, provider string) []api.Impact {
 	nodes := setOf(nodeIDs)
 	return sumEffects(in, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
@@ -62,8 +63,8 @@ func RebootImpacts(in Input, nodeIDs []string) []api.Impact {
 	})
 }
 
-// stopsAtOnce returns the effect of a stop outside the disruption budget, or no effect if affected
-// is false.
+// stopsAtOnce returns the effect of a stop outside the disruption budget, or no effect if its
+// argument is false.
 func stopsAtOnce(affected bool) effect {
 	if !affected {
 		return effect{}
@@ -85,6 +86,7 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 		}
 		return effect{}
 	})
+	// Add the lost data of the resources that are declared directly on the nodes, and not by a module.
 	return append(impacts, ownLossImpacts(&in, nodes, disks)...)
 }
 
@@ -118,7 +120,8 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 	})
 }
 
-// usesGrant reports whether a file of m refers to the grant at a provider, or at any if provider is empty.
+// usesGrant reports whether a file of m refers to the node's account (grant) at the named external
+// service, or at any such service if the argument provider is empty.
 func usesGrant(m *module.Module, provider string) bool {
 	for _, r := range slices.Concat(m.ResourceLists()...) {
 		if r.File != nil && r.File.UsesGrant(provider) {

@@ -42,8 +42,8 @@ func (s *stoppedGuests) count(name string) int {
 }
 
 // minimumOf returns how many placements of m must stay available. Unless m sets its minimum
-// explicitly, stopped guests are subtracted. Otherwise one stopped guest would use up the budget of
-// the others for good.
+// explicitly, stopped guests are subtracted. Otherwise a stopped guest would count as unavailable
+// indefinitely, and could keep the module's other guests from ever being updated or drained.
 func (s *stoppedGuests) minimumOf(m *module.Module) int {
 	if m.Place.Minimum != nil {
 		return m.Minimum()
@@ -64,7 +64,8 @@ func (n *node) isStoppedForDrain(pl *api.BlueprintPlacement) bool {
 
 const stoppedByOperator = "an operator has stopped it"
 
-// requestObstacle returns why the declaration of a placement on node n cannot be changed on request, or "".
+// requestObstacle returns the reason why node n cannot carry out an operator's request to stop or restart
+// pl, or "" if the node is no obstacle.
 func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 	switch {
 	case n.mustKeepModule(pl.Module):
@@ -75,10 +76,11 @@ func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 	return ""
 }
 
-// stopGuest stops the guest whose placement is owner, or reports what the stop waits for. It does
-// not wait for a disconnected node, so that the node does not boot the guest when it returns. Nor
-// does it wait for a held node: if restoring the database has lost a stop, the operator must be able
-// to repeat it before the node is released and boots the guest.
+// stopGuest stops the guest that runs in the given placement, or reports what the stop waits for.
+// It declares the stop even on a disconnected node, so that the node does not boot the guest when it
+// returns. It also does so on a held node, which receives no declarations after a restore of the
+// database: if the restore has lost a stop, the operator must be able to repeat the stop before the
+// node receives declarations again and boots the guest.
 func (p *plan) stopGuest(owner nodePlacement) {
 	n, pl := owner.n, owner.placement()
 	reason := n.requestObstacle(pl)
@@ -91,9 +93,9 @@ func (p *plan) stopGuest(owner nodePlacement) {
 }
 
 // restartRequested restarts the placements that an operator has asked to restart. It runs after
-// drains and updates, which get the budget first. The restarts go in batches, like a rollout.
-// Otherwise a module without a minimum would restart everywhere at once, even if its placements do
-// not come back.
+// drains and updates, which have priority for the disruption budget.
+// The restarts go in batches, like a rollout. Otherwise a module that sets no minimum of available
+// placements would restart everywhere at once, even if its placements do not come back.
 func (p *plan) restartRequested() {
 	for _, mod := range p.order {
 		if !mod.hasRestarts || mod.desired == nil {
@@ -114,7 +116,8 @@ func (p *plan) restartRequested() {
 }
 
 // isInRequestedRestart reports whether a placement was serving, has begun a requested restart, and
-// is not verified yet.
+// has not yet stayed healthy for the minimum time. Removing the placement from DNS ahead of the
+// restart counts as beginning it.
 func (p *plan) isInRequestedRestart(r placementRef) bool {
 	n, pl := p.resolve(r)
 	if !n.isReachable() || !pl.Declared() {
@@ -123,6 +126,7 @@ func (p *plan) isInRequestedRestart(r placementRef) bool {
 	if pl.RestartRequested && p.isWithdrawn(pl, api.WithdrawForRestart) {
 		return true
 	}
+	// RestartedIn equals Since if the placement's latest start was a requested restart.
 	return pl.RestartedIn == pl.Since && pl.Unverified != nil && pl.Unverified.Restarted
 }
 
@@ -145,11 +149,12 @@ func (p *plan) restartOnRequest(r placementRef, slots *int) {
 		reason = "its node is disconnected"
 	case pl.State == api.PlacementMoving || pl.InMigration():
 		reason = "it is moving"
-	case pl.Since == n.newGeneration: // the budget has already allowed a restart in this plan
+	case pl.Since == n.newGeneration: // this plan restarts the placement anyway, so nothing is left to wait for
 	case needsSlot && *slots <= 0:
 		reason = "waiting for restarted placements to be verified"
 	default:
 		w := p.requestStop(stop{cause: forRequestedRestart, n: n, indexes: []int{r.at}})
+		// The restart takes a slot if it proceeds, or only waits for its removal from DNS.
 		if needsSlot && (w.reason == "" || w.withdrawing) {
 			*slots--
 		}
@@ -164,7 +169,8 @@ func (p *plan) restartOnRequest(r placementRef, slots *int) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted: an operator asked for it", pl.Name, n.title())
 }
 
-// assumeRequests records the previewed request for each of its placements in c.after.
+// assumeRequests records c.Request, the operator's request whose impact is being previewed, for each
+// of c.Placements in the hypothetical blueprint c.after.Parent.
 func (c *change) assumeRequests() error {
 	for _, id := range c.Placements {
 		r, err := blueprint.RecordRequest(c.after.Parent, id, c.Request)

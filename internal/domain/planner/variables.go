@@ -48,7 +48,8 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 	return inputs
 }
 
-// missingVariable returns what the module's templates need and the node has no value for, or nil.
+// missingVariable returns a reason to reject node n if it lacks a label, hostname or address that the
+// module's templates need. Otherwise it returns nil.
 func (inputs *moduleInputs) missingVariable(n *node) rejection {
 	for _, label := range inputs.requiredLabels {
 		if n.input.Labels[label] == "" {
@@ -65,7 +66,7 @@ func (inputs *moduleInputs) missingVariable(n *node) rejection {
 }
 
 // updateVariables copies the labels and values that each node's placements use into
-// the blueprint. A change that restarts nothing is delivered at once.
+// the blueprint. If a change needs no restart of a placement, the node gets a new declaration at once.
 func (p *plan) updateVariables() {
 	used := false
 	for _, m := range p.versions {
@@ -93,9 +94,9 @@ func (p *plan) updateVariables() {
 }
 
 // nodeVariables returns the current values of the labels and values that the node's placements use.
-// redeclare reports whether the node needs a new declaration for them now; refreshInputs handles the
-// changes that restart a placement. If a label was deleted that a placement cannot do without, it
-// keeps its last value until that placement is gone.
+// The result redeclare is true if a value has changed that needs no restart, so that the node should get
+// a new declaration now; refreshInputs handles the changes that restart a placement. A deleted label that
+// a placement requires keeps its last value until that placement is gone.
 func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bool) {
 	required := map[string]bool{} // by variable name
 	for at := range n.planned.Placements {
@@ -141,8 +142,8 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 	return variables, redeclare
 }
 
-// inputsInUse returns the inputs of the version that pl runs, or nil if pl is gone or that version
-// is unknown.
+// inputsInUse returns what the templates of pl's module version depend on. It returns nil if pl is
+// gone or that version is unknown.
 func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
 	m := p.versionOf(pl)
 	if m == nil || pl.Gone() {
@@ -151,11 +152,12 @@ func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
 	return p.inputsOf(m)
 }
 
-// refreshInputs brings the pinned template variables of each placement up to date.
-// That restarts the placement, so it happens within the budget and one batch at a time.
-// It runs last, when the member lists are final.
+// refreshInputs updates each placement's Inputs: its stored values of the template variables whose
+// change requires a restart. Because of those restarts, it works within the disruption budget and one
+// batch at a time. It runs last in a plan, because some variables list other placements, and those
+// lists must be final.
 func (p *plan) refreshInputs() {
-	pinning := map[string]bool{}
+	pinning := map[string]bool{} // by module name: some version of the module has such variables
 	for v, m := range p.versions {
 		pinning[v.name] = pinning[v.name] || len(p.inputsOf(m).pinned) > 0
 	}
@@ -171,7 +173,8 @@ func (p *plan) refreshInputs() {
 			if !pl.Declared() || !isRestarting {
 				continue
 			}
-			// A restart on a disconnected node still counts if it may be the cause, as with a wrong gateway.
+			// A restart on a disconnected node still counts toward the batch if the restart may have
+			// disconnected the node, for example by setting a wrong gateway.
 			mayDisconnect := mod.desired != nil && mod.desired.IsConfirmed()
 			isDisconnected := !n.isUnapproved() && n.input.Disconnected
 			if n.isReachable() || isDisconnected && mayDisconnect {
@@ -184,9 +187,9 @@ func (p *plan) refreshInputs() {
 	}
 }
 
-// refreshPlacement brings the pinned variables of placement r up to date, or reports what its
-// restart waits for. *restarting counts the module's placements in the current batch, and is
-// incremented if r joins them.
+// refreshPlacement gives placement r the current values of the template variables whose change
+// requires a restart, and restarts it, or reports what the restart waits for. *restarting counts the
+// module's placements in the current batch of restarts, and is incremented if r joins them.
 func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *int) {
 	n, pl := p.resolve(r)
 	m := p.versionOf(pl)
@@ -194,6 +197,8 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 		return
 	}
 	inputs := p.currentInputs(n, m)
+	// Keep the old value of any variable whose change would give the placement's data another path,
+	// unless an operator has allowed that.
 	p.keepDataPath(r, inputs)
 	switch {
 	case maps.Equal(inputs, pl.Inputs):
@@ -202,7 +207,8 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 		setInputs(n.editPlacement(r.at), inputs)
 		return
 	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.mustKeepPlacements():
-		// Nothing restarts, and the placement may have just received a version that pins other variables.
+		// The node gets a new declaration anyway, and a stopped placement needs no restart. The placement
+		// may also have just received a module version whose Inputs have other keys.
 		setInputs(n.editPlacement(r.at), inputs)
 		return
 	case pl.DeclaredStopped(), n.mustKeepPlacements(), mod.desired == nil, pl.InMigration():
@@ -218,7 +224,7 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	cause, w := forUpdate, stopWait{}
 	switch {
-	case n.input.Held:
+	case n.input.Held: // the node receives no declarations for now, so the change disrupts nothing
 		cause = forRepair
 	case !n.isReachable():
 		w.reason = "its node is unreachable"
@@ -228,6 +234,7 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	if w.reason == "" {
 		w = p.requestStop(stop{cause: cause, n: n, indexes: []int{r.at}})
 	}
+	// The placement joins the batch if its restart proceeds, or only waits for its removal from DNS.
 	if needsSlot && (w.reason == "" || w.withdrawing) {
 		*restarting++
 	}
@@ -239,13 +246,14 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)
 }
 
-// setInputs gives a writable placement new inputs. That uses up an operator's permission to change
-// the path of its data, if there was one.
+// setInputs sets pl.Inputs; pl must come from editPlacement. It also clears AbandonedPath, an
+// operator's permission to change the path of the placement's data, which is valid for one change.
 func setInputs(pl *api.BlueprintPlacement, inputs map[string]string) {
 	pl.Inputs, pl.AbandonedPath = inputs, false
 }
 
-// currentInputs returns the current values of the variables that module m pins.
+// currentInputs returns the current values, on node n, of the template variables whose change restarts
+// a placement of m. The value of a variable that lists placements is a digest of the list.
 func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	pinned := p.inputsOf(m).pinned
 	if len(pinned) == 0 {
@@ -273,8 +281,9 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	return inputs
 }
 
-// groupDigest returns the digest of the current members of a group, which is a module or the fleet.
-// It also records the members under that digest for the new blueprint.
+// groupDigest returns a digest of the placements that are now in the named group. A group is a list
+// that templates can refer to: the placements of one module, or of the whole fleet. groupDigest also
+// stores the list in p.groups under that digest, for the new blueprint.
 func (p *plan) groupDigest(name string) string {
 	p.indexMembers()
 	digest, known := p.digests[name]
@@ -286,7 +295,8 @@ func (p *plan) groupDigest(name string) string {
 	return digest
 }
 
-// admittedDigest is like groupDigest, for the group module.Admitted of the named module.
+// admittedDigest is like groupDigest, for the placements of the named module and of the modules that
+// depend on it, which templates know as the group module.Admitted.
 func (p *plan) admittedDigest(name string) string {
 	p.indexMembers()
 	group := module.Admitted + " " + name
@@ -296,13 +306,15 @@ func (p *plan) admittedDigest(name string) string {
 	return p.groupDigest(group)
 }
 
-// admitted returns the group module.Admitted of the named module among the given nodes.
+// admitted returns the placements, on the given nodes, of the named module and of the modules that
+// depend on it.
 func (p *plan) admitted(name string, nodes []api.BlueprintNode) []api.GroupMember {
 	find := func(name string, version int64) *module.Module { return p.versions[versionKey{name, version}] }
 	return blueprint.Admitted(name, nodes, find)
 }
 
-// indexMembers lists the members of every group, on first use.
+// indexMembers fills p.members with the placements of each module and of the whole fleet, unless it
+// has already done so.
 func (p *plan) indexMembers() {
 	if p.members == nil {
 		p.members = blueprint.Members(p.blueprintNodes())

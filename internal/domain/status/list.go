@@ -12,8 +12,9 @@ import (
 	"muster.internal/api"
 )
 
-// A position is a server's place in one sort order. A cursor encodes a position rather than an
-// offset, so that a change between two pages neither repeats nor skips other servers.
+// A position is a machine's place in one sort order: the values by which it is sorted. A page cursor
+// encodes a position rather than an offset, so that adding or removing a machine between two requests
+// does not make the list repeat or skip other machines.
 type position struct {
 	Sort   api.MachineSort `json:"s"`
 	Number int64           `json:"n,omitempty"`
@@ -76,7 +77,8 @@ func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
 	return p, nil
 }
 
-// A matcher applies every part of a filter except the status, because a page counts its matches for every status.
+// A matcher tests machines against an api.MachineViewFilter. It ignores the filter's Status, because each
+// page of a list also reports how many machines of every status match the rest of the filter.
 type matcher struct {
 	named          map[*entry]bool // the servers that the filter's name selects; nil if it has no name
 	words          []string
@@ -133,8 +135,8 @@ func (m *matcher) matches(e *entry) bool {
 	return m.selector.Matches(e.attributes())
 }
 
-// selectorKeys adds the key "status" to the selector keys of a machine. Only lists from a snapshot accept this
-// key, so no stored selector can make access or placement depend on a machine's status.
+// selectorKeys adds the key "status" to the selector keys of a machine. Only the listing of machines accepts
+// this key, so no stored selector can make access or placement depend on a machine's status.
 var selectorKeys = func() api.SelectorKeys {
 	keys := api.MachineSelectorKeys
 	keys.States = maps.Clone(keys.States)

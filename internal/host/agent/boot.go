@@ -11,7 +11,7 @@ import (
 type Role string
 
 const (
-	// RoleEnroll reports the machine's hardware to the booter over the boot bus, and
+	// RoleEnroll reports the machine's hardware to the booter over AMQP, and
 	// waits for an operator to approve disk setup.
 	RoleEnroll Role = "enroll"
 	// RoleNode authenticates as a member of the fleet.
@@ -40,7 +40,7 @@ type PoolOpener interface {
 // Start chooses the machine's role for this boot. A machine that finds a node
 // credential on its own storage pool is a node even if it was booted to enroll, because
 // the control plane may have missed the report that its setup succeeded. Start never
-// wipes or writes.
+// wipes or writes a disk. The argument mode is the role that the machine was booted for.
 func Start(mode, serverUUID string, opener PoolOpener) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {
@@ -56,6 +56,7 @@ func Start(mode, serverUUID string, opener PoolOpener) (Boot, setup.Credential) 
 	if err != nil {
 		return enroll("cannot list pools: %v", err)
 	}
+	// Find the pools that muster created on this machine. A pool's Stamp is its creator's UUID.
 	var own []Pool
 	for _, p := range pools {
 		if p.Name == api.PoolName && api.SameUUID(p.Stamp, serverUUID) && serverUUID != "" {

@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// WarningInterval is the pause between two rounds of the modules' warnings commands.
+	// WarningInterval is the pause between two rounds of warnings commands. A module may declare such a
+	// command, which prints warnings about the module's application.
 	WarningInterval = 30 * time.Second
 	// WarningTimeout limits one run of a warnings command.
 	WarningTimeout = 30 * time.Second
@@ -25,11 +26,11 @@ const (
 	maxWarningText = 480
 )
 
-// A WarningCheck is the warnings command of one placement.
+// A WarningCheck is a command that prints warnings about one placement, with the command's recent results.
 type WarningCheck struct {
 	Command, Environment []string
 
-	answered bool // the command has succeeded, or has failed often enough to report that
+	answered bool // the command has succeeded once, or has failed warningThreshold times in a row
 	failures int  // consecutive failed runs
 	active   []activeWarning
 }
@@ -40,7 +41,8 @@ type activeWarning struct {
 	absent int           // consecutive runs that did not print the warning
 }
 
-// A WarningTracker keeps the results of the warnings commands of a declaration. The zero value has none.
+// A WarningTracker keeps a WarningCheck for each placement in the node's declaration that has a command
+// for warnings. The zero value is an empty tracker.
 type WarningTracker struct {
 	checks map[string]*WarningCheck // by placement ID
 }
@@ -68,7 +70,8 @@ func (t *WarningTracker) Applied(d *resource.Declaration) (added bool) {
 // replaces it instead of modifying it.
 func (t *WarningTracker) Checks() map[string]*WarningCheck { return t.checks }
 
-// Annotate adds the warnings to the health of their placements.
+// Annotate adds each placement's active warnings to its entry in a health report. It modifies the slice
+// in place, and returns it.
 func (t *WarningTracker) Annotate(all []api.PlacementHealth) []api.PlacementHealth {
 	for i := range all {
 		c := t.checks[all[i].ID]
@@ -91,7 +94,8 @@ func (c *WarningCheck) warnings() (all []api.Warning) {
 }
 
 // Record updates the active warnings after one run of the command. lines is the command's sanitized
-// standard output. It reports whether the result differs from what the control plane was last told.
+// standard output. Record reports whether the control plane needs an update, because the active warnings
+// have changed or this is the command's first result.
 func (c *WarningCheck) Record(o TaskOutcome, lines []string, now time.Duration) (changed bool) {
 	found := parseWarnings(lines)
 	if o.OK {
@@ -154,6 +158,8 @@ func parseWarnings(lines []string) []api.Warning {
 		}
 		found = append(found, w)
 	}
+	// Sort the warnings, and drop duplicates and those over the limit. BoundWarnings takes a whole health
+	// report, so wrap them in one.
 	health := []api.PlacementHealth{{Warnings: found}}
 	api.BoundWarnings(health)
 	return health[0].Warnings

@@ -25,7 +25,8 @@ const (
 	memoryPercent = 85
 	fioMemory     = 48 << 20 // bytes left free for each disk's fio process
 	minMemory     = 16 << 20
-	// grace is how much longer than its duration a tool may take. Filling terabytes of memory takes minutes.
+	// grace is how much longer than the requested test duration a tool may run. It is long because filling
+	// terabytes of memory takes minutes.
 	grace = 30 * time.Minute
 	// killWait is how long a killed tool gets to exit. A tool that is blocked on a dead disk never exits.
 	killWait = 20 * time.Second
@@ -96,6 +97,7 @@ func (t *Tools) TestMemory(ctx context.Context, duration time.Duration) api.Burn
 }
 
 // number returns the number that the first group of pattern matches in text, or 0 if there is no match.
+// The result is capped at 2^32.
 func number(pattern *regexp.Regexp, text string) (n float64) {
 	if m := pattern.FindStringSubmatch(text); m != nil {
 		n, _ = strconv.ParseFloat(m[1], 64)
@@ -126,6 +128,7 @@ func parseFio(out string, exit error) api.BurnInCheck {
 		} `json:"jobs"`
 	}
 	c := api.BurnInCheck{State: api.BurnInIncomplete}
+	// The JSON begins at the first line that starts with "{". Cut removes that brace, so it is put back below.
 	messages, document, _ := strings.Cut("\n"+out, "\n{")
 	if json.NewDecoder(strings.NewReader("{"+document)).Decode(&result) != nil || len(result.Jobs) != 1 {
 		c.Problem = failure(cmp.Or(exit, errors.New("fio reported no result")), out)
@@ -156,14 +159,14 @@ func isReadError(err syscall.Errno) bool {
 	return true
 }
 
-// failure returns err with the part of a tool's output that explains it.
+// failure returns the text of err, followed by the part of a tool's output that explains it.
 func failure(err error, out string) string {
 	const maxCause = 220 // the control plane keeps 300 bytes of a problem
 	return tool.WithOutput(err, toolout.Cause(progressLine.ReplaceAllString(out, ""), maxCause)).Error()
 }
 
-// run runs a tool for at most duration plus grace, and returns the end of its output. The kernel kills
-// the tool if the agent exits.
+// run runs a tool and returns the end of its output. It kills the tool if that overruns the given
+// duration by more than the constant grace. The kernel kills the tool if the agent exits.
 func (t *Tools) run(ctx context.Context, duration time.Duration, name string, args ...string) (string, error) {
 	program := ""
 	for dir := range strings.SplitSeq(tool.Path+":/usr/local/bin", ":") {

@@ -10,9 +10,10 @@ import (
 )
 
 // networkd configures systemd-networkd, which muster's image uses, and which netplan uses on servers.
-// systemd-networkd takes the first file that matches an interface, so muster's files override those of netplan
-// and that of the boot NIC without changing them. muster writes no netplan file, because netplan would merge
-// that with the file from cloud-init. TestSameAsNetplan compares muster's files with those that netplan generates.
+// systemd-networkd takes the first file that matches an interface, so muster's files take precedence over
+// netplan's files and over the file that configures the boot NIC, which all stay unchanged. muster writes no
+// netplan configuration, because netplan would merge it with the configuration from cloud-init.
+// TestSameAsNetplan compares muster's files with those that netplan generates.
 var networkd = manager{
 	unit:   "systemd-networkd.service",
 	prefix: networkdPrefix,
@@ -43,7 +44,7 @@ func (f *iniFile) set(key string, value any) {
 	}
 }
 
-// turnOffUnless writes key=false unless on is set. It is for settings that are on by default.
+// turnOffUnless writes key=false unless the argument on is true. It is for settings that are on by default.
 func (f *iniFile) turnOffUnless(on bool, key string) {
 	if !on {
 		f.set(key, "false")
@@ -179,7 +180,8 @@ func writeDHCP(f *iniFile, l resource.Link) {
 		return
 	}
 	o := l.DHCP()
-	// Use the section [DHCP], as netplan does. Unlike [DHCPv4], it also applies to DHCPv6 and to advertised routes.
+	// Use the section [DHCP], as netplan does. Unlike [DHCPv4], it also applies to DHCPv6 and to the routes from
+	// IPv6 router advertisements.
 	f.section("DHCP")
 	f.set("ClientIdentifier", l.DHCPIdentifier)
 	f.set("RouteMetric", &o.RouteMetric)

@@ -22,7 +22,8 @@ import (
 // in the root file system, which a new image replaces. It also delays a shutdown until the scrub has ended,
 // unless it gets SIGINT.
 
-// scrubSlice is the number of device extents, of about 1 GiB each, between two checkpoints. Tests lower it.
+// scrubSlice is the number of device extents, of about 1 GiB each, that are scrubbed before the progress is
+// saved. Tests lower it.
 var scrubSlice uint32 = 16
 
 var errScrubInterrupted = errors.New("it was interrupted, and continues within an hour")
@@ -108,9 +109,9 @@ func clearBtrfsErrors(dir string) error {
 	return err
 }
 
-// scrubBtrfs scrubs the btrfs file system at dir, from the position in run on. It scrubs one device at a time, so
-// that the other disks of a mirror stay free for the workloads. After each slice of a device, it updates run and
-// calls save.
+// scrubBtrfs scrubs the btrfs file system at dir, resuming at run.Device and run.Offset. It scrubs one device
+// at a time, so that the other disks of a mirror stay free for the workloads. After every scrubSlice extents, it
+// records its progress in *run and calls save().
 func scrubBtrfs(ctx context.Context, sys fs.FS, dir string, run *scrubRun, save func() error) (*api.Scrub, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -168,9 +169,9 @@ func explainScrubError(err error, device, dir string) error {
 // A deviceExtent is an allocated range of a device, in bytes. The kernel scrubs only whole extents.
 type deviceExtent struct{ offset, length uint64 }
 
-// lastExtentOfSlice looks up the next scrubSlice extents of a device, from the offset from on, and returns the last
-// of them. found is false if the device has no extent at or after that offset.
-func lastExtentOfSlice(f *os.File, device, from uint64) (last deviceExtent, found bool, _ error) {
+// lastExtentOfSlice looks up the first scrubSlice extents of a device that begin at or after startOffset, and
+// returns the last of them. The result found is false if there is no such extent.
+func lastExtentOfSlice(f *os.File, device, startOffset uint64) (last deviceExtent, found bool, _ error) {
 	const (
 		deviceTree = 4   // BTRFS_DEV_TREE_OBJECTID
 		extentKey  = 204 // BTRFS_DEV_EXTENT_KEY
@@ -187,7 +188,7 @@ func lastExtentOfSlice(f *os.File, device, from uint64) (last deviceExtent, foun
 		_                                                                   [36]byte
 		results                                                             [3992]byte
 	}{
-		tree: deviceTree, minObject: device, maxObject: device, minOffset: from, maxOffset: math.MaxUint64,
+		tree: deviceTree, minObject: device, maxObject: device, minOffset: startOffset, maxOffset: math.MaxUint64,
 		maxTransaction: math.MaxUint64, minType: extentKey, maxType: extentKey, items: scrubSlice,
 	}
 	if err := btrfsCall(f, btrfsTreeSearch, unsafe.Pointer(&search)); err != nil {
@@ -203,15 +204,15 @@ func lastExtentOfSlice(f *os.File, device, from uint64) (last deviceExtent, foun
 	return last, search.items > 0, nil
 }
 
-// scrubRange checks and repairs a device from the offset from to the end of the extent last. It adds the repaired
-// bytes and the unrepairable errors to found.
-func scrubRange(f *os.File, device, from uint64, last deviceExtent, found *api.Scrub) error {
+// scrubRange checks and repairs a device from startOffset to the end of the given extent. It adds the repaired
+// bytes and the unrepairable errors to the totals in *found.
+func scrubRange(f *os.File, device, startOffset uint64, last deviceExtent, found *api.Scrub) error {
 	args := struct { // btrfs_ioctl_scrub_args
 		device, start, end, _    uint64
 		_                        [11]uint64
 		uncorrectable, corrected int64 // sectors
 		_                        [111]uint64
-	}{device: device, start: from, end: last.offset + last.length}
+	}{device: device, start: startOffset, end: last.offset + last.length}
 	err := btrfsCall(f, btrfsScrub, unsafe.Pointer(&args))
 	const sectorSize = 4096
 	found.RepairedBytes += args.corrected * sectorSize
@@ -223,7 +224,7 @@ func scrubRange(f *os.File, device, from uint64, last deviceExtent, found *api.S
 }
 
 // interruptScrub cancels the scrub of the btrfs file system at dir, whichever process runs it. The agent's own
-// scrub misses a cancellation that arrives between two slices. That scrub holds a lock on dir until it returns, so
+// scrub misses a cancellation that arrives between two of its ioctls. That scrub holds a lock on dir until it returns, so
 // interruptScrub repeats the cancellation until the lock is free, for at most about five seconds.
 func interruptScrub(dir string) {
 	f, err := os.Open(dir)

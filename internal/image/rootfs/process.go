@@ -1,7 +1,8 @@
 // Package rootfs describes the operating system in a disk image, without mounting it.
 //
-// The readers run in a process of their own (see package limited), which gets the image's bytes through a
-// pipe. If they fail, the image can therefore still be imported, with its system unchecked.
+// The code that parses file systems runs in a child process, the "reader" (see package limited), which gets
+// the image's bytes through a pipe. If the reader crashes or hangs, the image can therefore still be imported,
+// with its operating system marked as unchecked.
 package rootfs
 
 import (
@@ -21,11 +22,12 @@ import (
 )
 
 const (
-	// sizeVariable makes a program run as the reader of a disk with this many bytes.
+	// sizeVariable names the environment variable that makes the program run as the child process that
+	// reads a disk image. Its value is the image's size in bytes.
 	sizeVariable    = "MUSTER_READ_IMAGE"
 	blockSize       = 64 << 10
 	maxCachedBlocks = 512
-	// resultFollows takes the place of a block's number in the reader's last message.
+	// resultFollows is what the child process sends in place of a block number, before its JSON result.
 	resultFollows = -1
 
 	timeLimit   = 5 * time.Minute
@@ -76,7 +78,7 @@ func (d pipedDisk) ReadAt(p []byte, offset int64) (done int, err error) {
 	return done, nil
 }
 
-// Describe returns what it can find out about the system on a disk, and lists the rest as unchecked.
+// Describe returns what it can find out about the operating system on a disk, and lists the rest as unchecked.
 // It fails only if ctx ends.
 func Describe(ctx context.Context, disk *io.SectionReader) (*api.ImageSystem, error) {
 	reading, cancel := context.WithTimeout(ctx, timeLimit)

@@ -53,7 +53,8 @@ func Parse(frame []byte) (n api.Neighbor, ttl time.Duration, err error) {
 		value := rest[2 : 2+size]
 		rest = rest[2+size:]
 		count++
-		// The first three elements must have the types 1, 2 and 3, and no later element may.
+		// The first three elements must have the types 1, 2 and 3 (typeTTL), so the type of each equals
+		// its position. No later element may have one of those types.
 		isMandatory := count <= typeTTL || kind <= typeTTL
 		if isMandatory && (kind != count || size < 2) {
 			return api.Neighbor{}, 0, errors.New("the frame must begin with one chassis ID, port ID and TTL")
@@ -71,7 +72,7 @@ func Parse(frame []byte) (n api.Neighbor, ttl time.Duration, err error) {
 			n.Name = printable(value)
 		}
 	}
-	if count < typeTTL {
+	if count < typeTTL { // fewer than the three mandatory elements
 		return api.Neighbor{}, 0, errors.New("the frame lacks a chassis ID, port ID or TTL")
 	}
 	return n, ttl, nil

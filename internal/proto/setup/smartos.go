@@ -29,18 +29,19 @@ var (
 	SmartOSSurveyScript = withDiskFunctions(smartOSSurvey)
 )
 
-// withDiskFunctions inlines disks.sh, because the boot bus delivers a single file.
+// withDiskFunctions inlines disks.sh into a script, because the booter can send a machine only a
+// single file to run.
 func withDiskFunctions(script string) string {
 	return strings.Replace(script, "source ./disks.sh\n", smartOSDisks, 1)
 }
 
 // The environment of SmartOSScript, in addition to EnvServerUUID and EnvTime.
 const (
-	EnvDate        = "MUSTER_DATE"        // EnvTime as an argument of date
+	EnvDate        = "MUSTER_DATE"        // the time of EnvTime, in the format in which date(1) sets the clock
 	EnvDisks       = "MUSTER_DISKS"       // a SmartOSRecord for each planned disk, one per line
 	EnvVDevs       = "MUSTER_VDEVS"       // the arguments of zpool create after the pool's name
 	EnvUnequal     = "MUSTER_UNEQUAL"     // set if the disks of a vdev differ in size
-	EnvCapacity    = "MUSTER_CAPACITY"    // bytes
+	EnvCapacity    = "MUSTER_CAPACITY"    // the pool's planned capacity, in bytes
 	EnvCompression = "MUSTER_COMPRESSION" // one of api.Compressions
 	EnvRebuild     = "MUSTER_REBUILD"     // the GUID of the only pool that may be destroyed
 	EnvCredential  = "MUSTER_CREDENTIAL"  // secret: the Credential as JSON
@@ -64,8 +65,9 @@ func SmartOSRecord(d api.Disk) string {
 	return strings.Join(fields, "|")
 }
 
-// SmartOSEnv returns the environment of SmartOSScript. It ignores o.Bundle and carries the
-// secrets of b unencrypted, because the platform has no key to seal them to.
+// SmartOSEnv returns the environment of SmartOSScript. It ignores the encrypted secrets in o.Bundle,
+// and includes those of b in plain text, because a stock SmartOS platform has no public key to
+// encrypt them with.
 func (o Order) SmartOSEnv(b Bundle) (map[string]string, error) {
 	p := o.Plan
 	var records []string
@@ -119,8 +121,8 @@ func vdevArguments(p api.SetupPlan) (args []string) {
 	return args
 }
 
-// replaceablePool returns the GUID of the machine's own pool if the operator saw it in the
-// plan and approved a rebuild, or "".
+// replaceablePool returns the GUID of the pool that an earlier setup created on this machine, if the
+// approved plan lists that pool and asks for a rebuild. Otherwise it returns "".
 func replaceablePool(p api.SetupPlan) string {
 	seen := p.Members()
 	for _, u := range p.Unused {

@@ -39,7 +39,7 @@ const (
 	headerSize      = 4 // of a DATA packet
 	DefaultBlkSize  = 512
 	MaxBlkSize      = 1468  // fits in one Ethernet frame
-	MaxWindow       = 64    // blocks; the kernel sends no more segments in one call
+	MaxWindow       = 64    // in blocks; the most UDP segments that the kernel sends in one system call
 	maxWindowBytes  = 65507 // the largest UDP payload
 	DefaultTimeout  = time.Second
 	MaxTries        = 6 // retransmissions before a sender gives up
@@ -52,7 +52,7 @@ var (
 	ErrTooLong   = errors.New("tftp: request longer than 512 bytes")
 )
 
-// A Request is a read or write request. A zero option is absent.
+// A Request is a read or write request. An option whose field is zero is absent from the packet.
 type Request struct {
 	Write   bool
 	Name    string
@@ -255,7 +255,7 @@ func parseNumber(b []byte) (int, bool) {
 	return n, true
 }
 
-// equalFold reports whether b equals lower, an ASCII string in lower case, ignoring the case of b.
+// equalFold compares b with a lower-case ASCII string, ignoring the case of b.
 func equalFold(b []byte, lower string) bool {
 	if len(b) != len(lower) {
 		return false

@@ -21,8 +21,8 @@ type Conn struct {
 	raw         syscall.RawConn
 	read, write func(fd uintptr) bool
 
-	// These are the argument and the results of the current call. Keeping them here lets read and
-	// write be created once, so that a call does not allocate.
+	// These are the argument and the results of the current call. Keeping them here lets the
+	// closures in the fields read and write be created once, so that a call does not allocate.
 	b   []byte
 	n   int
 	err error
@@ -79,9 +79,9 @@ func (q *Conn) trySyscall(number, fd uintptr) bool {
 	}
 }
 
-// Messages is an IPv4 UDP socket with control messages that transfers several datagrams
-// per system call, which reduces overhead under load. It is not safe for concurrent
-// use.
+// Messages is an IPv4 UDP socket that transfers several datagrams per system call, which
+// reduces overhead under load. Each datagram can carry control messages (see cmsg(3)). It is
+// not safe for concurrent use.
 type Messages struct {
 	raw           syscall.RawConn
 	receive, send func(fd uintptr) bool

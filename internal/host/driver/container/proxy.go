@@ -17,11 +17,11 @@ import (
 	"muster.internal/internal/host/tool"
 )
 
-// pullWithPodman pulls an image through a proxy, by running the podman command. The API has no proxy
+// pullWithPodman pulls an image through a proxy, by running the podman command. Podman's API has no proxy
 // option, and a Podman service with proxy variables in its environment would pass them on to every container.
-// auth is the result of registryAuth.
+// The argument auth is a registry login as registryAuth encodes it, or "".
 func pullWithPodman(podman []string, image, auth string, via proxy.Settings) error {
-	name, err := reference.ParseNormalizedNamed(image) // as the Docker-compatible API does
+	name, err := reference.ParseNormalizedNamed(image) // expand a short name, as Podman's Docker-compatible API does
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,8 @@ func newAuthFile(domain, auth string) (*os.File, error) {
 	return file, nil
 }
 
-// lacksProxy reports whether Docker's daemon, which pulls by itself, was started without a proxy.
+// lacksProxy reports whether Docker's daemon was started without a proxy. That matters because the daemon,
+// and not its client, downloads images. It returns false if the daemon cannot be asked.
 func (e *engine) lacksProxy() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()

@@ -30,14 +30,15 @@ import (
 
 const (
 	// alwaysHashBytes is the size up to which a file is hashed even if it cannot match its
-	// declaration. The agent uses the hash to recognize that the same outside change keeps recurring.
+	// declaration. The agent uses the hash to recognize that something else keeps
+	// making the same change to the file.
 	alwaysHashBytes = 8 << 20
 	validateTimeout = time.Minute
 )
 
 // A Driver manages files, directories, symbolic links and archives.
 type Driver struct {
-	originals     string // the directory for backups of adopted files
+	originals     string // the directory for backups of existing files that the agent has taken over
 	users, groups *passwd.Cache
 	buffer        []byte // reused for copying and hashing
 	pending       pendingSyncs
@@ -48,7 +49,8 @@ type Driver struct {
 	remarks   tool.Remarks
 }
 
-// New returns a driver that keeps the backups of adopted files in the directory originals.
+// New returns a driver that keeps its backups in the directory at the path originals. It makes a
+// backup when it adopts a file, that is, takes over one that already exists.
 func New(originals string, users, groups *passwd.Cache) *Driver {
 	return &Driver{
 		originals: originals, users: users, groups: groups,
@@ -129,7 +131,8 @@ func (p *Driver) shouldHash(file string, size int64) bool {
 }
 
 // useDeclaredNames puts the declared names of the owner and group into s, if they stand for the
-// file's IDs. Several accounts can share an ID, and another of their names would look like a difference.
+// file's IDs. Several accounts can share an ID, and reporting the name of another such account would
+// make the file seem to differ from its declaration.
 func (p *Driver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t) {
 	var owner, group string
 	switch r := p.declared[file]; {
@@ -190,7 +193,7 @@ func (p *Driver) hashFile(dir int, name string, size int64) (string, error) {
 	return p.hash(fdReader(fd), size)
 }
 
-// hash returns the SHA-256 of the first size bytes of from, in the format of a declaration.
+// hash reads up to size bytes, and returns their SHA-256 in the format that declarations use.
 func (p *Driver) hash(from io.Reader, size int64) (string, error) {
 	sum := sha256.New()
 	_, err := io.CopyBuffer(sum, io.LimitReader(from, size), p.buffer)
@@ -234,8 +237,8 @@ func (p *Driver) resolvePermissions(mode, defaultMode, owner, group string) (a s
 // name is deterministic, so that leftovers of a crash can be found and removed.
 func tempName(name string) string { return siblingName(name, "new") }
 
-// siblingName returns a hidden name for a file that the agent keeps next to name. A long name is
-// replaced with its hash, so that the result stays within the limit of 255 bytes.
+// siblingName returns a hidden name for a helper file that the agent keeps next to the named file. A
+// long name is replaced with its hash, so that the result stays within the limit of 255 bytes.
 func siblingName(name, purpose string) string {
 	if len(name) > 200 {
 		sum := sha256.Sum256([]byte(name))
@@ -244,8 +247,9 @@ func siblingName(name, purpose string) string {
 	return "." + name + ".muster-" + purpose
 }
 
-// checkReplaceable returns an error unless a resource of this kind may take the place of
-// current. Only adoption replaces a path of another type.
+// checkReplaceable returns an error unless a resource of this kind may be written at the path
+// full. The argument current describes what is there now, and is nil if nothing is. Something of
+// another type may be replaced only if adopt is set and the kind allows it.
 func checkReplaceable(kind resource.Kind, full string, adopt bool, current resource.State) error {
 	found := current[resource.FieldType]
 	if current == nil || found == string(kind) {
@@ -344,7 +348,8 @@ func (file newFile) fill(to *os.File, fd int) error {
 	return unix.Fdatasync(fd)
 }
 
-// writeAtomically writes a temporary file in dir and renames it to name. full is the resulting path.
+// writeAtomically writes a temporary file in the open directory dir, and renames it to the given name.
+// The argument full is the file's absolute path after the rename.
 func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error {
 	return p.replaceAtomically(dir, name, full, file.replace, func(temp string) error {
 		fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
@@ -364,8 +369,9 @@ func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error
 	})
 }
 
-// replaceAtomically calls prepare to create a file or link in dir under a temporary name, and renames
-// the result to name. full is the resulting path. Unless replace is set, it fails if that path exists.
+// replaceAtomically has the prepare function create a file or link under a temporary name in the open
+// directory dir, and renames the result to the given name. The argument full is the absolute path after
+// the rename. Unless the argument replace is true, replaceAtomically fails if that path exists.
 func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, prepare func(temp string) error) error {
 	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -379,7 +385,7 @@ func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, pre
 			flags = 0
 			sideEffects = describeReplacement(dir, name, temp)
 		}
-		p.pending.addName(full)
+		p.pending.addName(full) // the parent directory must be synced later
 		err = safepath.RenameInDir(dir, temp, name, flags)
 	}
 	if err != nil {
@@ -392,8 +398,8 @@ func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, pre
 	return nil
 }
 
-// describeReplacement returns notes for the operator about the side effects of renaming temp to
-// name, which are a change of the file type and a broken hard link.
+// describeReplacement returns notes for the operator about the side effects of renaming the file
+// temp over the file name, both in dir. It reports a change of the file type and a broken hard link.
 func describeReplacement(dir int, name, temp string) (sideEffects []string) {
 	var old, next unix.Stat_t
 	if unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || unix.Fstatat(dir, temp, &next, unix.AT_SYMLINK_NOFOLLOW) != nil {
@@ -403,7 +409,7 @@ func describeReplacement(dir int, name, temp string) (sideEffects []string) {
 	case next.Mode & unix.S_IFMT:
 		// The type stays the same.
 	case unix.S_IFLNK:
-		target, _ := safepath.ReadLink(dir, name) // its owner may have removed it meanwhile
+		target, _ := safepath.ReadLink(dir, name) // fails if the link was removed since the stat above
 		sideEffects = append(sideEffects, "it replaced a symbolic link to "+printableName(target))
 	default:
 		sideEffects = append(sideEffects, "the symbolic link replaced a file")
@@ -439,7 +445,7 @@ func (p *Driver) TakeRemarks(full string) []string {
 }
 
 // PutDirectory creates a directory, which appears atomically with its owner and mode. If the
-// directory exists, which means that current is not nil, it only sets the owner and mode.
+// directory exists (the argument current is not nil), it only sets the owner and mode.
 func (p *Driver) PutDirectory(d *resource.Directory, current resource.State) error {
 	a, err := p.resolvePermissions(d.Mode, "0755", d.Owner, d.Group)
 	if err != nil {
@@ -501,8 +507,8 @@ func (p *Driver) Remove(ref resource.Ref) error {
 }
 
 // RemoveTemporary deletes the temporary copy that a crash left next to a file, link or directory.
-// It leaves an archive's temporary directory alone, because after an interrupted upgrade that is the
-// replaced directory, which may hold other people's files.
+// It leaves an archive's temporary directory alone, because after an interrupted upgrade of the archive,
+// the temporary name belongs to the old directory, which may hold files that the agent did not create.
 func (p *Driver) RemoveTemporary(ref resource.Ref) {
 	if !ref.Kind().IsLeaf() && ref.Kind() != resource.KindDirectory {
 		return

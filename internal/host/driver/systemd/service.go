@@ -41,10 +41,10 @@ type Driver struct {
 	Remarks tool.Remarks // by unit
 
 	bus *dbus.Conn
-	// loaded means that systemd is known to have loaded the current unit files. Its own
-	// NeedDaemonReload property misses a new drop-in directory.
+	// loaded means that systemd is known to have loaded the current unit files. The driver tracks this
+	// itself, because systemd's NeedDaemonReload property misses a new drop-in directory.
 	loaded bool
-	// unitsChanged means that this apply has changed a unit file since the last load.
+	// unitsChanged means that the agent has changed a unit file since systemd last reloaded them.
 	unitsChanged bool
 	declared     []resource.Resource
 }
@@ -79,13 +79,13 @@ func (s *Driver) NoteChange(ref resource.Ref) {
 	}
 }
 
-// LoadChangedUnits makes systemd load the unit files that this apply has changed, even if none of those
+// LoadChangedUnits makes systemd load the unit files that the agent has changed, even if none of those
 // units is declared as a service.
 func (s *Driver) LoadChangedUnits() {
 	if s.unitsChanged {
 		s.unitsChanged = false
-		// The machine may not use systemd at all. If it does, the next start of a unit reloads again
-		// and reports the error.
+		// The error is ignored, because the machine may not use systemd at all. If it does, the next
+		// start of a unit reloads again and reports the error.
 		_ = s.loadUnits()
 	}
 }
@@ -247,7 +247,8 @@ func (u *unit) isRunning() bool {
 func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active != "failed" }
 
 // Read returns whether a service is enabled and running, and why it failed, if it did. It returns nil if
-// the unit does not exist and the agent has not blocked it.
+// the unit does not exist and is not blocked, that is, has no drop-in file from the agent that keeps it from
+// starting.
 func (s *Driver) Read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
 	if err != nil {
@@ -302,7 +303,8 @@ func (s *Driver) Put(r *resource.Service) error {
 	return s.setState(r.Name, enabled, running)
 }
 
-// Restore returns an adopted service to found, the state that it had before the agent changed it.
+// Restore returns a service that the agent has taken over to its original state, which is given in the
+// argument found.
 func (s *Driver) Restore(name string, found resource.State) error {
 	if err := s.unblock(name); err != nil {
 		return err
@@ -310,8 +312,8 @@ func (s *Driver) Restore(name string, found resource.State) error {
 	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
 }
 
-// Stop stops and disables a service, and keeps its unit file. If Pause has blocked the service, Stop
-// removes that block, unless another unit could then start the service.
+// Stop stops and disables a service, and keeps its unit file. If Pause has added a drop-in file that keeps
+// the service from starting, Stop removes the drop-in, unless another unit could then start the service.
 func (s *Driver) Stop(name string) error {
 	u, err := s.readUnit(name)
 	if err != nil {
@@ -347,7 +349,7 @@ func (s *Driver) Halt(name string) error {
 	return s.setState(name, u.isEnabled(), false)
 }
 
-// setState enables or disables a unit, and starts or stops it, as far as its state differs.
+// setState enables or disables a unit, and starts or stops it, skipping what is already as requested.
 func (s *Driver) setState(name string, enabled, running bool) error {
 	u, err := s.readFreshUnit(name)
 	if err != nil {
@@ -528,14 +530,16 @@ func (s *Driver) Reload(name string) error {
 	return s.runJob(name, "reload", s.bus.ReloadUnitContext)
 }
 
-// runJob runs one systemd job on a unit and waits for the result. verb is "start", "stop", "restart" or
-// "reload", and call is the matching method of the connection. After any job but a stop, the unit must be running.
+// runJob runs one systemd job on a unit and waits for the result. The argument verb is "start", "stop",
+// "restart" or "reload", and the argument call is the matching method of s.bus. After any job but a stop,
+// runJob returns an error unless the unit is running.
 func (s *Driver) runJob(name, verb string, call func(context.Context, string, string, chan<- string) (int, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
 	if verb == "start" || verb == "restart" {
-		// Earlier failures count toward the unit's start limit, so that systemd could refuse even a
-		// corrected version. The reset fails if the unit is not loaded, but then there is no count either.
+		// Reset the unit's count of failures. They count toward its start limit, so systemd could otherwise
+		// refuse to start even a corrected unit. The reset fails if the unit is not loaded, but such a unit
+		// has no count.
 		_ = s.bus.ResetFailedUnitContext(ctx, name)
 	}
 	ended := make(chan string, 1)
@@ -564,8 +568,8 @@ func (s *Driver) runJob(name, verb string, call func(context.Context, string, st
 }
 
 // awaitSettled returns the state of a unit after a job with the given result, or nil if the unit is gone.
-// If systemd cannot know whether the service has really started, it first watches the unit for
-// startWatchTime, or until the unit stops running.
+// A service of type simple, exec or idle does not tell systemd when it is ready, so awaitSettled first
+// watches such a unit for startWatchTime, or until the unit stops running.
 func (s *Driver) awaitSettled(name, result string) (u *unit, err error) {
 	for until := time.Now().Add(startWatchTime); ; time.Sleep(startWatchTime / 10) {
 		u, err = s.readUnit(name)
