@@ -19,9 +19,11 @@ const (
 )
 
 const (
-	// DiskVerdictInterval is how often an agent repeats verdicts that have not changed.
+	// DiskVerdictInterval is how often an agent sends the results of its disk health checks again
+	// although they have not changed.
 	DiskVerdictInterval = time.Hour
-	// DiskVerdictTTL is the age at which the verdict DiskHealthy counts as DiskUnknown.
+	// DiskVerdictTTL is how long a disk stays DiskHealthy without a new check that confirms it.
+	// After that time, its condition becomes DiskUnknown.
 	DiskVerdictTTL = 3 * DiskVerdictInterval
 )
 
@@ -33,17 +35,17 @@ type DiskVerdict struct {
 	// FileSystemErrors describes the errors that btrfs or ZFS has counted on the disk. Condition
 	// and Reason come from the drive alone.
 	FileSystemErrors string `json:"file_system_errors,omitempty"`
-	// AgeSeconds is the time since the drive gave the verdict. It does not depend on the
+	// AgeSeconds is the time since the drive reported Condition. It does not depend on the
 	// machine's clock.
 	AgeSeconds int64 `json:"age_seconds,omitempty"`
 }
 
 // DiskHealth is what the control plane knows about a disk's health. A failing disk stays
-// failing until the drive gives a better verdict.
+// failing until the drive itself reports a better condition.
 type DiskHealth struct {
 	Condition DiskCondition `json:"condition"`
 	Reason    string        `json:"reason,omitempty"` // why it is not healthy
-	// CheckedAt is when the drive last gave a verdict, or zero if it never has.
+	// CheckedAt is when the drive last reported its health, or zero if it never has.
 	CheckedAt time.Time `json:"checked_at,omitzero"`
 }
 

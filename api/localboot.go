@@ -10,7 +10,8 @@ import (
 // old.
 const EFIPartitionSize = 512 << 20
 
-// SupportsLocalBoot reports whether the image can open a pool whose disks have EFI partitions.
+// SupportsLocalBoot reports whether a node can boot the image from its own disks. For that, every
+// variant of the image must be able to open a storage pool whose disks have EFI partitions.
 func (i Image) SupportsLocalBoot() bool {
 	return i.Kind == LinuxImage && !slices.ContainsFunc(i.Variants, func(v ImageVariant) bool { return !v.LocalBoot })
 }

@@ -16,12 +16,14 @@ type MachineChange struct {
 	// Note is free text for operators. An empty string removes the note. It needs ActMachineChange,
 	// or ActNodeChange if the machine is a node.
 	Note *string `json:"note,omitempty"`
-	// Labels needs ActPlanChange, because modules select nodes and spread replicas by labels. The
-	// Impact that must be confirmed is that of changing all the machines together.
+	// Labels sets and removes node labels. It needs ActPlanChange, because modules select nodes and
+	// spread replicas by labels. The Impact on placements, which the caller may have to confirm, is
+	// computed once for all the machines in IDs together.
 	Labels LabelChange `json:"labels,omitzero"`
 	// Reservoir withholds part of a node's capacity from all placements, and needs ActNodeChange.
 	Reservoir ReservoirChange `json:"reservoir,omitzero"`
-	// Ownership needs ActBMCManage. Marking a machine as shared removes its BMC and ends its erasures.
+	// Ownership says whether muster may power and erase the machine, and needs ActBMCManage. The value
+	// SharedMachine forbids both, so it removes the machine's BMC from muster and ends its erasures.
 	Ownership Ownership `json:"ownership,omitempty"`
 	// RootPassword and ClearRootPassword need ActRootPassword. The password's hash is handed out
 	// only to a booter that is booting this machine.
@@ -32,7 +34,7 @@ type MachineChange struct {
 // MachineSettings are the settings of a machine after a MachineChange.
 type MachineSettings struct {
 	MachineID  string `json:"machine_id,omitempty"`
-	ServerUUID string `json:"server_uuid,omitempty"` // empty during an identity conflict
+	ServerUUID string `json:"server_uuid,omitempty"` // empty while the machine's UUID conflicts with another machine's
 	Note       string `json:"note,omitempty"`
 
 	Ownership    Ownership        `json:"ownership,omitempty"`

@@ -28,7 +28,8 @@ type loaders struct {
 	dir   string
 	log   *slog.Logger
 	extra func() []string // names the loaders to cache besides the standard ones
-	files atomic.Pointer[map[string][]byte]
+
+	files atomic.Pointer[map[string][]byte] // the content of each usable loader, by file name
 
 	mu      sync.Mutex
 	stamps  map[string]loaderStamp // the usable files at the last refresh; nil before the first refresh
@@ -86,8 +87,8 @@ func (l *loaders) refresh() {
 	l.files.Store(&files)
 }
 
-// refreshSet adds the iPXE loaders for one type of firmware to files and stamps. If there is none,
-// it warns at the first refresh, and when the last one disappears.
+// refreshSet adds the iPXE loaders for one type of firmware to the maps files and stamps; see load. It
+// warns if that firmware has no usable loader at the first refresh, or has just lost its last one.
 func (l *loaders) refreshSet(set boot.LoaderSet, files map[string][]byte, stamps map[string]loaderStamp) {
 	hadLoader, hasLoader := false, false
 	for _, name := range set.Files {
@@ -107,8 +108,9 @@ func (l *loaders) refreshSet(set boot.LoaderSet, files map[string][]byte, stamps
 	}
 }
 
-// refreshSigned adds shim and GRUB to files and stamps. They are optional, so an unusable file is
-// logged only at the first refresh, or if it was usable before.
+// refreshSigned adds shim and GRUB, the loaders for Secure Boot, to the maps files and stamps. These
+// loaders are optional, so an unusable file is logged only at the first refresh, or if it was
+// usable before.
 func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loaderStamp) {
 	isFirstRefresh := l.stamps == nil
 	for i, name := range boot.SignedLoaders() {
@@ -126,7 +128,8 @@ func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loade
 	}
 }
 
-// refreshExtra adds the loaders that quirks name to files and stamps.
+// refreshExtra adds the loaders that the boot policy's firmware quirks ask for to the maps files and
+// stamps. It warns once about each such loader that is unusable.
 func (l *loaders) refreshExtra(files map[string][]byte, stamps map[string]loaderStamp) {
 	missing := map[string]bool{}
 	for _, name := range l.extra() {
@@ -141,8 +144,9 @@ func (l *loaders) refreshExtra(files map[string][]byte, stamps map[string]loader
 	l.missing = missing
 }
 
-// load adds a usable loader file to stamps. If the file has changed since the last refresh, it
-// also reads the content into files. After an error, neither map has changed.
+// load records the size and modification time of the named loader file in the map stamps. If they have
+// changed since the last refresh, it also reads the file's content into the map files. It returns an
+// error if the file is unusable, and then changes neither map.
 func (l *loaders) load(name string, files map[string][]byte, stamps map[string]loaderStamp) error {
 	path := filepath.Join(l.dir, name)
 	st, err := os.Stat(path)

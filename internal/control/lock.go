@@ -11,7 +11,8 @@ import (
 )
 
 // takeLock locks the file at path. It fails if another process, or another Control in
-// this process, holds the lock. what names the locked directory or file in that error.
+// this process, holds the lock. That error quotes the argument what, which names the directory or
+// file that the lock protects.
 func takeLock(path, what string) (*flock.Lock, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -32,8 +33,9 @@ func takeLock(path, what string) (*flock.Lock, error) {
 	return l, nil
 }
 
-// lockAll locks the state directory and the SQLite file, if there is one. Offline
-// commands skip this, because SQLite's own locking suffices for one transaction.
+// lockAll locks the state directory and the SQLite file, if there is one, against a second musterd.
+// Commands that open the database without starting a server do not take these locks, because SQLite's
+// own locking suffices for their single transaction.
 func (c *Control) lockAll() error {
 	l, err := takeLock(filepath.Join(c.cfg.Dir, "lock"), c.cfg.Dir)
 	if err != nil {

@@ -30,8 +30,8 @@ type rescue struct {
 	status   atomic.Value // string: the latest message about the tools and SSH
 }
 
-// runRescue runs a machine in rescue mode until ctx ends. The consoles come first, because
-// they must work without a network.
+// runRescue runs a machine in rescue mode until ctx ends. It starts the console shells before the
+// network, because they must work even if the network does not.
 func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) error {
 	r := &rescue{
 		env:      env{args: e.args, in: e.in, out: e.out, err: e.err, machine: e.machine, output: e.output},
@@ -92,7 +92,8 @@ func (r *rescue) start(ctx context.Context) error {
 	r.report("loading the repair tools into memory")
 	keys := r.linuxMachine().SSHKeysFile()
 	if err := r.retry(ctx, func() error { return initrd.LoadRescueTools(ctx, r.args, keys) }); err != nil {
-		// retry gives up only if memory runs out, or ctx ends and the error is ignored.
+		// r.retry fails only if memory has run out, or if ctx has ended. In the second case the caller
+		// ignores this error.
 		return fmt.Errorf("the image's root file system does not fit in this machine's memory: %w", err)
 	}
 	if err := initrd.StartRescueUdev(ctx); err != nil {
@@ -108,7 +109,8 @@ func (r *rescue) start(ctx context.Context) error {
 	return nil
 }
 
-// retry repeats step until it succeeds, memory runs out or ctx ends.
+// retry calls the function step until it succeeds or ctx ends. It also gives up on ENOSPC, which means that
+// memory has run out, because the rescue system's files are kept in memory.
 func (r *rescue) retry(ctx context.Context, step func() error) error {
 	for {
 		err := step()
@@ -135,8 +137,9 @@ func (r *rescue) runSSHD(ctx context.Context) {
 	}
 }
 
-// followKeys periodically installs the booter's SSH keys, and keeps the status message about SSH access up to
-// date. While the booter is unreachable, the keys stay as they are. fingerprint is that of the host key.
+// followKeys periodically fetches the authorized SSH keys from the booter and installs them. It also
+// keeps the status message about SSH access up to date. While the booter is unreachable, the keys stay
+// as they are. fingerprint is that of the host key.
 func (r *rescue) followKeys(ctx context.Context, fingerprint string) {
 	m := r.linuxMachine()
 	for ctx.Err() == nil {
@@ -194,6 +197,6 @@ func (r *rescue) runShell(ctx context.Context, c initrd.Console, prompt string) 
 		fmt.Fprintf(tty, "muster-host: rescue: cannot start a shell: %v\n", err)
 		return err
 	}
-	shell.Wait() // its status is that of the operator's last command
+	shell.Wait() // the exit status is ignored, because it is only that of the operator's last command
 	return nil
 }

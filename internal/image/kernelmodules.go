@@ -11,13 +11,13 @@ import (
 	"strings"
 )
 
-// ModulesFile is the file in an initrd that names the kernel modules to load on every
-// machine, one per line. Drivers are loaded when their devices appear.
+// ModulesFile is the file in an initrd that names the kernel modules to load on every machine, one per
+// line. Device drivers need not be listed, because they are loaded when their devices appear.
 const ModulesFile = "/modules.list"
 
 // kernelFlavors maps each kernel flavor to its package.
 var kernelFlavors = map[string]struct {
-	meta     string // metapackage without the architecture
+	meta     string // the name of the Debian metapackage, to which the architecture is appended
 	physical bool   // boots physical machines, so it needs firmware and microcode
 }{
 	"cloud":   {"linux-image-cloud-", false},
@@ -32,7 +32,7 @@ var initrdModules = slices.Concat(
 		drivers/acpi/nfit drivers/nvme drivers/scsi drivers/ufs drivers/usb/storage`),
 	// NICs, their PHYs, bonds and VLANs.
 	strings.Fields(`drivers/net net/8021q`),
-	// The buses that lead to them. Intel VMD is a PCI controller.
+	// The buses to which storage controllers and NICs are attached. drivers/pci/controller includes Intel VMD.
 	strings.Fields(`drivers/hv drivers/pci/controller drivers/phy drivers/usb/dwc3 drivers/usb/host drivers/virtio`),
 	// Keyboards, the BMC and the rest of a console. Text and firmware frame buffers are built in.
 	strings.Fields(`drivers/hid drivers/input/keyboard drivers/input/serio drivers/char/ipmi drivers/char/hw_random
@@ -41,8 +41,9 @@ var initrdModules = slices.Concat(
 		fs/nls/nls_ascii fs/nls/nls_cp437 fs/nls/nls_iso8859-1 fs/nls/nls_utf8`),
 )
 
-// unwantedModules lists what a server does not boot from. An initrd has these modules
-// only if another module depends on them, or if they are requested by name.
+// unwantedModules lists the exceptions to initrdModules: drivers that a server does not need in order
+// to boot. An initrd has these modules only if another module depends on them, or if they are
+// requested by name.
 var unwantedModules = slices.Concat(
 	// Radios, and links other than Ethernet.
 	strings.Fields(`drivers/net/wireless drivers/net/wwan drivers/net/ieee802154 drivers/net/hamradio
@@ -62,17 +63,18 @@ var unwantedModules = slices.Concat(
 // sensors need. An input driver that depends on one is omitted.
 var multimediaModules = strings.Fields(`drivers/gpu drivers/iio drivers/media sound`)
 
-// bootModules are loaded on every machine, because the pool drivers look for them.
+// bootModules are loaded on every machine, because the agent's code for storage pools checks
+// whether they are present.
 var bootModules = []string{"fuse", "btrfs"}
 
-// isBelow reports whether a module's path, without its extension, is one of the
-// prefixes or in one of them.
+// isBelow reports whether a kernel module's path, given without its extension, equals one of the
+// prefixes or lies in a directory that one of them names.
 func isBelow(module string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(module+"/", p+"/") })
 }
 
-// selectForInitrd returns the sorted names of an initrd's modules: the standard ones,
-// the extra ones, and all that they depend on.
+// selectForInitrd returns the sorted names of the kernel modules for an initrd: those in initrdModules
+// but not in unwantedModules, those that the argument extra names, and all that they depend on.
 func (m *modules) selectForInitrd(extra []string) ([]string, error) {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(m.path)) {
@@ -184,9 +186,9 @@ func (g *variantInputs) addDrivers(t tree) error {
 	return t.addProgram(g.root, "bin/kmod", "bin/kmod", g.arch)
 }
 
-// index runs depmod on a set of modules, and returns the index files that modprobe reads, by name. files
-// maps each module's path in the initrd's module directory to its local file. index works in a temporary
-// directory below tmp.
+// index runs depmod on a set of modules, and returns the index files that modprobe reads, by name. The
+// argument files maps each module's path in the initrd's module directory to its local file. The work
+// is done in a temporary directory below tmp.
 func (m *modules) index(files map[string]string, tmp string) (map[string][]byte, error) {
 	base, err := os.MkdirTemp(tmp, "depmod-")
 	if err != nil {
@@ -208,7 +210,7 @@ func (m *modules) index(files map[string]string, tmp string) (map[string][]byte,
 	if err := linkMergedDirs(base); err != nil {
 		return nil, err
 	}
-	// An empty configuration keeps this system's overrides out of the image.
+	// An empty configuration keeps the build machine's depmod settings from affecting the image.
 	if _, err := runKmod("depmod", "--basedir", base, "--config", os.DevNull, version); err != nil {
 		return nil, err
 	}

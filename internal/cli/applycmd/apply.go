@@ -169,6 +169,8 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 		printObjectChanges(a, a.Stdout, result.Changes)
 	}
 
+	// Describe the change for the preview of its impact. Gated lists the impacts that the user must
+	// confirm before the control plane accepts the change.
 	change := cmdutil.Change{Gated: result.Impacts}
 	if len(result.Changes) > 0 {
 		change.Request = func(ctx context.Context) error {
@@ -239,7 +241,8 @@ func locateErrors(set *manifest.Set, err error) error {
 	return err
 }
 
-// summarizeChanges counts changes, using the given words for each kind of change.
+// summarizeChanges returns a line such as "1 added, 2 changed, 0 removed". The last three arguments are
+// the words that follow the three counts.
 func summarizeChanges(changes []api.ObjectChange, added, changed, removed string) string {
 	if len(changes) == 0 {
 		return "no changes"
@@ -251,7 +254,7 @@ func summarizeChanges(changes []api.ObjectChange, added, changed, removed string
 	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
 }
 
-// maxAddedLines is the longest multi-line field of a new object that is printed in full. For a longer
+// maxAddedLines is how many lines a new object's field may have and still be printed. For a longer
 // field, such as a module's script, only the number of lines is printed.
 const maxAddedLines = 20
 
@@ -296,7 +299,7 @@ func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange)
 	}
 }
 
-// changedLines is a minimal diff. It drops the leading and trailing lines that from and to have in
+// changedLines is a crude diff. It drops the leading and trailing lines that the two texts have in
 // common, and returns the remaining lines of each, without newlines and with tabs expanded.
 func changedLines(from, to string) (removed, added []string) {
 	removed, added = slices.Collect(strings.Lines(from)), slices.Collect(strings.Lines(to))

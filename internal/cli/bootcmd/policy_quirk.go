@@ -56,8 +56,8 @@ func (o *quirkFlags) warnIfUnrestricted(a *cmdutil.App) {
 	}
 }
 
-// preview applies the flags to a local copy of the policy. The control plane never sees that copy,
-// so preview validates the quirks itself.
+// preview applies --quirk and --rm-quirk to p, a local copy of the boot policy. The control plane never
+// sees that copy, so preview validates the resulting quirks itself.
 func (o *quirkFlags) preview(p *api.BootPolicy) error {
 	if err := o.apply(p); err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 
 func localControlDir() string { return statedir.Default() }
 
-// firstLogin returns the initial credentials of the local control plane, or nil if
-// there are none.
+// firstLogin returns the initial operator name and password that a control plane on this computer has
+// saved in its state directory. It returns nil if that file is missing or this user may not read it.
 func (a *App) firstLogin() (*localLogin, error) {
 	if a.ControlDir == "" {
 		return nil, nil

@@ -47,15 +47,16 @@ func (find Finder) Named(ctx context.Context, f Fleet, names []string) (ts []Tar
 	return ts, nil
 }
 
-// SelectorVar defines the flag --selector. Its usage begins with purpose, such as "filter".
+// SelectorVar defines the flag --selector. The argument purpose, such as "filter", begins the flag's
+// help text.
 func SelectorVar(c *cobra.Command, to *string, purpose string) {
 	c.Flags().StringVarP(to, "selector", "l", "", purpose+" by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)")
 }
 
 // WithTargets wraps a command that acts on one object, so that it runs once for each of several
 // targets. The targets are the matches of --selector or, if the usage line has "..." after the
-// placeholder, the objects that the user names there. A command that asks for a serial number still
-// asks for each object.
+// placeholder, the objects that the user names there. If the command makes the user type a serial number
+// as confirmation, the user must type that of each target.
 //
 // placeholder stands for the object in the usage line, as MACHINE does. If it has two words, such as
 // "MACHINE DISK", a target's ID holds both arguments, separated by a space. singleTargetFlags lists
@@ -72,6 +73,7 @@ func (a *App) WithTargets(c *cobra.Command, placeholder string, find Finder, sin
 	// countNames returns how many arguments name targets, or 0 if the command takes only one name.
 	countNames := func(args []string) int {
 		if _, following, takesSeveral := strings.Cut(c.Use, " "+placeholder+"..."); takesSeveral {
+			// Each word that follows the placeholder in the usage line takes one of the last arguments.
 			return len(args) - len(strings.Fields(following))
 		}
 		return 0
@@ -92,7 +94,8 @@ func (a *App) WithTargets(c *cobra.Command, placeholder string, find Finder, sin
 		case countNames(args) > 0:
 			return Usagef("specify either machines or --selector")
 		}
-		// --selector replaces the target's arguments, so the placeholder stands in for them.
+		// With --selector, the user gives no arguments that name a target. Put the placeholder's words in
+		// their place, so that the command's own check counts the right number of arguments.
 		return checkArgs(c, append(strings.Fields(placeholder), args...))
 	}
 
@@ -185,9 +188,10 @@ type selection struct {
 	size      int
 	named     bool // the user gave the targets' names, rather than a selector
 	asks      bool // the user must type the number of targets to confirm them
-	confirmed bool
+	confirmed bool // confirmSelection has succeeded, and does not ask again
 	Paced     bool // the command waits for each target although --wait was not given
-	// While Collecting is set, Confirm adds each target's change to changes and makes none.
+	// Collecting is set while the command is run for each target only to learn what it would change.
+	// App.Confirm then appends the change to the field changes, and stops the command.
 	Collecting bool
 	changes    []Change
 }
@@ -239,10 +243,11 @@ func isPacedByDefault(c *cobra.Command) bool {
 	return trait.Has(c, trait.Paced) && f.Changed("selector")
 }
 
-// forEachSelected asks for confirmation and then calls do for every target. A failure stops the
-// remaining calls only if the command waits for each target.
+// forEachSelected asks for confirmation and then calls the function do for every target. A failure
+// stops the remaining calls only if the command waits for each target.
 func (a *App) forEachSelected(c *cobra.Command, placeholder string, ts []Target, do func(Target) error) (err error) {
 	if isPacedByDefault(c) && (len(ts) > 1 || a.Flags.timeout != 0) {
+		// The disruption budget does not limit this command, so finish each target before the next.
 		a.Flags.Wait = true
 		a.Flags.Selection.Paced = true
 		a.Flags.timeout = cmp.Or(a.Flags.timeout, DurationFlag(defaultPaceTimeout/time.Second))
@@ -297,8 +302,8 @@ func (r *targetRun) result() error {
 func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Target) error) (accepted []Target, err error) {
 	s := r.Flags.Selection
 
-	// While Collecting is set, do stops at its call of Confirm, which records the change and returns
-	// errDryRun.
+	// Run the command for each target without changing anything. While Collecting is set, the command
+	// stops at its call of Confirm, which records the intended change and returns errDryRun.
 	s.Collecting = true
 	for _, t := range ts {
 		switch err := do(t); {
@@ -328,6 +333,8 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		r.Warn(r.Stderr, "%s is left out: %s", failure[0], failure[1])
 	}
 	return accepted, r.showImpactAndAsk(c, whole, func(preview *changePreview) error {
+		// The user must always type the number of targets if the change overrides the disruption budget.
+		// That is not needed for a harmless change to targets that the user has named one by one.
 		if whole.overridesBudget(preview) {
 			s.asks = true
 		} else if s.named && whole.Harmless {
@@ -340,7 +347,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 			return err
 		}
 		if !r.Flags.Yes {
-			return nil // Each target prompts for its own gated impacts later.
+			return nil // The impacts in whole.Gated are confirmed later, when the command runs for each target.
 		}
 		// Check --abandon-data for all targets now, so that a missing flag does not stop the run halfway.
 		return ErrorOf(r.confirmImpacts(c.Context(), whole.Gated))

@@ -112,7 +112,7 @@ func DiskState(a *cmdutil.App, d api.NodeDisk) display.Label {
 	return l
 }
 
-// formatDiskHealth returns a disk's condition with its reason and age.
+// formatDiskHealth returns a disk's condition, the reason for it, and how long ago the disk was checked.
 func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 	text := string(h.Condition)
 	if h.Reason != "" {
@@ -139,7 +139,7 @@ func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	}
 }
 
-// FormatPoolMembership returns "member" or a dash.
+// FormatPoolMembership returns "member" if the disk belongs to its node's storage pool, or else a dash.
 func FormatPoolMembership(d api.NodeDisk) string {
 	if d.Member && d.State != api.DiskDecommissioned {
 		return "member"
@@ -234,8 +234,8 @@ func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cm
 }
 
 // unadoptedDiskTargets returns the adoptable disks that match selector. Each target's ID is the node's
-// ID and the disk's name. It never uses a path, which may refer to another disk by the time the
-// command runs.
+// ID and the disk's name, separated by a space. The name is used instead of the device path, which may
+// refer to another disk by the time the command runs.
 func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
 	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{Selector: selector})
 	for _, d := range ds {

@@ -25,7 +25,7 @@ const (
 	controlEnv = configDir + "/musterd.env"
 	controlDir = "/var/lib/musterd"
 	loadersDir = "/var/lib/muster-loaders"
-	// nodeCredential exists once the package muster-host has enrolled this server.
+	// nodeCredential is a file that exists once the package muster-host has enrolled this server.
 	nodeCredential = "/var/lib/muster-host/credential"
 
 	controlFlags = "MUSTERD_FLAGS"
@@ -55,7 +55,7 @@ type facts struct {
 	forwards      bool           // this server forwards IPv4 packets
 	withoutDNS    []string       // the proposed resolvers that are this server's addresses, but where no DNS server listens
 	hostsFile     []string       // the names in /etc/hosts
-	mirrors       []string       // URLs from which the nodes of a new image would download packages
+	mirrors       []string       // URLs from which nodes would download packages if they ran a newly built image
 	usesProxy     bool           // this server downloads through an HTTP proxy
 
 	files    map[string]string // the environment files in configDir, by path
@@ -71,8 +71,8 @@ func (f facts) policyUnknown() bool {
 	return !f.running && envVariable(f.files[controlEnv], controlFlags) != ""
 }
 
-// A plan says what init does. Its fields describe the site as it will be, and the booleans which
-// parts are still missing.
+// A plan says what "muster init" will do. Most fields describe the installation as it will be afterwards.
+// startControl and the fields named add... say which parts are missing and must be set up.
 type plan struct {
 	address netip.Prefix // this server's address on the boot network
 
@@ -132,10 +132,11 @@ const addressHint = "give it a static address, such as 10.77.0.1/24, in /etc/net
 
 func fitsBootNetwork(p netip.Prefix) bool { return p.Bits() >= 8 && p.Bits() <= 29 }
 
-// chooseAddress returns the best of the interface's addresses, or the zero Prefix if it has none.
+// chooseAddress returns this server's address on the boot network, chosen among the addresses of the
+// boot interface. It returns the zero Prefix if the interface has none.
 func chooseAddress(o options, f facts) netip.Prefix {
-	from, _, _ := strings.Cut(o.addresses, "-")
-	start, _ := netip.ParseAddr(from) // no prefix contains an invalid address
+	from, _, _ := strings.Cut(o.addresses, "-") // o.addresses is the value of --range, FIRST-LAST
+	start, _ := netip.ParseAddr(from)           // after an error, start is invalid and containsRange matches nothing
 	policy := cmdutil.OrZero(f.policy)
 	isInPolicy := func(a netip.Prefix) bool { return networkIndex(policy, a.Masked().String()) >= 0 }
 	containsRange := func(a netip.Prefix) bool { return a.Contains(start) }
@@ -153,7 +154,8 @@ func (p *plan) warn(format string, args ...any) {
 	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
 }
 
-// conflict returns the error for a flag that would change an existing site.
+// conflict returns the error for a flag whose value contradicts what is already set up. remedy tells the
+// user how to change that setting without init.
 func conflict(flag, remedy string) error {
 	return cmdutil.WithHint(
 		api.Problemf(api.CodeConflict, "%s differs from what is already set up, which init never changes", flag),
@@ -170,7 +172,8 @@ func joinHint(o options) string {
 const startOver = `see "Start over" in the production guide`
 
 // decideControl plans the configuration and the start of musterd. It returns an error if the options
-// contradict an existing configuration, or if this server already belongs to a site that it cannot start.
+// contradict an existing configuration, if this server has a control plane's data without its settings, or
+// if it is a node or booter of a control plane elsewhere.
 func (p *plan) decideControl(o options, f facts) error {
 	env := f.files[controlEnv]
 	flags, store := envVariable(env, controlFlags), envVariable(env, controlStore)
@@ -213,7 +216,8 @@ func (p *plan) decideControl(o options, f facts) error {
 	return nil
 }
 
-// listenFlags, followed by an address, are the flags of a new control plane.
+// listenFlags is musterd's command line for a new control plane, except for the value of --name. The
+// caller appends that value, which is the address at which machines reach the control plane.
 const listenFlags = "--listen :8443 --name "
 
 // newControlAddress returns the address at which machines will reach a new control plane. It adds a
@@ -241,7 +245,8 @@ func controlHost(env string) string {
 	return cmp.Or(hostOf(flagValue(flags, "--advertise")), flagValue(flags, "--name"))
 }
 
-// decidePolicy compares the proposed network with the boot policy, and chooses the SSH keys and the image.
+// decidePolicy plans what to add to the boot policy: the network p.network, SSH keys and an enrollment
+// image. It returns an error if a flag contradicts a setting that the policy already has.
 func (p *plan) decidePolicy(o options, f facts) error {
 	policy := cmdutil.OrZero(f.policy)
 	p.addImage = policy.EnrollmentImage == nil
@@ -376,7 +381,8 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 		if err != nil {
 			return a, notHost
 		}
-		// Testing both neighbors also excludes the network and broadcast addresses.
+		// Require the addresses before and after a to be in the prefix. That rejects the network and
+		// broadcast addresses, as well as any address outside the prefix.
 		if !prefix.Contains(a.Prev()) || !prefix.Contains(a.Next()) {
 			return a, notHost
 		}
@@ -409,8 +415,8 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 			return n, err
 		}
 	}
-	// Keep addresses that are in use out of the range. The default range shrinks to its larger side of
-	// such an address, and a range from --range is refused.
+	// Keep addresses that are in use out of the range. If the default range contains one, it is split at
+	// that address and the larger part is kept. If a range from --range contains one, it is refused.
 	for _, used := range slices.Concat([]netip.Addr{address.Addr(), gateway}, f.own, f.resolvers, f.offers) {
 		switch {
 		case used.Less(first) || last.Less(used):
@@ -482,7 +488,8 @@ func booterFor(iface string, files map[string]string) (booterUnit, []string) {
 	return instance, nil
 }
 
-// anyBooter reports whether a booter on this server has flags that match.
+// anyBooter reports whether the function match accepts the command-line flags of any booter on this
+// server. files holds the contents of the server's environment files, by path.
 func anyBooter(files map[string]string, match func(flags []string) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(files)), func(text string) bool {
 		return match(strings.Fields(envVariable(text, booterFlags)))
@@ -547,7 +554,8 @@ func networksAt(policy api.BootPolicy, addresses []netip.Prefix) (names []string
 	return names
 }
 
-// checkJoinedNetwork returns an error unless a booter that has joined was given a network for the interface.
+// checkJoinedNetwork checks a booter that was set up with --join. It returns an error unless the boot
+// policy that the booter receives has a network that contains an address of the boot interface.
 func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy, booter string) error {
 	if len(networksAt(policy, f.addresses)) > 0 {
 		return nil
@@ -569,7 +577,7 @@ func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy, boo
 func (p *plan) booterArguments(o options, control string, fingerprint []byte) string {
 	flags := fmt.Sprintf("--control %s --ca %x --key-file %s --enroll-key-file %s --ipxe %s",
 		control, fingerprint, p.booter.key, p.booter.enrollKey, loadersDir)
-	if !strings.Contains(p.booter.name, "@") { // an instance is named after its interface
+	if !strings.Contains(p.booter.name, "@") { // muster-booter@INTERFACE gets the interface from its unit name
 		flags = "--interface " + o.iface + " " + flags
 	}
 	if p.proxy {
@@ -588,8 +596,8 @@ func isRefused(err error) bool {
 // needsNewKeys reports whether the error of a request with a booter's key shows that the key is missing or revoked.
 func needsNewKeys(err error) bool { return isRefused(err) || errors.Is(err, fs.ErrNotExist) }
 
-// warnOfLostNetworks warns that a booter with new keys no longer serves relayed networks, because revoking
-// its old keys deleted the list of its networks.
+// warnOfLostNetworks warns that a booter with new keys no longer serves the networks that it reached
+// through DHCP relays, because revoking its old keys deleted the list of its networks.
 func (p *plan) warnOfLostNetworks(o options) {
 	if o.token == nil { // with --join, an admin chose the networks when issuing the token
 		p.warn("with its new keys, the booter serves only the networks of %s; give it any relayed ones again with "+
@@ -604,8 +612,8 @@ func withCA(flags string, fingerprint []byte) string {
 	return fmt.Sprintf("%s --ca %x", strings.TrimSpace(caFlag.ReplaceAllString(flags, "")), fingerprint)
 }
 
-// usableKeys returns the valid public keys among lines, each once. A key with options is left out,
-// because it would lose its restrictions.
+// usableKeys returns the valid SSH public keys among lines of an authorized_keys file, each once. A key
+// with options, such as from= or command=, is left out, because it would lose those restrictions.
 func usableKeys(lines []string) (keys []string) {
 	for _, line := range lines {
 		_, _, restrictions, _, err := ssh.ParseAuthorizedKey([]byte(line))

@@ -69,8 +69,8 @@ func (b *supportBundle) add(name string, v any) error {
 	return nil
 }
 
-// collectBundle runs the checks of "muster doctor", and reads each of bundleParts. A part that cannot be
-// read is recorded as missing, and is not an error.
+// collectBundle runs the checks of "muster doctor", and reads the files in bundleParts. A part that
+// cannot be read is recorded as missing, and is not an error.
 func collectBundle(ctx context.Context, a *cmdutil.App, now time.Time) (*supportBundle, error) {
 	e, err := examine(ctx, a)
 	if err != nil {
@@ -130,8 +130,10 @@ func (b *supportBundle) save(path string) (err error) {
 	return errors.Join(archive.Close(), compressed.Close())
 }
 
-// bundleParts is the allowlist of a support bundle. A field that is added to the API stays out
-// until it is listed here. Never list a field with free text, or with an error message that may quote
+// bundleParts lists the files of a support bundle, and the only API fields that each may contain. A field
+// that is added to the API stays out until it is listed here.
+//
+// Never list a field with free text, or with an error message that may quote
 // another program, because either can contain a secret.
 var bundleParts = []bundlePart{
 	selectFields("status.json", readBundleStatus, `as_of planned_at machines.* nodes.* disks.* placements.* placement_health.* booters.*
@@ -167,13 +169,15 @@ var bundleParts = []bundlePart{
 type bundlePart struct {
 	file string
 	read func(context.Context, cmdutil.Fleet) (any, error)
-	// source and fields let a test check that every listed field exists.
+	// source is the API type that the file is made from, and fields are the JSON paths that are kept. A
+	// test uses the two to check that each path exists in that type.
 	source reflect.Type
 	fields []string
 }
 
-// selectFields returns a part that keeps only the given fields of what read returns. A field is a
-// path of JSON names, in which * stands for any one name. Paths pass through arrays.
+// selectFields returns a bundlePart that calls the function read, and keeps only some fields of the result.
+// The argument fields lists them, separated by white space. Each is a dotted path of JSON names, in which
+// * stands for any one name. Where a path meets an array, its remainder applies to every element.
 func selectFields[T any](file string, read func(context.Context, cmdutil.Fleet) (T, error), fields string) bundlePart {
 	p := bundlePart{file: file, source: reflect.TypeFor[T](), fields: strings.Fields(fields)}
 	p.read = func(ctx context.Context, f cmdutil.Fleet) (any, error) {

@@ -20,7 +20,8 @@ func (d directory) String() string { return string(d) }
 
 func (d directory) files() *image.Blobs { return image.BlobsIn(string(d)) }
 
-// removePartialFiles deletes the remains of interrupted uploads, which is a side effect of OpenBlobs.
+// removePartialFiles deletes the files that interrupted uploads have left. image.OpenBlobs does that as
+// a side effect, so its result is not needed.
 func (d directory) removePartialFiles() error {
 	_, err := image.OpenBlobs(string(d))
 	return err
@@ -30,6 +31,7 @@ func (d directory) Put(_ context.Context, digest string, size int64, r io.Reader
 	if err := os.MkdirAll(string(d), 0o755); err != nil {
 		return err
 	}
+	// Reserve the disk space first, so that concurrent uploads cannot fill the disk and all fail.
 	claim, err := diskspace.NewClaim(string(d), size)
 	if err != nil {
 		return err
@@ -38,6 +40,7 @@ func (d directory) Put(_ context.Context, digest string, size int64, r io.Reader
 	if err := d.files().Put(digest, size, claim.Reader(r)); err != nil {
 		return err
 	}
+	// MkdirAll may just have created d, so make its entry in the parent directory durable.
 	return atomicfile.SyncDir(filepath.Dir(string(d)))
 }
 

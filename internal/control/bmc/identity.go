@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// usable returns id in canonical form, without the values that many machines share.
+// usable returns id in canonical form. It clears a UUID or serial number that is only a placeholder,
+// which many machines report.
 func (id Identity) usable() Identity {
 	uuid, _ := api.ParseUUID(id.UUID) // empty if it is invalid
 	if inventory.SharedUUID(uuid) {
@@ -30,8 +31,10 @@ func (id Identity) describe() string {
 }
 
 // matches reports whether id, which a BMC reports, is the expected machine. The UUID or the serial
-// number must agree, and neither may differ, because blades can share a serial number and cloned boards a UUID.
-// otherSerials are further fields in which vendors put the SMBIOS serial number.
+// number must agree, and neither may differ, because blades can share a serial number and cloned
+// boards a UUID. otherSerials are other values from the BMC, such as the SKU, that some vendors use
+// for the serial number. The serial number also counts as agreeing if one of them equals the expected
+// one.
 func (id Identity) matches(expected Identity, otherSerials ...string) bool {
 	got, want := id.usable(), expected.usable()
 	isWantedSerial := func(s string) bool { return strings.EqualFold(inventory.RealSerial(s), want.Serial) }
@@ -57,7 +60,7 @@ func (id Identity) isComparableTo(other Identity) bool {
 	return haveUUIDs || haveSerials
 }
 
-// A system is one of the computers that a BMC reports.
+// A system is one of the computers that a BMC manages. Redfish calls it a ComputerSystem.
 type system struct {
 	name string // the last part of its Redfish path, or "ipmi"
 	Identity
@@ -75,10 +78,10 @@ func (s system) String() string {
 	return strings.Join(parts, "/")
 }
 
-// An expectation says which system a BMC must report.
+// An expectation identifies the computer that muster expects to find behind a BMC.
 type expectation struct {
 	machine  Identity
-	accepted string // the system.String that an admin accepted; if set, machine is ignored
+	accepted string // the value of --accept-identity (see system.String); if set, the field machine is ignored
 }
 
 func (c expectation) admits(s system) bool {
@@ -88,8 +91,8 @@ func (c expectation) admits(s system) bool {
 	return s.matches(c.machine, s.sku)
 }
 
-// wrongMachineError returns the error for a BMC on which none of the reported systems matches the
-// machine, or several do.
+// wrongMachineError returns the error for a BMC that reports the given computers, of which either none
+// or several match c.
 func (c expectation) wrongMachineError(reported ...system) error {
 	var values []string
 	for _, s := range reported[:min(len(reported), 4)] {

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// maxDrives limits the drives of one check, each of which takes a request.
+// maxDrives limits how many drives one health check reads, because each takes a request to the BMC.
 const maxDrives = 128
 
 // checkDrives reports the faulty drives and storage controllers that the BMC knows. The BMC is muster's
@@ -52,8 +52,8 @@ func (w *walk) checkDrives(h *healthCheck, system resource) {
 		for i, drive := range drives {
 			h.addDrive(key+baseName(cmp.Or(drive.Path, fmt.Sprint(i)))+"/", drive)
 		}
-		// Report the subsystem's own rating if no drive explains it. That is the only sign of an array
-		// from which a drive was pulled.
+		// If the BMC rates the storage subsystem as faulty but none of its drives, report the subsystem.
+		// Its rating is the only sign that a drive was pulled from a RAID array.
 		hasFaultyDrive := len(h.Findings) > findingsBefore
 		if severity := s.Status.severity(); severity != "" && s.Status.isInUse() && !hasFaultyDrive {
 			name := cleanText(cmp.Or(s.Name, baseName(s.Path)))
@@ -70,14 +70,15 @@ func (w *walk) checkDrives(h *healthCheck, system resource) {
 	}
 }
 
-// addDrive reports drive d if it is faulty or predicts its failure. key is the prefix of the keys of the
-// drive's conditions.
+// addDrive adds a finding to h if drive d is faulty or predicts its failure. The argument key identifies
+// the drive, and is the prefix of the finding's Key.
 func (h *healthCheck) addDrive(key string, d resource) {
 	severity := d.Status.severity()
 	state := "is " + describeSeverity(severity)
 	switch predicted := d.FailurePredicted != nil && *d.FailurePredicted; {
 	case d.Status.isAbsent():
-		// A disabled drive is still checked, because a controller may disable a drive that has failed.
+		// Skip only an empty bay. A disabled drive is still checked, because a controller may disable a
+		// drive that has failed.
 		return
 	case d.Status.Health == "" && d.FailurePredicted == nil:
 		h.skip(key, "some drives", errors.New("the BMC does not rate them"))
@@ -92,7 +93,8 @@ func (h *healthCheck) addDrive(key string, d resource) {
 	if serial != "" {
 		message += fmt.Sprintf("; its serial number is %q", serial)
 	}
-	// The serial number is the occurrence, so that an acknowledgement does not carry over to a replacement drive.
+	// A change of Occurrence withdraws an operator's acknowledgement of the fault. Using the serial number
+	// thus keeps an acknowledgement from carrying over to a replacement drive.
 	h.add(condition.Finding{
 		Key: key + "health", Severity: severity, Occurrence: serial, Message: message, Remedy: remedies[kindDrive],
 	})

@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// A ratedSystem is a ComputerSystem, with the ratings of its subsystems.
+// A ratedSystem is a Redfish ComputerSystem, with the BMC's health ratings of its processors, memory
+// and other subsystems.
 type ratedSystem struct {
 	resource
 	ProcessorSummary, MemorySummary struct{ Status status }
@@ -69,8 +70,8 @@ func (s ratedSystem) faultyParts() []string {
 	return slices.Sorted(maps.Keys(ratings))
 }
 
-// addRating reports the bad health rating s of the part that what names. The message lists the given
-// causes and the conditions in s.
+// addRating adds a finding for a part whose Redfish status s has a bad health rating. The argument what
+// names the part, such as "the memory". The message lists the given causes and those in s.Conditions.
 func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 	for _, c := range s.Conditions {
 		causes = append(causes, cleanText(c.Message))
@@ -80,14 +81,16 @@ func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 		Message: fmt.Sprintf("the BMC rates %s as %s", what, describeSeverity(s.severity())),
 	}
 	if len(causes) > 0 {
-		// The causes are the occurrence, so that an operator must acknowledge the fault again if they change.
+		// A change of Occurrence withdraws an operator's acknowledgement, so the fault must be acknowledged
+		// again if its causes change.
 		f.Occurrence = api.JoinList(causes)
 		f.Message += fmt.Sprintf(": %q", cleanText(f.Occurrence))
 	}
 	h.add(f)
 }
 
-// addWorseRating reports a part if its health rating s is worse than the rating of the whole system.
+// addWorseRating is like addRating, but adds the finding only if the part's status s is worse than that
+// of the whole machine, which is the argument system.
 func (h *healthCheck) addWorseRating(key, what string, s, system status) {
 	own, overall := s.severity(), system.severity()
 	isWorse := own != "" && own != overall && overall != api.SeverityCritical
@@ -125,7 +128,8 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	h.addWorseRating("memory", "the memory", system.MemorySummary.Status, system.Status)
 	h.addWorseRating("processors", "the processors", system.ProcessorSummary.Status, system.Status)
 
-	// The logs come before the sensors, because those can use up all of maxWalkRequests.
+	// Read the logs first, because reading the sensors can use up all the requests that maxWalkRequests
+	// allows.
 	w.checkLogs(h, system.LogServices)
 
 	all, err := w.members(w.root.Chassis, nil)
@@ -139,6 +143,7 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 		h.addWorseRating("chassis/"+name, fmt.Sprintf("chassis %q", name), chassis.Status, system.Status)
 		c := &sensorCheck{walk: w, h: h, chassis: name, names: map[string]int{}}
 		c.checkChassis(chassis)
+		// A chassis whose sensors could not be read counts as having some. That failure is already recorded.
 		hasSensors = hasSensors || c.present > 0 || h.Unchecked[keySensor+name+"/"] != ""
 	}
 	if !hasSensors {
@@ -184,7 +189,7 @@ func (c *sensorCheck) checkChassis(chassis resource) {
 	}
 
 	// A server with GPUs has dozens of chassis whose subsystems are empty. To save requests, the subsystems
-	// are read only if the chassis has sensors, or the system links to the chassis.
+	// are read only if the chassis has sensors, or the machine's ComputerSystem links to the chassis.
 	isOwn := slices.ContainsFunc(c.found.Links.Chassis, func(l link) bool { return samePath(l.Path, chassis.Path) })
 	if c.present == 0 && !isOwn {
 		return
@@ -229,11 +234,13 @@ var readingKinds = map[string]partKind{
 	"Temperature": kindTemperature, "Rotational": kindFan, "Voltage": kindPower, "Current": kindPower, "Power": kindPower,
 }
 
-// checkParts reports the faulty ones among parts. kind applies to a part whose ReadingType does not name a kind.
+// checkParts adds a finding for each of the given sensors or parts that is faulty. A part's kind comes from
+// its ReadingType, or from the argument kind if readingKinds lacks that type.
 func (c *sensorCheck) checkParts(kind partKind, parts []resource) {
 	for _, p := range parts {
 		name := cleanText(cmp.Or(p.Name, p.FanName, p.ID, p.MemberID, string(kind)))
-		// Repeated names are numbered per kind. So a fan and its sensor with the same name stay one condition.
+		// Append a number to a name that has already occurred. Names are counted separately for each value
+		// of the argument kind, so a fan and its sensor of the same name get no number, and share one finding.
 		seen := string(kind) + name
 		c.names[seen]++
 		if c.names[seen] > 1 {

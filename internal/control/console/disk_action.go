@@ -31,7 +31,7 @@ var diskActions = []*action{
 				return err
 			}
 			if len(s.items) == 0 {
-				return nil // selectedDisks has blocked the dialog
+				return nil // selectedDisks has set d.Blocked, so the dialog cannot be submitted
 			}
 			var ids []string
 			for _, k := range s.items {
@@ -258,8 +258,8 @@ func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 	})
 }
 
-// diskSubject loads the disk in the URL parameter "id", and shows its machine, path, model and size
-// in the dialog.
+// diskSubject loads the disk whose ID is in the URL parameter "id", and shows its machine, path, model
+// and size in the dialog.
 func diskSubject(d *dialog) (api.NodeDisk, error) {
 	k, err := findDisk(d.request, d.request.query("id"))
 	if err != nil {

@@ -18,7 +18,8 @@ import (
 )
 
 var (
-	// Documents can be large, so a duplicate is detected by its digest alone.
+	// mirrorDigestQuery reads the digest of a document that an agent has reported. Documents can be large,
+	// so the digest alone is used to detect that an agent has sent the same one again.
 	mirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 
 	putReportQuery = db.Define("reports/put", `
@@ -32,12 +33,13 @@ INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES (
 ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 )
 
-// notableReportSlot is the node_reports slot that holds the last apply report whose
-// outcome was not ok.
+// notableReportSlot is the value of the column node_reports.slot in the row that holds a node's last
+// apply report whose outcome was not ok.
 const notableReportSlot = "notable"
 
-// LinkReport stores an apply report from the caller's agent. A report changes nothing if it is a
-// duplicate that answers no command, or if a newer report has arrived before it.
+// LinkReport stores the report in which the calling agent describes how it applied its declaration. It
+// changes nothing if a newer report is already stored, or if the report equals the stored one and does
+// not complete a pending command to the agent.
 func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err error) {
 	if r.Lines, err = detachExcerpts(ctx, op, reportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
@@ -61,8 +63,9 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 	}
 
 	return op.Write(ctx, "saving a report", op.Now(), op.by, func(t *store.Tx) error {
-		// The node's audit budget must not block a report. The entries written here are either notices, which
-		// limit themselves, or the results of an operator's command.
+		// The limit on how many audit entries a node may cause must not block a report. The entries written
+		// here either come from AuditNotice, which omits them once that limit is reached, or record the
+		// results of an operator's command.
 		t.AllowOverAuditBudget()
 		prev, err := planning.FindReportOutline(t, op.by.NodeID)
 		if err != nil {
@@ -86,6 +89,8 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 		if err := emitReportEvents(t, prev.Report, r); err != nil {
 			return err
 		}
+		// Complete whatever was waiting for this report: a change to the resources declared directly on
+		// the node, the stop of workloads that a restored database does not know, and commands to the agent.
 		if err := t.SettleOwnDeclaration(op.by.NodeID, r); err != nil {
 			return err
 		}
@@ -120,6 +125,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 		{"apply_failed", selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
 	} {
 		before, now := e.lines(prev), e.lines(next)
+		// Emit nothing if no resource is affected, or if the same ones were reported for this generation.
 		if now == nil || prev.Generation == next.Generation && slices.Equal(before, now) {
 			continue
 		}
@@ -137,6 +143,8 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 		}
 	}
 
+	// Collect the modules whose change the agent has newly reverted, and will not retry unless asked to.
+	// OwnPart stands for the resources declared directly on the node.
 	var reverted []resource.Ref
 	for _, r := range next.Reverts {
 		if was := prev.RevertOf(r.Part); r.IsStanding() && (was == nil || *was != r) {
@@ -230,8 +238,9 @@ type mirror struct {
 	document   string
 }
 
-// A mirrorHook runs before a mirror is replaced, and may modify next. The stored digest remains that of the
-// document as the agent sent it, so that the agent does not upload the document again.
+// A mirrorHook runs before prev, the stored copy of a document from an agent, is replaced with next. It may
+// modify next. The stored digest remains that of the document as the agent sent it, so that the agent does
+// not upload the document again.
 type mirrorHook func(t *store.Tx, prev mirror, next *mirror) error
 
 // saveMirror stores the control plane's copy (mirror) of a document reported by an
@@ -296,8 +305,8 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	return at, title, true, json.Unmarshal(document, v)
 }
 
-// SetLinkOwnedJSON stores the complete list of resources that the caller's agent manages. list is
-// the encoding of a []resource.Owned.
+// SetLinkOwnedJSON stores the complete list of resources that the calling agent manages. The argument list
+// is a []resource.Owned encoded as JSON, and count is the number of its elements.
 func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
@@ -342,7 +351,9 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 	return out, err
 }
 
-// LinkProfile stores the machine profile reported by the caller's agent.
+// LinkProfile stores the calling agent's description of its machine. If that has changed, it also
+// records finished disk replacements, and updates the conditions of the node's disks from the state of
+// its storage pool.
 func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ mirror, _ *mirror) error {
 		pool := hardware.PoolFromProfile(p)
@@ -385,8 +396,8 @@ func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) e
 	return op.SetLinkOwnedJSON(ctx, string(list), len(owned))
 }
 
-// findReport returns a node's stored apply report; the slot selects which one. Found is
-// false if there is none.
+// findReport returns a node's stored apply report. slot is planning.NewestReportSlot or
+// notableReportSlot. The result's field Found is false if there is no such report.
 func findReport(from db.Querier, nodeID, slot string) (planning.StoredReport, error) {
 	return planning.FindReport(from, nodeID, slot, func(document []byte, r *resource.Report) error { return json.Unmarshal(document, r) })
 }

@@ -12,7 +12,8 @@ import (
 )
 
 // checkUpgrade counts the booters and agents that run another version than this replica. Older
-// versions are supported, so it warns only about agents whose capability is higher than musterd's.
+// versions are supported, so it warns only about agents that are newer than musterd, as shown by a
+// capability number above api.Capability.
 func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
 	booters, err := s.netboot.Booters(ctx)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package expiry ends the state of all features that is overdue, and deletes the rows that are past their
-// retention.
+// Package expiry runs the control plane's periodic cleanup. It expires whatever has passed its deadline,
+// on behalf of the other services, and deletes the database rows that are past their retention period.
 package expiry
 
 import (

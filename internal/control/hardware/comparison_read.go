@@ -16,8 +16,9 @@ import (
 )
 
 var (
-	// comparedMachinesQuery leaves out disabled and expunged machines. Its fourth column is
-	// Machine.IsNode, which is false until the setup has finished, because the machine is not trusted yet.
+	// comparedMachinesQuery lists the machines whose hardware is compared: all but the disabled and expunged
+	// ones. Its fourth column becomes comparison.Machine.IsNode. That is false until the machine's setup
+	// has finished, because the machine is not trusted before then.
 	comparedMachinesQuery = db.Define("comparison/machines", `
 SELECT r.server_uuid, r.serial, COALESCE(n.hostname, ''), n.node_id IS NOT NULL AND r.state = 'approved',
  COALESCE(p.document, ''),
@@ -34,8 +35,8 @@ SELECT m.server_uuid, m.kind, m.set_id, m.own FROM machine_settings m ORDER BY m
 )
 
 const (
-	// smallFleet is the number of machines up to which any change on this replica makes the cached
-	// comparison invalid.
+	// smallFleet is the largest number of machines for which the hardware comparison is computed again
+	// after every change to the database that this replica notices.
 	smallFleet = 1000
 	// smallFleetAge is how long a comparison is reused if nothing seems to have changed. It is short,
 	// because this replica does not notice the reports that other replicas receive.
@@ -48,13 +49,14 @@ const (
 // stay in the cache, so that the next comparison gets further.
 const ComparisonTime = time.Minute
 
-// A comparisonCache holds the last comparison, and what was decoded for it.
+// A comparisonCache holds the last comparison of all machines' hardware, and the inventories that were
+// decoded for it.
 type comparisonCache struct {
 	stale atomic.Bool // set by invalidate, which does not take the lock
 
 	// lock guards the fields below. It is a channel so that a caller can stop waiting for it.
 	lock    chan struct{}
-	fleet   *comparison.Fleet // nil if it must be read again
+	fleet   *comparison.Fleet // the last comparison, or nil if it must be computed again
 	version comparisonVersion
 	readAt  time.Time
 	decoded decodedHardware
@@ -76,8 +78,8 @@ func (s *Service) Comparison(ctx context.Context) (*comparison.Fleet, error) {
 	return s.comparisonWith(ctx, "")
 }
 
-// comparisonWith is like Comparison. If uuid is not empty, it does not reuse an outdated comparison that
-// lacks that machine, so a machine that has just registered is included.
+// comparisonWith is like Comparison, but does not reuse an outdated comparison that lacks the machine with
+// the given UUID. That machine is thus included even if it has just registered. The UUID may be empty.
 func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *comparison.Fleet, err error) {
 	ctx = db.WithLimit(ctx, nil) // the result is cached for all callers, so no operator's selector may limit it
 	c := &s.comparisons
@@ -127,8 +129,9 @@ func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *compariso
 // invalidate makes the next comparison read the database again.
 func (c *comparisonCache) invalidate() { c.stale.Store(true) }
 
-// comparedRows is what a comparison reads in one snapshot. The inventories and the shared sets
-// of settings are too large for that, and are read one by one.
+// comparedRows is the data that a hardware comparison reads in one database snapshot. It only refers
+// to the inventories and to the sets of settings that machines share. Those are large, and are read
+// one by one later.
 type comparedRows struct {
 	machines    []comparison.Machine
 	inventories []string // for each of machines, the key of its inventory in decodedHardware
@@ -143,14 +146,14 @@ type listRow struct {
 	own     string // the differing values, as JSON
 }
 
-// A setKey identifies a shared set of settings.
+// A setKey identifies a set of settings that is stored once for all the machines that use it.
 type setKey struct {
 	kind comparison.Source
 	id   string
 }
 
-// readCompared returns the machines that have an inventory, with their parts and settings. It adds the
-// decoded inventories to next, and takes them from the previous cache, old, where it can.
+// readCompared returns the machines that have an inventory, with their parts and settings. It fills next,
+// the new cache of decoded inventories, and reuses the entries of old, the previous cache, where it can.
 func (s *Service) readCompared(ctx context.Context, next, old decodedHardware) ([]comparison.Machine, error) {
 	rows, err := db.Load(ctx, s.Snapshot, "reading the hardware of all machines", findComparedRows)
 	if err != nil {
@@ -227,8 +230,8 @@ func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
 }
 
 // addParts sets the Parts of each machine in rows, as far as the comparison's memory allowance permits,
-// and caches them in next. It decodes only the inventories that neither next nor old has. Machines whose
-// parts are equal share one Set.
+// and adds them to next, the new cache. It decodes only the inventories that are neither there nor in old,
+// the previous cache. Machines whose parts are equal share one Set.
 func (s *Service) addParts(ctx context.Context, rows comparedRows, next, old decodedHardware) (err error) {
 	var shared map[string]*comparison.Set // by Set.Key; built when the first inventory has to be decoded
 	var allowance comparison.Allowance
@@ -292,7 +295,7 @@ func (s *Service) describeLatest(ctx context.Context, uuid string) (_ *compariso
 }
 
 // addLists adds each list of settings to its machine, as far as the comparison's memory allowance
-// permits. It reads each shared set only once.
+// permits. A set of settings that several machines use is read only once.
 func (s *Service) addLists(ctx context.Context, rows []listRow) error {
 	var allowance comparison.Allowance
 	sets := map[setKey]*comparison.Set{}

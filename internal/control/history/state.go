@@ -13,14 +13,15 @@ SELECT lost, active, since, cause, restored_seq, restored_at, resumed, journaled
 FROM recovery
 WHERE id = 1`)
 
-// A State is the stored state of recovery mode.
+// A State is the stored state of recovery mode, which the control plane enters when its database has gone
+// back in time, for example through a restore. A checkpoint is a signed reference to an audit log entry.
 type State struct {
 	Active bool
 	// Incarnation is the number that new checkpoints carry. It increases whenever recovery mode ends;
 	// see checkpoint.Checkpoint.
 	Incarnation int64
-	// ResumedAt is when the current incarnation began. RestoredSeq is the audit log's last entry at the
-	// start of the latest recovery. Both are zero if there has been no recovery.
+	// ResumedAt is when recovery mode last ended. RestoredSeq is the sequence number of the audit log's
+	// last entry at the start of the latest recovery. Both are zero if there has been no recovery.
 	ResumedAt   time.Time
 	RestoredSeq int64
 
@@ -28,7 +29,7 @@ type State struct {
 	RestoredAt time.Time // the time of audit entry RestoredSeq
 	Cause      string
 	Lost       checkpoint.Checkpoint // the newest checkpoint that the database lacks; may be zero
-	// Resumed is the checkpoint that began the current incarnation. It is signed, so that write access
+	// Resumed is the checkpoint made when recovery mode last ended. It is signed, so that write access
 	// to the database is not enough to raise Incarnation.
 	Resumed   string
 	Journaled bool // a replica's journal had all the changes that the database lost
@@ -44,7 +45,7 @@ func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error)
 	if !found {
 		return st, nil // there has never been a recovery
 	}
-	// Either checkpoint may be empty, which gives the zero value.
+	// The errors are ignored because either stored checkpoint may be empty, which gives the zero Checkpoint.
 	st.Lost, _ = checkpoint.Parse(lost)
 	resumed, _ := signer.Verify(st.Resumed)
 	st.Incarnation, st.ResumedAt = resumed.Incarnation, resumed.At

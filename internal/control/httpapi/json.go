@@ -14,7 +14,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// huma keeps only the text of a decoding error, and reports its location as "body". So markedError puts
+// fieldMarker delimits the name of a JSON field in the text of a decoding error. The HTTP framework, huma,
+// keeps only the text of such an error, and reports its location as "body". So markedError puts
 // the field's name into the text, between two fieldMarkers, and splitMark takes it out again.
 const fieldMarker = "\x1f"
 
@@ -38,7 +39,8 @@ const sysinfoField = "sysinfo"
 // unmarshalStrict decodes JSON and rejects input that encoding/json accepts: NUL in a
 // string (which databases reject), duplicate keys (which parsers resolve differently)
 // and invalid UTF-8. huma calls it twice per request: into an any, which it validates
-// against the schema, and then into the request's type. Reports of hardware are exempt.
+// against the schema, and then into the request's type. In that second call, a machine's report of
+// its hardware is decoded leniently: a bad value becomes a warning instead of an error.
 func unmarshalStrict(data []byte, v any) (err error) {
 	switch v := v.(type) {
 	case *any:
@@ -78,8 +80,8 @@ func unmarshalStrict(data []byte, v any) (err error) {
 	return describeDecodeError(strictjson.Options{IgnoreUnknown: true, Unchecked: sysinfoField}.Unmarshal(data, v))
 }
 
-// describeDecodeError turns a *strictjson.Error into a message for the client, which carries the field's
-// name as by markedError unless the JSON is malformed. It returns other errors unchanged.
+// describeDecodeError turns a *strictjson.Error into an error for the client. Unless the JSON is malformed,
+// it uses markedError to name the field at fault. It returns other errors unchanged.
 func describeDecodeError(err error) error {
 	switch e, ok := errors.AsType[*strictjson.Error](err); {
 	case !ok:

@@ -22,9 +22,10 @@ func bindAddModule(a *API, o *api.Operation) {
 	})
 }
 
-// patchModuleSchema adds to a module's schema the alternative forms that its JSON decoder accepts. Each
-// value of needs may be a scalar or a list, rollout.batch may be a number, and use-domains may be a
-// boolean. Without this, huma would reject those forms, because it validates requests against the schema.
+// patchModuleSchema adds to a module's schema the alternative forms that its JSON decoder accepts.
+// Each value under "needs" may be a scalar or a list, "rollout.batch" may be a number, and
+// "use-domains" may be a boolean. Without this, huma would reject those forms, because it validates
+// requests against the schema.
 func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{

@@ -22,7 +22,7 @@ type SiteCertificate struct {
 	// Host, if set, is a name that a renewed certificate must cover.
 	Host string
 
-	loaded [2][]byte // the contents of the files that current came from
+	loaded [2][]byte // the contents of certFile and keyFile when the certificate in use was loaded
 }
 
 // OpenSiteCertificate loads a PEM certificate chain and its key. It does not check the
@@ -69,8 +69,11 @@ func (s *SiteCertificate) Reload(now time.Time) (changed bool, err error) {
 	})
 }
 
-// load reads both files and, if they have changed and check accepts the certificate, puts it in use. It
-// detects a change by content, because modification times miss a replaced symbolic link or a restored file.
+// load reads the certificate and key files. If they have changed, and the function check accepts the
+// certificate, it starts to serve that certificate.
+//
+// It detects a change by content, because modification times miss a replaced symbolic link or a
+// restored file.
 func (s *SiteCertificate) load(check func(*x509.Certificate) error) (changed bool, err error) {
 	var files [2][]byte
 	for i, name := range []string{s.certFile, s.keyFile} {

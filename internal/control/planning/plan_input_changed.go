@@ -23,7 +23,8 @@ type narrowQuery struct {
 var narrowQueries = map[*db.Query]narrowQuery{}
 
 // defineNodeQuery defines a query over all nodes, and a variant that a nodeScope uses to read only some
-// nodes. column holds a node ID or a server UUID, and %s in text stands for the condition on that column.
+// nodes. The argument column names an SQL column with node IDs or server UUIDs. The argument text is the
+// SQL, in which %s marks the place for a condition on that column.
 func defineNodeQuery(name, column, text string) *db.Query {
 	q := db.Define(name, strings.Replace(text, "%s", "TRUE", 1))
 	some := db.DefineLookup(name+"-some", strings.Replace(text, "%s", column+" IN %s", 1))
@@ -81,13 +82,13 @@ func (s *nodeScope) Each(q *db.Query, args []any, f func(scan db.Scan) error) er
 type nodeRows struct {
 	all       []FleetNode       // sorted by ID
 	indexByID map[string]int    // each node's index in all; nil until all nodes have been read once
-	byMAC     map[string]string // the ID of the node that each boot record belonged to
+	byMAC     map[string]string // by MAC address, the ID of the node that its boot record belonged to at the last read
 	blueprint *api.Blueprint    // the target blueprint at the last read
 	retry     []string          // nodes to read again even if they have not changed
 }
 
-// clone returns a copy of the nodes for a FleetState. Their links are copied too, because the user of the
-// state updates the connection status.
+// clone returns a copy of the nodes for a FleetState. Each node's Link, its connection status, is copied
+// too, because the user of the FleetState modifies it.
 func (n *nodeRows) clone() []FleetNode {
 	all, links := slices.Clone(n.all), make([]api.NodeLink, len(n.all))
 	for i := range all {
@@ -99,8 +100,8 @@ func (n *nodeRows) clone() []FleetNode {
 	return all
 }
 
-// updateNodes reads those nodes again that are affected by the writes w, or by a change of the target
-// blueprint to b.
+// updateNodes brings the cached nodes up to date. It reads only the nodes that are affected by the database
+// writes w, or by the change from the previous target blueprint to the current one, b.
 func (f *FleetReader) updateNodes(r *db.ReadTx, b *api.Blueprint, w db.Writes) error {
 	n := &f.nodes
 	scope, err := f.findStale(r, b, w)
@@ -158,8 +159,8 @@ func (f *FleetReader) replaceNodes(scope *nodeScope, loaded []FleetNode) {
 }
 
 // findStale returns the scope of the nodes that must be read again after the writes w, given the current
-// target b. A write of only a node's connection status does not count. If it cannot tell which nodes are
-// affected, the scope includes all.
+// target blueprint b. A write of only a node's connection status does not count. If findStale cannot tell
+// which nodes are affected, the scope includes all.
 func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*nodeScope, error) {
 	n, whole := &f.nodes, &nodeScope{ReadTx: r, whole: true}
 	if w.Unknown || n.indexByID == nil || hasReboots(b) != hasReboots(n.blueprint) {
@@ -171,7 +172,7 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 	var macs []string
 	for name, keys := range w.Keys {
 		table, column, _ := strings.Cut(name, ".")
-		if column == "" {
+		if column == "" { // it is unknown which rows of this table were written
 			return whole, nil
 		}
 		for _, key := range keys {
@@ -222,8 +223,8 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 	return newNodeScope(r, ids), nil
 }
 
-// addDependents adds to ids the nodes that must be read again because the target has changed to b. A
-// decommissioned node or disk is part of the fleet state only while the target names it, so it may have
+// addDependents adds to ids the nodes that must be read again because b is the new target blueprint. A
+// decommissioned node or disk is part of the fleet state only while that blueprint names it, so it may have
 // to be dropped from the cache or added to it.
 func (n *nodeRows) addDependents(ids map[string]bool, b *api.Blueprint) {
 	isRemoved := func(d api.NodeDisk) bool { return d.State == api.DiskDecommissioned }
@@ -237,7 +238,7 @@ func (n *nodeRows) addDependents(ids map[string]bool, b *api.Blueprint) {
 	}
 	for i := range b.Nodes {
 		share := &b.Nodes[i]
-		// The node is complete if it is cached, and every disk that the target names is in service.
+		// The node is complete if it is cached, and every disk that b lists for it is in service.
 		index, complete := n.indexByID[share.ID]
 		for _, d := range share.Disks {
 			complete = complete && inService(&n.all[index], d.ID)

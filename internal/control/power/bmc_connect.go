@@ -31,8 +31,9 @@ func (s *Service) resolveBMC(ctx context.Context, address string) (string, error
 	return net.JoinHostPort(ip.String(), port), nil
 }
 
-// dialBMC logs in to a BMC and checks its identity. It completes logins and e from the address and
-// credentials in r. Every connection to a BMC begins here, so every refused login is counted.
+// dialBMC logs in to a BMC, and checks that it belongs to the machine that id describes. The caller
+// fills in the arguments logins and e only partly, and dialBMC adds the address and credentials from
+// r. Every connection to a BMC begins here, so that every refused login is counted.
 func (s *Service) dialBMC(
 	ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, logins *loginRecord, e bmc.Endpoint,
 ) (bmc.Controller, error) {
@@ -52,16 +53,17 @@ func (s *Service) dialBMC(
 	return bmc.Connect(ctx, e, id)
 }
 
-// A bmcUse says what a connection is for. The zero value is for an action or a console.
+// A bmcUse says what a connection to a BMC is for. The zero value is for a power action or a serial
+// console.
 type bmcUse struct {
 	isPoll     bool // for a poll of the power state, or a health check
-	isFence    bool
-	legacyBoot bool // matters only to SetNextBoot
+	isFence    bool // for fencing: making sure that an expunged node is off
+	legacyBoot bool // the machine boots by BIOS, not UEFI, which SetNextBoot has to tell the BMC
 	beforeRead func(context.Context)
 }
 
-// connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
-// from a lease or a serial session. The controller refuses every action unless b's operation is still pending.
+// connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. Before each
+// action, the returned controller checks that the power operation b.Operation is still pending and allowed.
 func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc.Controller, error) {
 	credentials, err := s.bmcCredentials(b)
 	if err != nil {
@@ -75,7 +77,7 @@ func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc
 	})
 }
 
-// bmcProblem turns the failure of a call to a BMC into an error for the operator. Its code is not
+// bmcProblem turns the failure of a call to a BMC into an error for the operator. That error's code is not
 // CodeUnavailable, because a client would retry that and could lock the BMC's account.
 func bmcProblem(err error) error {
 	if errors.As(err, new(*api.Problem)) {

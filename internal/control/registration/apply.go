@@ -13,9 +13,10 @@ func FindAllExpected(from db.Querier) ([]api.ExpectedMachine, error) {
 	return store.FindExpected(from, listExpectedQuery)
 }
 
-// ApplyExpected imports rows as expected machines within t. With prune, it removes all other expected
-// machines. Mistakes in the rows are added to invalid instead of being returned. The caller must review
-// the change; see planning.ReviewChange.
+// ApplyExpected imports rows as expected machines, which are machines that an operator lists before they
+// enroll. With prune, it removes all other expected machines. Mistakes in the rows are added to the
+// argument invalid instead of being returned. The caller must check the change's impact on placements with
+// planning.ReviewChange.
 func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalid *store.FieldErrors) error {
 	if prune { // pruning comes first, so that the rows can take over the hostnames that it frees
 		if err := pruneExpected(t, rows); err != nil {
@@ -41,6 +42,7 @@ func pruneExpected(t *store.Tx, rows []api.ExpectedRow) error {
 	if err != nil {
 		return err
 	}
+	// Plan the import without running it, to learn which stored machine each row would update.
 	listed := map[string]bool{}
 	for _, step := range shared.PlanImport(before, rows) {
 		if step.Old != nil {

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// CheckHostnameAvailable returns a conflict on the field hostname if the name belongs to a
-// machine other than uuid.
+// CheckHostnameAvailable returns a CodeConflict error if the hostname belongs to any machine other than
+// the one with the given UUID.
 func (s *Service) CheckHostnameAvailable(ctx context.Context, hostname, uuid string) error {
 	return s.Read(ctx, "checking a hostname", func(r *db.ReadTx) error { return checkHostnameAvailable(r, hostname, uuid) })
 }
@@ -40,9 +40,14 @@ func hostnameConflict(format string, args ...any) error {
 	return p
 }
 
-// chooseHostname returns the hostname that a setup gives to a machine. That is requested, if it is not
-// empty. Next comes the imported hostname, unless the machine has kept the name of a former node. Either
-// must be available. Otherwise it is the first free name among the machine's current one and the defaults.
+// chooseHostname returns the hostname that a setup gives to a machine. It is the first of these:
+//
+//   - the argument requested, unless it is empty
+//   - the hostname that an operator imported for the machine, unless the machine has kept the name that it
+//     had as a node before
+//   - the first free name among the machine's current hostname and those of inventory.DefaultHostname
+//
+// In the first two cases, it is an error if another machine has the name.
 func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested string) (name string, err error) {
 	r := in.Registration
 	if requested == "" && in.Expected != nil && in.Kept.IsZero() {

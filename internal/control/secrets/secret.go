@@ -42,7 +42,7 @@ SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sea
 // actionRemoveSecret is the audit action for the deletion of a secret.
 const actionRemoveSecret = "remove_secret"
 
-// allNodes is a limit that no fleet reaches.
+// allNodes is a value for the maxNodes of findSecretUses that is larger than any fleet.
 const allNodes = 1 << 30
 
 // findSecretUses fills in the modules and nodes that refer to each secret, with at most
@@ -82,9 +82,10 @@ func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
 }
 
 // SetSecret encrypts and stores a value, and publishes a new generation for each node
-// that uses the newest version. Nodes that pin the previous version keep it until the
-// planner changes their pins.
+// that uses the newest version. A node whose declaration names the previous version by number keeps
+// that version until the planner updates the declaration.
 func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretValue) (x api.Secret, err error) {
+	// If this is a dry run, let its preview plan as if the secret had a new version.
 	core.Assume(ctx, planner.WhatIf{Secret: name})
 	if err := v.Validate(name); err != nil {
 		return x, err
@@ -97,7 +98,8 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
-		// Keep the previous value for the nodes that pin it, unless there is none or its master key is lost.
+		// Keep the previous value for the nodes that still use that version. Open fails if there is no
+		// previous value, or if the master key that encrypted it is lost.
 		if prev, err := op.Vault.Open(sealed, secretOwner(name)); err == nil {
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
 				// The value is unchanged, so no version is added.
@@ -125,7 +127,7 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 }
 
 // deliverSecret publishes a new generation of a node's declaration if the declaration uses x, the newest
-// version of a secret. A node that pins an older version is left alone.
+// version of a secret. A node whose declaration names an older version is left alone.
 func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error {
 	d, err := s.FindDeclaration(t, nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
@@ -210,7 +212,7 @@ func (op Operations) RemoveSecret(ctx context.Context, name string) error {
 	})
 }
 
-// checkSecretNotPlaced returns an error if a placement of the target blueprint pins a
+// checkSecretNotPlaced returns an error if a placement of the target blueprint uses the named
 // secret. findSecretUses can miss such a placement, because its declaration may not be published yet.
 func checkSecretNotPlaced(t *store.Tx, name string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
@@ -324,7 +326,8 @@ func RedeclareNode(t *store.Tx, nodeID string) error {
 // hold a hash of the value, which would let a short secret be guessed.
 const ActionSetSecret = "set_secret"
 
-// secretOwner returns the name that a secret's encrypted values are bound to.
+// secretOwner returns the label with which a secret's values are encrypted. Decryption needs the same
+// label, so a stored value cannot be passed off as that of another secret.
 func secretOwner(name string) string { return "secret " + name }
 
 // PutSecret stores value as the next version of the secret x, audits that, and updates x to the new version.
@@ -350,9 +353,10 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 // digestSize is the number of bytes kept of each value's hash. It is enough to tell one secret's values apart.
 const digestSize = 8
 
-// addDigest appends the digest of value to the digests of all versions of the secret x, and returns the list
-// encrypted. first is the first version that had this value, or the new version if none had. This reveals
-// when an operator sets an old value again that an untrusted machine knows, even if that version was deleted.
+// addDigest appends the digest of value to the digests of all versions of the secret x, and returns
+// the list encrypted. first is the first version that had this value, or the new version if none had.
+// With first, muster can tell that an operator has gone back to a value that an untrusted machine has
+// seen, even if the version that had this value was deleted.
 func addDigest(t *store.Tx, x *api.Secret, value string) (sealed []byte, first int64, err error) {
 	if _, err := t.Get(secretDigestsQuery, []any{x.Name}, &sealed); err != nil {
 		return nil, 0, err
@@ -361,6 +365,7 @@ func addDigest(t *store.Tx, x *api.Secret, value string) (sealed []byte, first i
 	sum := sha256.Sum256([]byte(value))
 	digests, err := t.Store.Vault.Open(sealed, owner)
 	if err != nil { // the secret is new, or its master key was lost
+		// Use zeros for the earlier versions, so that a digest's position still gives its version.
 		digests = make([]byte, x.Version*digestSize)
 	}
 	digests = append(digests, sum[:digestSize]...)

@@ -46,7 +46,7 @@ func (s *Service) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoft
 	return n, err
 }
 
-// readNode returns a node's summary, and the list that belongs to it.
+// readNode returns the summary of a node's software, and the node's package list, which is still encoded.
 func (s *Service) readNode(ctx context.Context, nodeID string) (n api.NodeSoftware, list storedList, err error) {
 	err = s.Snapshot(ctx, "reading a node's software", func(r *db.ReadTx) error {
 		if _, err := store.FindNodeByID(r, nodeID); err != nil {
@@ -65,10 +65,10 @@ func (s *Service) readNode(ctx context.Context, nodeID string) (n api.NodeSoftwa
 	return n, list, err
 }
 
-// The budget of one request for the fleet's software.
+// Limits on the duration and the response size of one call of FleetSoftware.
 const (
 	SearchTime = 30 * time.Second
-	// PageBytes is the size of the packages and updates after which a page ends early.
+	// PageBytes ends a page early, once the package lists of its nodes reach this size as JSON.
 	PageBytes = 8 << 20
 )
 
@@ -104,7 +104,8 @@ func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[
 	visible := db.LimitOf(ctx)
 	pageBytes := 0
 	after := f.After
-	// The first batch is enough if every node matches. Its extra node shows whether there is a next page.
+	// Read the nodes in batches. The first batch has one node more than a page. If every node matches, that
+	// is enough to fill the page and to learn whether another page follows.
 	for batch := pageSize + 1; ; batch = api.MaxPageSize {
 		nodes, err := db.Load(ctx, s.Read, "listing the nodes' software", func(r *db.ReadTx) ([]api.NodeSoftware, error) {
 			return db.Collect(r, fleetSoftwareQuery, []any{after, batch}, scanSoftware)
@@ -170,19 +171,20 @@ func looksLikeVersion(text string) bool {
 type packageQuery struct {
 	service *Service
 	filter  api.SoftwareFilter
-	results map[[2]string]api.PackageList // by digest and package manager
+	results map[[2]string]api.PackageList // by the digest of a package list and the name of the package manager
 }
 
-// search returns n with the packages that match.
+// search returns n with its PackageList set to the node's packages that match q.filter.
 func (q packageQuery) search(ctx context.Context, n api.NodeSoftware) (api.NodeSoftware, error) {
 	if l, known := q.results[[2]string{n.ListDigest, n.Manager}]; known {
 		n.PackageList = l
 		return n, nil
 	}
-	// The summary is read again, because the node may have replaced its list meanwhile.
+	// Read n again together with its package list, because the node may have reported a new list since
+	// the caller read n.
 	n, stored, err := q.service.readNode(ctx, n.NodeID)
 	if api.IsCode(err, api.CodeNotFound) {
-		return n, nil // the node was deleted meanwhile
+		return n, nil // the node was deleted after the caller read it
 	}
 	if err != nil {
 		return n, err

@@ -21,8 +21,9 @@ WHERE h.restored`)
 		`SELECT 1 FROM node_holds WHERE node_id = $1 AND (`+IsUnsettledHold+`)`)
 )
 
-// IsUnsettledHold is the SQL test for a row of node_holds whose node is held, and so receives no
-// declarations, or has not reported since a restore.
+// IsUnsettledHold is an SQL condition on a row of node_holds. It is true if the node is held, which means
+// that it gets no declarations because it may run one that the database has lost. It is also true if the
+// node has not reported since the database was restored.
 const IsUnsettledHold = `generation >= 0 OR restored AND NOT accepted`
 
 // MayRunLostDeclaration reports whether a node may be running a declaration that the database has
@@ -31,11 +32,13 @@ func MayRunLostDeclaration(from db.Querier, nodeID string) (bool, error) {
 	return from.Get(unsettledHoldQuery, []any{nodeID}, new(int))
 }
 
-// DigestsOwner returns the owner for which the digests of a held node's declaration are sealed.
+// DigestsOwner returns the label with which a node's digests are encrypted; see OpenDigests. Decryption
+// needs the same label, which ties the digests to that node.
 func DigestsOwner(nodeID string) string { return "digests " + nodeID }
 
-// OpenDigests decrypts the digests of a held node's declaration. It reports false if the agent has
-// not sent them, or if their master key is lost.
+// OpenDigests decrypts the digests by which a node's agent has described the resources of a declaration
+// that the database may have lost. It reports false if the agent has not sent the digests, or if the
+// master key that encrypted them is lost.
 func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]string, ok bool) {
 	text, err := s.Vault.Open(sealed, DigestsOwner(nodeID))
 	if err != nil {
@@ -45,9 +48,9 @@ func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]st
 	return digests, err == nil
 }
 
-// FindLostStates returns, by node ID, what nodes may be running since the database went back in time.
-// It covers only the holds that recovery mode created, and not a hold that a node caused by its own
-// report.
+// FindLostStates returns, by node ID, the workloads that each node may be running unknown to a database
+// that has gone back in time, as in a restore. It covers the nodes whose declarations recovery mode has put
+// on hold. It leaves out a node that was put on hold only because of what its own agent reported.
 func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState, error) {
 	type row struct {
 		NodeID               string
@@ -76,7 +79,7 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 		digests, described := s.OpenDigests(r.NodeID, r.Digests)
 		lost := blueprint.LostState{Accepted: r.Accepted, Released: r.Accepted && r.Generation < 0}
 		// An agent that has forgotten its declaration reports generation 0, although its workloads may
-		// still run. Once the node is released, its last reported generation is in Baseline.
+		// still run. Once the hold is released, the last reported generation is in Baseline instead.
 		forgotDeclaration := r.Generation == 0 || (lost.Released && r.Baseline == 0)
 		lost.Unknown = !described || forgotDeclaration
 		if described {
@@ -89,9 +92,10 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 	return all, nil
 }
 
-// findLostWorkloads returns the workloads that a held node's agent says it runs, apart from those of
-// the node's own declaration. digests describes the agent's declaration. If the agent has forgotten
-// that declaration, its stored list of managed resources (its ledger) is consulted too.
+// findLostWorkloads returns the workloads that a node's agent says it runs, apart from those declared
+// directly on the node rather than by a module. The argument digests describes the declaration that the
+// agent has. If the agent has forgotten its declaration, the list of managed resources that it last
+// reported (its ledger) is consulted too.
 func (s *Store) findLostWorkloads(from db.Querier, nodeID string, digests map[string]string, forgotDeclaration bool) ([]resource.Ref, error) {
 	refs := resource.RunningWorkloads(digests)
 	if forgotDeclaration {

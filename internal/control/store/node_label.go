@@ -17,8 +17,9 @@ const (
 	actionDistrustLabels = "distrust_labels"
 )
 
-// LabelNode applies and audits a change to a node's labels. Setting or removing a label that is in
-// api.Node.LostLabels makes that label trusted again, even if its value stays the same.
+// LabelNode applies and audits a change to a node's labels. api.Node.LostLabels lists the labels
+// whose latest change was lost in a restore. Setting or removing a label takes it off that list, even if
+// its value stays the same.
 func (t *Tx) LabelNode(n *api.Node, c api.LabelChange) error {
 	labels, changed, err := c.Apply(n.Labels)
 	if err != nil {

@@ -8,9 +8,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// repair applies the special rules that some types in a message have. part points to a struct, which
-// is changed in place. skipFields is true if the general limits must not be applied to the struct's
-// fields afterwards.
+// repair cleans up or rejects one struct within an incoming message, if the struct's type has rules of its
+// own. The argument part points to the struct, which is changed in place. skipFields is true if the
+// caller must not go on to apply its usual limits to the struct's fields.
 //
 // Hardware goes through package inventory, so that an odd value is repaired with a warning, and
 // in the same way as in the reports that a booter relays.
@@ -23,7 +23,8 @@ func repair(part any) (skipFields bool, _ *violation) {
 		*p = p.Sanitized()
 		return true, nil
 	case *resource.Revert:
-		// Hide the hashes before the reason is truncated, because a partial hash would not be recognized.
+		// The reason may quote hashes of secrets. Hide them before the caller truncates the reason,
+		// because a partial hash would not be recognized.
 		p.Reason = resource.HideStateHashes(p.Reason)
 	case *resource.Line:
 		p.Reason = resource.HideStateHashes(p.Reason)
@@ -55,8 +56,8 @@ func repair(part any) (skipFields bool, _ *violation) {
 	return false, nil
 }
 
-// normalizeDisks normalizes disks in the same way as an inventory, so that the two can be
-// compared. It returns nil if they are invalid.
+// normalizeDisks cleans the given disks in the same way as the disks in a machine's inventory, so that they
+// can be compared with those. It returns nil if the given disks are invalid.
 func normalizeDisks(disks ...api.Disk) (cleaned []api.Disk) {
 	var h api.Hardware
 	for _, d := range disks {

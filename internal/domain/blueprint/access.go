@@ -8,8 +8,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RevokedAccess returns the accounts, SSH keys and group memberships that the resources in before
-// grant and those in after do not. It ignores service accounts.
+// RevokedAccess returns the accounts, SSH keys and group memberships that the first list of
+// resources grants and the second does not. It ignores service accounts.
 func RevokedAccess(before, after []resource.Resource) (revoked []resource.Access) {
 	kept := map[resource.Access]bool{}
 	for i := range after {
@@ -27,8 +27,8 @@ func RevokedAccess(before, after []resource.Resource) (revoked []resource.Access
 	return revoked
 }
 
-// WithoutAccess returns resources without the revoked access, as resource.Declaration.WithoutRevoked
-// does, and reports whether they granted any of that access. It does not modify resources.
+// WithoutAccess returns the given resources without the accounts, SSH keys and group memberships in the
+// argument revoked. It reports whether it had to take out any. It does not modify its arguments.
 func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]resource.Resource, bool) {
 	revocations := make([]resource.Revocation, len(revoked))
 	for i, a := range revoked {
@@ -39,7 +39,7 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 		return resources, false
 	}
 
-	// No resource may stay ordered after a user whose whole account was left out.
+	// If a whole account was left out, its user resource is gone. Remove it from every After list.
 	isWithheldUser := func(ref resource.Ref) bool {
 		return slices.ContainsFunc(withheld, func(a resource.Access) bool {
 			isWholeAccount := a == resource.Access{User: a.User}
@@ -53,10 +53,12 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 	return d.Resources, true
 }
 
-// Undo returns the new value of api.Rollout.Undone for a module that goes back from version undone
-// to older versions. The result lists the SSH keys that must stay revoked, so that going back does
-// not restore access that undone removed. olderKeys are the keys that the older versions grant.
-// earlier is the previous value of the field, or nil.
+// Undo returns the new value of api.Rollout.Undone for a module that is rolled back to older versions.
+// The result lists the SSH keys that must stay revoked, so that the rollback does not restore access
+// that a newer version removed.
+//
+// The argument undone is the version that the module leaves. olderKeys are the keys that the older
+// versions grant. The argument earlier is the previous value of api.Rollout.Undone, or nil.
 func Undo(earlier *api.UndoneVersion, undone *module.Module, olderKeys []resource.Access) api.UndoneVersion {
 	u := api.UndoneVersion{Version: undone.Version}
 	if earlier != nil && earlier.Version > undone.Version {
@@ -73,8 +75,8 @@ func Undo(earlier *api.UndoneVersion, undone *module.Module, olderKeys []resourc
 	return u
 }
 
-// RevokesDifferently reports whether the SSH keys that are withheld from version m change when its
-// module's undone version changes from before to after. Placements of m then need a new declaration.
+// RevokesDifferently reports whether two values of api.Rollout.Undone, the old and the new one, revoke
+// different SSH keys among those that module version m grants. Placements of m then need a new declaration.
 // Any argument may be nil.
 func RevokesDifferently(before, after *api.UndoneVersion, m *module.Module) bool {
 	keys := Keys(m)

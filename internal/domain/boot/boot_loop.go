@@ -7,13 +7,14 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// loopLimits defines boot loops. Once a stage has been served limit times without
-// progress, each within loopWindow of the last, it is served only once per loopPause.
-// Frequent reboots are not a loop, because each boot reaches the next stage. Repeated
-// DISCOVERs are not either, because only downloads and ACKs count.
+// loopLimits says, for each boot stage, how often a machine may be served that stage without reaching
+// the next one. Only repetitions within loopWindow of each other count. At the limit, the machine is in
+// a boot loop, and is served that stage only once per loopPause. Frequent reboots are not a loop,
+// because each boot reaches the next stage. Repeated DISCOVERs are not either, because only downloads
+// and ACKs count.
 //
 // Anyone can send DHCP requests in a machine's name, so an ACK counts only after a
-// download of the loader. The caller reports only downloads from the machine's address.
+// download of the loader. A Watch is told only about downloads from the machine's own IP address.
 var loopLimits = [...]struct {
 	stage Stage
 	limit uint16
@@ -40,18 +41,18 @@ const (
 	maxWatched = 1 << 16 // machines tracked before idle ones are evicted
 )
 
-// A Watch detects boot loops by tracking each machine's progress. It has no clock, does
+// A Watch detects boot loops by tracking each machine's progress. It never reads the clock, does
 // not allocate for known machines, and is not safe for concurrent use.
 type Watch struct {
 	machines map[dhcp.MAC]*progress
-	limit    int // size at which idle machines are evicted
+	limit    int // the number of tracked machines at which evictIdle runs
 }
 
 // A progress tracks one machine through the boot stages. It resets when the mode or
 // image changes.
 type progress struct {
 	mode   Mode
-	image  string // digest
+	image  string // the digest of the image that the machine is to boot
 	stages [len(loopLimits)]struct {
 		last  int64  // when the stage was last served, in Unix nanoseconds
 		count uint16 // how often it was served without progress
@@ -65,9 +66,9 @@ type progress struct {
 // NewWatch returns an empty Watch.
 func NewWatch() *Watch { return &Watch{machines: map[dhcp.MAC]*progress{}, limit: maxWatched} }
 
-// Requested records a decided DHCP boot request. Tracking starts with a machine's first
-// served request. A request from iPXE shows that the loader worked, and any request
-// after an image file starts a new boot.
+// Requested records a machine's DHCP boot request, on which the booter has made decision d. Tracking
+// starts with the machine's first request that is served. A request from iPXE shows that the loader
+// worked. Any request that follows the download of an image file starts a new boot.
 func (w *Watch) Requested(d *Decision, now time.Time) {
 	c := w.machines[d.MAC]
 	if c == nil {
@@ -111,8 +112,8 @@ func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 }
 
 // Served records that a stage was served completely: a loader or script download, or an
-// ACK to iPXE. xid is the ACK's transaction ID, or 0 for a download. Served returns the resulting
-// loop, with Count 0 if there is none.
+// ACK to iPXE. xid is the ACK's transaction ID, or 0 for a download. Served returns the boot
+// loop that the machine is now in, or a Loop with Count 0 if it is in none.
 func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 	i := loopIndex(d.Stage)
 	if i < 0 || !d.Serve {
@@ -163,7 +164,8 @@ func (w *Watch) Loop(m dhcp.MAC, mode Mode, image string, now time.Time) Loop {
 	return c.loop(now)
 }
 
-// loop returns the first stage that has reached its limit and is still paused, or the zero Loop.
+// loop returns the Loop for the first stage whose count has reached its limit in loopLimits, and that was
+// last served less than loopPause ago. It returns the zero Loop if there is no such stage.
 func (c *progress) loop(now time.Time) Loop {
 	for i := range c.stages {
 		r := &c.stages[i]
@@ -185,7 +187,7 @@ func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 	return all
 }
 
-// evictIdle removes machines that have not been served recently. It raises the limit if
+// evictIdle removes machines that have not been served recently. It raises w.limit if
 // few were removed, so that not every new machine triggers a full scan.
 func (w *Watch) evictIdle(now time.Time) {
 	for m, c := range w.machines {

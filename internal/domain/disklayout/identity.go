@@ -19,15 +19,15 @@ const (
 	ContentHidden  = "unreadable" // Name is the error
 )
 
-// Mismatch compares a planned disk with the one found, by identity, size and contents.
-// It returns a description of the difference, or "".
+// Mismatch compares a disk as a plan recorded it with the disk that is attached now, by identity, size,
+// number of device paths and contents. It describes the first difference, or returns "" if there is none.
 func Mismatch(planned, found api.Disk) string {
 	switch {
 	case !planned.Matches(found):
 		return fmt.Sprintf("it is %s, not %s", found.Describe(), planned.Describe())
 	case planned.Size != found.Size:
 		return fmt.Sprintf("it has %d bytes, not %d", found.Size, planned.Size)
-	case len(found.AllPaths()) > len(planned.AllPaths()): // the new path could be another disk
+	case len(found.AllPaths()) > len(planned.AllPaths()): // the extra path could be another disk with the same identifiers
 		return "it is now at " + strings.Join(found.Paths, " and ")
 	case describeContents(planned) != describeContents(found):
 		return fmt.Sprintf("it now contains %s, not %s", describeContents(found), describeContents(planned))
@@ -69,8 +69,8 @@ func describeContents(d api.Disk) string {
 	return strings.Join(all, ", ")
 }
 
-// An Identified is an attached disk with all its paths and the identity to record it
-// under.
+// An Identified is one physical disk, as Identify finds it. It lists all the device paths that lead to
+// the disk, and its Identity is the one under which the disk is to be recorded.
 type Identified struct {
 	api.Disk
 	// Problem is the reason why the disk is unusable or cannot be told from others, or "". Such
@@ -213,7 +213,7 @@ func disagreement(devices []api.Disk) string {
 }
 
 // ambiguity returns the Problem of a disk d that cannot be told apart from the other disks in group.
-// group includes d. evidence says what the disks have in common.
+// The group includes d. The argument evidence says what the disks have in common, such as "the same WWN".
 func ambiguity(d api.Disk, group []api.Disk, evidence string) string {
 	others := slices.Clone(group[:min(len(group), maxListedPaths+1)])
 	if i := slices.IndexFunc(others, func(o api.Disk) bool { return o.Path == d.Path }); i >= 0 {
@@ -227,8 +227,9 @@ const maxListedPaths = 4
 
 func listPaths(disks []api.Disk) string { return listFirstPaths(disks, len(disks)) }
 
-// listFirstPaths lists the paths of the first few disks and counts the rest. total is the number of all
-// disks, of which first may hold only the beginning.
+// listFirstPaths returns a text such as "/dev/sda, /dev/sdb, /dev/sdc, /dev/sdd and 3 more" for a list
+// of disks. The argument total is the list's length. The slice needs to hold only its first
+// maxListedPaths disks.
 func listFirstPaths(first []api.Disk, total int) string {
 	var paths []string
 	for _, d := range first[:min(len(first), maxListedPaths)] {
@@ -254,7 +255,8 @@ func (d Identified) HasName(name string) bool {
 	return name != "" && slices.ContainsFunc(names, func(s string) bool { return strings.EqualFold(s, name) })
 }
 
-// UniqueNames returns, for each disk, the most durable name that no other disk has.
+// UniqueNames returns, for each disk, a name that no other disk has: its serial number if possible, or
+// else its WWN, or else its device path.
 func UniqueNames(disks []Identified) []string {
 	serials, wwns := map[string]int{}, map[string]int{}
 	for _, d := range disks {

@@ -9,9 +9,10 @@ import (
 
 const buildOpenZFS = "boot the machine with an image built with muster image build --zfs openzfs"
 
-// BindZFS records in a ZFS plan the implementation that the machine reported, or returns
-// a CodeInvalid problem if that implementation cannot build the pool. z is nil if the machine reported
-// no implementation, as SmartOS machines do.
+// BindZFS records z, the ZFS implementation that a machine runs, in the machine's setup plan p. It
+// returns a CodeInvalid problem if that implementation cannot build the planned pool. It does nothing
+// if the pool is not ZFS, or if z is nil because the machine reported no implementation, as SmartOS
+// machines do.
 func BindZFS(p *api.SetupPlan, z *api.ZFSImplementation) error {
 	switch {
 	case p.Pool != api.ZFS || z == nil:

@@ -49,7 +49,7 @@ func (c *diagnosis) loaderName() string {
 func (c *diagnosis) isBIOS() bool { return c.result.Firmware != nil && c.result.Firmware.Arch == 0 }
 
 // adviseSilentLoader gives the advice for a loader that was downloaded and then made no request, which
-// suggests that Secure Boot rejected it. general is the advice for causes other than Secure Boot.
+// suggests that Secure Boot rejected it. The argument general is the advice for any other cause.
 func (c *diagnosis) adviseSilentLoader(general string) {
 	s := c.silentLoader()
 	if s == nil || c.isBIOS() { // Secure Boot cannot be the cause
@@ -93,9 +93,10 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 	}
 }
 
-// checkRejectedKernel diagnoses a loader that repeatedly downloads the kernel but never the initrd, and reports
-// whether it did.
+// checkRejectedKernel reports whether the loader repeatedly downloads the kernel but never the initrd,
+// which means that it rejects the kernel. If so, it also records that diagnosis and the advice for it.
 func (c *diagnosis) checkRejectedKernel() bool {
+	// Count the complete downloads of the kernel since the last DHCP message or request for the initrd.
 	kernels := 0
 	for _, s := range slices.Backward(c.result.Steps) {
 		if s.Reason == boot.Looping.String() {

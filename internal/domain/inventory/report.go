@@ -12,14 +12,17 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// maxReportValues bounds the memory that decoding a report takes.
+// maxReportValues limits the number of JSON values in a machine's report, and thus the memory needed to
+// decode it.
 const maxReportValues = 100_000
 
-// DecodeReport decodes a machine's JSON report into the value that into points to. A value
-// of the wrong type or range is left zero, with a warning. field, which may be empty, is the prefix of
-// the paths in warnings. It fails only if data exceeds a size limit, or is not JSON of into's shape.
+// DecodeReport decodes a machine's JSON report into its last argument, which must be a pointer. A value
+// of the wrong type or range is left zero, with a warning. The argument field, which may be empty, is the
+// prefix of the JSON paths in the warnings. DecodeReport fails only if the report exceeds a size limit, is
+// not valid JSON, or has the wrong type as a whole, such as a list instead of an object.
 func DecodeReport(data []byte, field string, into any) ([]api.InventoryWarning, error) {
 	data = EscapeControls(data)
+	// First check the syntax and the size. That check collects its own warnings, such as for repeated keys.
 	var w, repeats warnings
 	o := repeats.lenientOptions(field)
 	o.MaxDepth, o.MaxValues = 2*maxDepth, maxReportValues
@@ -75,8 +78,9 @@ func (w *warnings) decodeValue(data []byte, field string, v reflect.Value) bool 
 	return false
 }
 
-// decodeMembers decodes the members of a JSON object into the fields of the struct v, one by one. Where
-// an incomplete value could lead to a loss of data, it also clears the fields that depend on that value.
+// decodeMembers decodes the members of a JSON object into the fields of the struct v, one by one. If a
+// disk's contents or a machine's unmanaged workloads decode only partly, it also clears other fields,
+// so that nothing is erased on the basis of the incomplete list.
 func (w *warnings) decodeMembers(members map[string]json.RawMessage, field string, v reflect.Value) {
 	damaged := map[string]bool{}
 	for i := range v.NumField() {
@@ -188,8 +192,9 @@ func (w *warnings) cleanValue(field string, v reflect.Value) {
 	}
 }
 
-// dropInvalid returns a copy of list without the elements for which check returns a problem, and adds a
-// warning for each. check also returns the name of the element's field at fault. field is the list's path.
+// dropInvalid returns a copy of list without its invalid elements, and adds a warning to w for each of
+// those. For an invalid element, the function check returns the name of the field at fault and what is
+// wrong with it. The argument field is the JSON path of the list.
 func dropInvalid[T any](w *warnings, field string, list []T, check func(T) (name, problem string)) []T {
 	kept := list[:0:0]
 	for i, e := range list {
@@ -218,7 +223,8 @@ func checkNICAddress(n api.NIC) (name, problem string) {
 
 // CleanDisks returns a list of disks from any source with its bad values repaired or
 // removed, and a warning for each. It modifies ds, and fails only if a size limit is
-// exceeded. Announcements, surveys and refreshes all use it, so they agree on every disk.
+// exceeded. The messages in which a machine lists its disks all go through it, so that a disk looks the
+// same in each.
 func CleanDisks(field string, ds []api.Disk) ([]api.Disk, []api.InventoryWarning, error) {
 	var w warnings
 	ds, err := w.cleanDisks(field, ds)

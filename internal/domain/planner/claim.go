@@ -14,14 +14,17 @@ import (
 // the backup was made. Only that node's report says so, and nodes are not trusted. The blueprint
 // therefore gives the guest to the node only when an admin accepts the node.
 
-// A GuestClaim is a held node's report that it has a guest which the blueprint places on another node.
+// A GuestClaim is a node's report, after the database was restored from a backup, that it has a guest (a
+// virtual machine) which the blueprint places on another node.
 type GuestClaim struct {
 	Node, Guest string // the node's ID and the guest's name
 	// Doubt says why the claim cannot be decided yet, or is "".
 	Doubt string
 }
 
-// GuestClaims returns the claims that take effect if Input.Accepting lists their nodes.
+// GuestClaims returns every GuestClaim in the input. For a claim without a Doubt, the planner gives
+// the guest to the claiming node once an admin accepts that node, which is when Input.Accepting lists
+// it.
 func GuestClaims(in Input) (all []GuestClaim) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	for _, g := range p.guests {
@@ -32,9 +35,10 @@ func GuestClaims(in Input) (all []GuestClaim) {
 	return all
 }
 
-// findClaimant returns the held node that reports having guest g and could host it. It returns nil if
-// there is no such node or more than one, or if the guest is still declared as running elsewhere and
-// nothing shows that it has left. doubt is why the claim cannot be decided yet, or "".
+// findClaimant returns the node that, after a restore of the database, reports having guest g although the
+// blueprint places g elsewhere. That node must be able to host g. The result is nil if there is no such
+// node or more than one, or if g is still declared as running elsewhere and nothing shows that it has
+// left. doubt says why it is still uncertain that g runs only on the returned node, or is "".
 func (p *plan) findClaimant(mod *moduleState, g *api.Guest) (n *node, doubt string) {
 	if p.strays == nil || mod.desired.Guest() == nil || g.Retired {
 		return nil, ""
@@ -69,6 +73,7 @@ func (p *plan) findClaimant(mod *moduleState, g *api.Guest) (n *node, doubt stri
 		mayHaveStartedSince := lost.Released && pl.Declared()
 		switch {
 		case lost.Unknown:
+			// It is not known what this node runs, so it may have the guest too.
 			doubt = p.strayWait(other.planned.ID).String()
 		case pl.InMigration() && (nodePlacement{other, r.at}).guestState() == resource.GuestStopped:
 		// This end of a migration does not run the guest.
@@ -77,6 +82,7 @@ func (p *plan) findClaimant(mod *moduleState, g *api.Guest) (n *node, doubt stri
 		case pl.Declared():
 			return nil, "" // the guest runs where the blueprint has it
 		default:
+			// The placement is no longer declared, but nothing proves that it has stopped.
 			doubt = p.copyWait(r).String()
 		}
 	}
@@ -99,8 +105,8 @@ func (p *plan) couldHost(n *node, m *module.Module) bool {
 	return m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != ""
 }
 
-// acceptClaim gives guest g to the node that claims it, if an admin is accepting that node now. It
-// reports whether it did.
+// acceptClaim gives guest g to the node that reports having it after a restore of the database, provided
+// that Input.Accepting lists that node; see findClaimant. It reports whether it reassigned the guest.
 func (p *plan) acceptClaim(mod *moduleState, g *api.Guest) bool {
 	n, doubt := p.findClaimant(mod, g)
 	if n == nil || doubt != "" || !slices.Contains(p.input.Accepting, n.planned.ID) {

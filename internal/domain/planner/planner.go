@@ -7,9 +7,10 @@
 // result changes nothing either. Planning never fails: a problem with one node or module
 // goes in the report and does not affect the rest.
 //
-// pass.go lists the steps in order. The inventory may be stale, so each step compares
-// its generation with the blueprint's before trusting it. Health belongs to a revision: a placement
-// is available only after a probe made since its current version was applied.
+// pass.go lists the steps in order. What a node has reported may be out of date, so each step
+// compares the generation in the node's report with that in the blueprint before it trusts the report.
+// Likewise, a placement counts as available only after a health probe that was made since its
+// current version was applied.
 //
 // Three checks guard every dangerous change: stop.go for stopping a placement, start.go for starting
 // a placement that must not run twice, and data.go for giving up data. The other main files are:
@@ -59,14 +60,14 @@ type plan struct {
 	guestsChanged   bool
 	stoppedGuests   *stoppedGuests
 	fleetSize       int     // nodes that have not left the fleet
-	unavailable     []*node // nodes that use the fleet's disruption budget
+	unavailable     []*node // nodes that count against the fleet's disruption budget
 	faulty          []*node // nodes in service with a critical hardware condition, oldest fault first
 
-	zone *zone // nil in a fleet without a DNS module
+	zone *zone // the DNS zone being planned; nil in a fleet without a DNS module
 
-	strays       *blueprint.Strays  // nil unless the database was restored from a backup
-	wasExclusive map[string]bool    // modules with an exclusive version in the parent blueprint
-	awaitedNodes map[fenceWait]bool // the waits for which the report already asks for a person
+	strays       *blueprint.Strays  // workloads that nodes may run unknown to a restored database; nil without a restore
+	wasExclusive map[string]bool    // modules with a version in the parent blueprint whose placements must not run twice
+	awaitedNodes map[fenceWait]bool // the waits for a node's fencing for which the report already asks an operator to act
 
 	lastOverlayAddress string
 	unreleased         map[string]bool // IDs of the placements that reportReleaseNeeded has reported
@@ -74,9 +75,9 @@ type plan struct {
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
 	workloads  map[[2]*module.Module]bool   // results of sameWorkload
-	members    map[string][]api.GroupMember // by group name
-	digests    map[string]string            // by group name
-	groups     map[string][]api.GroupMember // by digest
+	members    map[string][]api.GroupMember // the members of each group, by the group's name
+	digests    map[string]string            // the digest of each group's member list, by the group's name
+	groups     map[string][]api.GroupMember // member lists, by their digest
 	diskUses   map[diskUseKey]module.DiskUse
 	firstStart *api.Verification // shared by all placements created in this pass
 }
@@ -89,7 +90,7 @@ type versionKey struct {
 
 // A node is the working state of one node during planning.
 type node struct {
-	index          int               // in plan.nodes
+	index          int               // its position in plan.nodes
 	drained        bool              // this pass has allowed its drain
 	input          *Node             // its record and observed state; nil if the node is not in the database
 	planned        api.BlueprintNode // its entry in the new blueprint, which starts as that of the parent
@@ -104,9 +105,9 @@ type node struct {
 	changed        bool // the node differs from the parent blueprint
 	added          bool // the node is not in the parent blueprint
 	probed         bool // this pass has requested a probe
-	rebooting      bool // a reboot rollout has reserved the budget for the node
-	forcedReboot   bool // that rollout is exempt from the budget
-	unavailable    bool // the node uses the fleet's disruption budget
+	rebooting      bool // a reboot rollout has reserved room in the disruption budget for the node
+	forcedReboot   bool // the rollout that reboots the node is exempt from the disruption budget
+	unavailable    bool // the node counts against the fleet's disruption budget
 	avoided        bool // it gets no new placements because of a critical hardware condition
 }
 
@@ -119,8 +120,8 @@ type moduleState struct {
 	available   int          // placements that are up
 	changedNode int          // index of the only node on which a placement started or stopped; see markChanged
 	numbers     map[int]bool // replica numbers in use
-	lowest      int          // all lower replica numbers are in use
-	evidence    *evidence    // nil until needed
+	lowest      int          // where the search for a free replica number starts; all lower numbers are in use
+	evidence    *evidence    // which placements can be relied on while others are stopped; nil until needed
 	readiness   *readiness   // nil until a dependent module needs it
 	tasks       moduleTasks
 
@@ -137,7 +138,7 @@ type moduleState struct {
 	rollout         *api.Rollout   // the latest rollout, or nil
 	target          api.Revision   // the desired version with the newest secrets
 	startVersion    *module.Module // the version of new placements: the desired or the stable one
-	startRevision   api.Revision   // that version with its secrets
+	startRevision   api.Revision   // startVersion with the versions of its secrets
 	progress        progress
 	settled         bool     // every placement has the desired revision, and keeps it throughout this pass
 	leavingDNS      bool     // the module is no longer desired, but its removal waits for DNS
@@ -189,7 +190,8 @@ func indexVersions(b *api.Blueprint) map[versionKey]*module.Module {
 	return all
 }
 
-// loadModules loads the desired modules and rejects invalid ones.
+// loadModules sets the desired version of each module from the input, and sorts the modules. If a version
+// is invalid, it reports that, and the module stays on its current version.
 func (p *plan) loadModules() {
 	for _, m := range p.versions {
 		if m.IsExclusive() {

@@ -25,35 +25,40 @@ const (
 	reserve                    // nothing stops yet, but their node takes its share of the budget for a reboot
 )
 
-// A stopCause is a reason to stop placements. Every check that fits its effect applies, unless
-// the cause opts out.
+// A stopCause is a reason to stop placements, and decides which safety checks requestStop runs. All checks
+// that are relevant to the cause's effect run, except those that a skip... field turns off.
 type stopCause struct {
 	effect stopEffect
 	dns    api.WithdrawalCause // why the placements are first withdrawn from DNS; empty to skip the withdrawal
-	// wholeNode means that the node goes out of service, and so needs the fleet's budget.
+	// wholeNode means that the node goes out of service, and so needs room in the fleet's disruption budget.
 	wholeNode bool
-	// inRollout means that forcing the module's rollout overrides the budget, as forcing the node does.
+	// inRollout means that the disruption budget is not checked if an operator has forced the module's
+	// rollout. A forced operation on the node skips that check for any cause.
 	inRollout bool
 	// batched means that the stop waits for the rest of its batch, so that they share one round of
 	// probes; see awaitsBatch.
 	batched bool
-	// skipBudget is for stops that cannot lower a desired module's availability.
+	// skipBudget skips the disruption budget. It is for stops that cannot lower a desired module's
+	// availability.
 	skipBudget bool
-	// skipWindow lets a node begin its turn outside the maintenance windows.
+	// skipWindow lets a node begin its turn in a reboot rollout outside the maintenance windows.
 	skipWindow bool
-	// skipData is for removals that cannot lose data, because the data is retained or there is none.
+	// skipData skips the checks against data loss. It is for removals whose data is retained, or that
+	// have none.
 	skipData bool
 	// ifServing, if set, takes the place of this cause for a placement that may have clients.
 	ifServing *stopCause
 }
 
 var (
-	// The placement gets a new version, secret or pinned variable.
+	// The placement gets a new version of its module or of a secret, or a new value of a variable that
+	// the blueprint records for it.
 	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true}
 	// Like forUpdate, for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true}
-	// An unverified placement gets another attempt. It may still be serving with the version that its
-	// node reverted to, and then needs the budget.
+	// A placement that has not been verified as serving since its last change gets another attempt. If
+	// its node reverted that change, it may be serving with the old version, and then the disruption
+	// budget applies.
 	forRetry = stopCause{effect: restart, skipBudget: true, ifServing: &forUpdate}
 	// The blueprint only records what has already happened: the placement lost its transient disk, or
 	// its node reverted a change.
@@ -88,8 +93,8 @@ var (
 	// The database was restored, and another node may be running the placement; see holdBackAccepted.
 	forStray = stopCause{effect: withhold, skipBudget: true}
 
-	// A live migration does not stop the guest. But its DNS record has the address of the node that it
-	// leaves.
+	// A live migration does not stop the guest. But the guest must leave DNS, because its record has the
+	// address of the node that it is leaving.
 	forMigration = stopCause{dns: api.WithdrawForRestart, skipBudget: true}
 	// All placements of a removed module leave DNS before the first one is removed.
 	forWithdrawal = stopCause{dns: api.WithdrawForRemoval, skipBudget: true}
@@ -101,20 +106,21 @@ type stop struct {
 	n       *node
 	indexes []int  // of the placements, among those of n
 	why     string // the reason that the report gives for a removal
-	// rollout is the ID of the rollout in which a node asks for its turn.
+	// rollout is the ID of the reboot rollout, if the stop is for the node's turn to reboot.
 	rollout string
-	// ready, if set, returns what else the caller waits for, or "". It is called once the checks have
+	// ready, if set, can delay the stop by returning a reason other than "". It is called once the checks have
 	// passed, before anything leaves DNS.
 	ready func() string
 }
 
-// A stopWait says why a stop has not happened. It is zero if it has.
+// A stopWait says why a requested stop has not happened yet. The zero value means that it has happened.
 type stopWait struct {
 	reason    string
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
-	// withdrawing means that the stop only waits for its withdrawal from DNS, and already uses the budget.
+	// withdrawing means that the stop waits only for the placements to leave DNS. They already count
+	// against the disruption budget.
 	withdrawing bool
-	// rollout is stop.rollout if the node's turn waits for a maintenance window.
+	// rollout is the ID of the reboot rollout if the node's reboot waits for a maintenance window, or else "".
 	rollout string
 }
 
@@ -173,7 +179,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	return w
 }
 
-// nodeBlocker returns why the fleet cannot spare the node of a stop now. It is zero if the fleet can.
+// nodeBlocker returns why node s.n may not go out of service now, or the zero stopWait if it may.
 func (p *plan) nodeBlocker(s stop) stopWait {
 	if s.cause.effect == reserve && !s.cause.skipWindow && p.input.Window.Closed {
 		p.retryAt(p.input.Window.OpensAt)
@@ -190,9 +196,9 @@ func (p *plan) nodeBlocker(s stop) stopWait {
 	return stopWait{reason: reason}
 }
 
-// checkModules calls check once for each module among the placements of stop s, with the indexes of
-// that module's placements. It returns the first objection. It still asks the remaining modules, so
-// that all their probes and commands are requested at once.
+// checkModules calls the function check once for each module among the placements of stop s, with the
+// indexes of that module's placements. It returns the first objection. It still asks the remaining
+// modules, so that all their probes and commands are requested at once.
 func (p *plan) checkModules(s stop, check func(*moduleState, *node, ...int) string) (first stopWait) {
 	placements := s.n.planned.Placements
 	for i, at := range s.indexes {
@@ -245,9 +251,9 @@ func (p *plan) carryOut(s stop) {
 	}
 }
 
-// markDrained records that the budget has allowed the drain of node n. None of its placements counts
-// toward a module's minimum any longer, even if it keeps running or has yet to move, because the
-// node may be switched off next.
+// markDrained records that the disruption budget has allowed the drain of node n. The node's placements no
+// longer count toward their modules' minimum of available placements. That includes those that keep
+// running or have yet to move, because the node may be switched off next.
 func (p *plan) markDrained(n *node) {
 	for at := range n.planned.Placements {
 		if mod := p.moduleState(n.planned.Placements[at].Module); mod.evidence != nil {
@@ -285,7 +291,7 @@ func (p *plan) suspendPlacement(n *node, at int) *api.BlueprintPlacement {
 func (p *plan) removePlacement(n *node, at int, reason string) {
 	pl := &n.planned.Placements[at]
 	mod := p.moduleState(pl.Module)
-	counted := p.isWithdrawn(pl, api.WithdrawForRemoval) // its withdrawal has already counted the removal
+	counted := p.isWithdrawn(pl, api.WithdrawForRemoval) // countRemoval was already called when the placement left DNS
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
 	if !counted && !n.planned.Placements[at].Gone() {
@@ -293,8 +299,9 @@ func (p *plan) removePlacement(n *node, at int, reason string) {
 	}
 }
 
-// countRemoval counts a placement on node n that begins to leave toward the module's batch of
-// removals. It does nothing before countRemovals has run, which finds such placements by itself.
+// countRemoval adds a placement on node n, whose removal has just begun, to mod.removing. That count limits
+// how many placements are removed at once, and leaves out unreachable nodes. It is -1 until countRemovals
+// has run, and is then left alone here, because countRemovals will find the placement by itself.
 func (mod *moduleState) countRemoval(n *node) {
 	if mod.removing >= 0 && n.isReachable() {
 		mod.removing++

@@ -13,7 +13,8 @@ type PackageMarker interface {
 
 // protectPackage marks a declared package as manually installed, so that autoremove keeps it, and
 // says so in the report line. The mark is not part of the package's state, so changing it is neither
-// drift nor a reason to restart anything. It returns only errors of the ledger.
+// drift nor a reason to restart anything. A failure of the package manager is only noted in the line.
+// The returned error means that the ledger, the agent's record of what it manages, could not be saved.
 func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) error {
 	marker, canMark := a.machine.(PackageMarker)
 	if !canMark || r.Package == nil || a.DryRun {
@@ -32,6 +33,7 @@ func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) erro
 	if !isAutomatic {
 		return nil
 	}
+	// If the package was there before the agent managed it, remember its mark for restoreMark.
 	if o.Origin != resource.OriginCreated && !o.WasAutomatic {
 		o.WasAutomatic = true
 		if err := a.record(o); err != nil {
@@ -48,7 +50,7 @@ func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) erro
 
 // restoreMark marks a package as automatically installed again, if protectPackage changed that, and
 // says so in the report line. A failure only means that autoremove keeps the package, so it does not
-// keep the agent from releasing the package.
+// return an error, and the agent can still stop managing the package.
 func restoreMark(o resource.Owned, m Resources, dryRun bool, line *resource.Line) {
 	marker, canMark := m.(PackageMarker)
 	if !canMark || !o.WasAutomatic || dryRun {

@@ -11,10 +11,12 @@ import (
 	"muster.internal/api/resource"
 )
 
-// removeUndeclared deletes, stops, restores or leaves each owned resource that is no longer declared,
-// depending on its kind and on whether the agent created or adopted it. It returns the resources that
-// the caller must release after applying the declared ones: workloads that keep running and so need
-// their final configuration, and groups that are still a user's primary group.
+// removeUndeclared releases each resource that the agent manages but that is no longer declared. To
+// release a resource is to delete, stop, restore or leave it, depending on its kind and on whether the
+// agent created it or found it on the machine.
+//
+// It returns the resources that the caller must release after applying the declared ones: workloads that
+// keep running and so need their final configuration, and groups that are still a user's primary group.
 func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 	if a.Local {
 		return nil, nil
@@ -59,9 +61,9 @@ func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 	return releaseLast, nil
 }
 
-// findUnstoppedUnit returns the exclusive service whose unit file is ref, if this apply has failed to
-// stop that service. The file must then stay: without it, systemd no longer knows which service a
-// socket or timer has started.
+// findUnstoppedUnit returns the service whose unit file is ref, if that service is exclusive (must not run
+// on two nodes) and this apply has failed to stop it. The file must then stay: without it, systemd no
+// longer knows which service a socket or timer has started.
 func (a *applier) findUnstoppedUnit(ref resource.Ref) (resource.Ref, bool) {
 	unit := resource.NewRef(resource.KindService, path.Base(ref.Key()))
 	if !ref.Kind().IsPath() || a.failures[unit] == "" {
@@ -71,9 +73,9 @@ func (a *applier) findUnstoppedUnit(ref resource.Ref) (resource.Ref, bool) {
 	return unit, o.Exclusive
 }
 
-// isRestoredLast reports whether releasing the workload o leaves it running, or starts or enables it
-// again, because it was found that way. Its files must be restored and any mask removed before that. A
-// workload that has to stop is released before its files instead.
+// isRestoredLast reports whether the workload o will be running or enabled once the agent has put it back
+// into the state in which it first found it. Such a workload is restored last, after its files and after
+// the removal of any systemd mask. A workload that has to stop is handled before its files instead.
 func isRestoredLast(o resource.Owned) bool {
 	if o.Conflict || o.Exclusive {
 		return false
@@ -81,8 +83,10 @@ func isRestoredLast(o resource.Owned) bool {
 	return isRunning(o.Found) || (isActive(o.Found) && !isRunning(o.Applied))
 }
 
-// undeclared returns the ledger entries in all that are no longer declared, in the order of removal. It
-// leaves out resources from a local apply, and notes those in the report of a retirement.
+// undeclared takes the list of all resources that the agent manages, and returns those that are no
+// longer declared, in the order in which to remove them. It leaves out resources that were applied
+// locally, without the control plane. If the node is being retired, it notes in the report that those
+// stay on the machine.
 func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 	declared := map[resource.Ref]bool{}
 	for i := range a.Declaration.Resources {
@@ -105,7 +109,7 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 		return cmp.Or(
 			slices.Index(resource.RemovalOrder, x.Ref.Kind())-slices.Index(resource.RemovalOrder, y.Ref.Kind()),
 			activatorRank(y.Ref)-activatorRank(x.Ref),
-			y.Position-x.Position,                     // a workload may depend on earlier ones
+			y.Position-x.Position,                     // last declared first, because a workload may depend on earlier ones
 			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first
 		)
 	})
@@ -122,7 +126,7 @@ func activatorRank(ref resource.Ref) int {
 }
 
 // findOwnedChild looks inside o, if that is a directory or archive to be deleted, for another path that
-// the agent created and has not removed yet. all holds the ledger's entries.
+// the agent created and has not removed yet. The argument all lists the resources that the agent manages.
 func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resource.Ref, bool) {
 	holdsPaths := o.Ref.Kind() == resource.KindDirectory || o.Ref.Kind() == resource.KindArchive
 	if !holdsPaths || o.Removal() != resource.RemovalRemove {
@@ -138,8 +142,8 @@ func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resour
 	return "", false
 }
 
-// release removes an undeclared resource and deletes its ledger entry. If that fails, the
-// entry stays and the next apply retries.
+// release removes an undeclared resource, and deletes its entry from the ledger, the agent's record of what
+// it manages. If the removal fails, the entry stays and the next apply retries.
 func (a *applier) release(ref resource.Ref) error {
 	o, _ := a.ledger.Get(ref)
 	remove := a.removeAndReact
@@ -149,6 +153,7 @@ func (a *applier) release(ref resource.Ref) error {
 	line, err := remove(o)
 	line.Ref = ref
 	if err == nil {
+		// If this is a user whose removal has failed, still take away the user's SSH keys.
 		err = a.revokeKeysAnyway(nil, &line)
 	}
 	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
@@ -166,8 +171,8 @@ func (a *applier) release(ref resource.Ref) error {
 	return a.ledger.Forget(ref)
 }
 
-// removeAndReact removes o. If o is a workload that keeps running and its triggers were
-// removed or restored, it also restarts or reloads it.
+// removeAndReact calls Remove for o. If o is a workload that keeps running, and resources in its
+// restart_on or reload_on were removed or restored, it also restarts or reloads the workload.
 func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 	due := noReaction
 	if isRunning(o.Found) && !o.Conflict {
@@ -176,6 +181,7 @@ func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 		}
 		due = a.dueAfterRemoval(o)
 	}
+	// Record first which workloads must restart or reload when o changes, so that a crash cannot lose that.
 	unmarkDependents, err := a.markDependents(o.Ref)
 	if err != nil {
 		return resource.Line{}, err
@@ -220,9 +226,9 @@ func (a *applier) dueAfterRemoval(o resource.Owned) reaction {
 }
 
 // Remove deletes, stops, restores or leaves an owned resource, depending on its kind
-// and on how the agent came to own it, and returns the result. Unless the result has
-// CanGiveUp, the caller deletes the ledger entry and nothing checks the resource again,
-// so Remove reads the result back.
+// and on whether the agent created it or found it, and returns the report line. Unless that
+// line has CanGiveUp set, the caller forgets the resource and nothing checks it again. Remove
+// therefore reads the resource's state afterwards, to verify that the removal worked.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := tryRemoval(o, m, dryRun)
 	if line.Outcome != resource.OutcomeFailed {
@@ -231,8 +237,8 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	return judgeFailedRemoval(o, m, line.Reason)
 }
 
-// tryRemoval carries out the removal that Remove describes, and returns its report line. It leaves the
-// judgment of a failure to Remove.
+// tryRemoval carries out the removal that Remove describes, and returns its report line. If the removal
+// fails, Remove goes on to decide what to do about that.
 func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	if !dryRun {
 		// This is the last chance to delete a temporary copy, even if the resource itself stays.
@@ -314,7 +320,7 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 }
 
 // forgetResource returns the report line of an undeclared resource that stays on the machine as it is.
-// A package gets back its mark as automatically installed.
+// If it is a package that the agent marked as manually installed, that mark is undone.
 func forgetResource(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := forgottenLine(o.Ref, resource.OutcomeOK, "")
 	switch kind := o.Ref.Kind(); {
@@ -330,14 +336,14 @@ func forgetResource(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	return line
 }
 
-// forgottenLine returns the report line of a resource that leaves the ledger without being changed.
+// forgottenLine returns the report line of a resource that the agent stops managing without changing it.
 func forgottenLine(ref resource.Ref, outcome resource.Outcome, reason string) resource.Line {
 	return resource.Line{Ref: ref, Outcome: outcome, Action: resource.LineForgotten, Reason: reason}
 }
 
 // verifyRemoval reads back a resource that was just deleted, stopped, restored or unmounted, and returns
-// an error if that had no effect. before is the resource's previous state. If something remains of a
-// stopped service, it says so in line.
+// an error if that had no effect. The argument before is the resource's state before the removal. If
+// something remains of a stopped service, verifyRemoval notes that in the report line.
 func verifyRemoval(o resource.Owned, m Resources, before resource.State, line *resource.Line) error {
 	how := o.Removal()
 	if how == resource.RemovalRejoin || (how == resource.RemovalRestore && o.Ref.Kind() != resource.KindService) {
@@ -373,7 +379,8 @@ func verifyRemoval(o resource.Owned, m Resources, before resource.State, line *r
 	return nil
 }
 
-// isAsFound reports whether an adopted resource is in its original state.
+// isAsFound reports whether a resource is in the state in which the agent found it before it first
+// changed it.
 func isAsFound(o resource.Owned, current resource.State) bool {
 	if o.Ref.Kind().IsAccount() {
 		// The agent manages only those fields of an account that were declared.
@@ -383,7 +390,8 @@ func isAsFound(o resource.Owned, current resource.State) bool {
 	return current != nil && current.Satisfies(withoutRunDetails(o.Found))
 }
 
-// withoutRunDetails returns s without the fields that describe one run of a workload.
+// withoutRunDetails returns s without the fields that describe a particular execution of a workload, such
+// as how it failed.
 func withoutRunDetails(s resource.State) resource.State {
 	return withoutFields(s, resource.FieldInstance, resource.FieldFailure, resource.FieldLeftover)
 }

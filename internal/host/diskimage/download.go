@@ -44,6 +44,7 @@ func (d *download) Read(p []byte) (int, error) {
 		if err == nil || err == io.EOF {
 			return n, err
 		}
+		// Drop the failed request. The next attempt sends a new one that resumes at d.offset.
 		d.abort()
 		d.body = nil
 		if n > 0 {
@@ -56,7 +57,7 @@ func (d *download) Read(p []byte) (int, error) {
 }
 
 // readOnce reads from the response, after sending a new request if none is open. It aborts the request
-// if that takes longer than a quarter of the timeout.
+// if sending and reading take longer than a quarter of d.timeout, which leaves Read time to try again.
 func (d *download) readOnce(p []byte) (n int, err error) {
 	ctx := d.ctx
 	if d.body == nil {

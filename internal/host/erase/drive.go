@@ -17,11 +17,12 @@ import (
 	"muster.internal/internal/domain/toolout"
 )
 
-// A controller sends the commands of one protocol to the drive.
+// A controller sends commands to the drive that is being erased, in one protocol: NVMe, ATA or SCSI.
 type controller interface {
-	// probe fills in what the drive reports.
+	// probe asks the drive about itself, such as which erasure methods it supports, and records that in d.
 	probe(ctx context.Context, d *erasure.Drive) error
-	// erase sends the command for a plan. For a sanitize it returns as soon as the drive has started.
+	// erase sends the erase command that plan p has chosen. If that is a SANITIZE command, which the drive
+	// runs in the background, erase returns as soon as the drive has started.
 	erase(ctx context.Context, p erasure.Plan) error
 }
 
@@ -68,6 +69,7 @@ func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 		return d, c, err
 	}
 	if j.hasStarted(api.ErasureATASecureErase) {
+		// An ATA secure erase sets a password on the drive, and the interrupted one may have left it set.
 		return d, nil, passwordRemains(err)
 	}
 	d.Unknown = err.Error()
@@ -78,8 +80,9 @@ func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 // number of revolutions per minute. 0 means that the drive does not say, and 1 that it does not rotate.
 func isRotationRate(n uint16) bool { return n > 0x400 && n < 0xffff }
 
-// checkSerial compares the serial number in the drive's own answer with the approved one. A RAID
-// controller or a bridge may pass commands to a different drive from the one that it presents.
+// checkSerial returns an error unless field, the serial number in the drive's answer to a command, is
+// that of the disk whose erasure was approved. A RAID controller or a bridge may pass commands to a
+// different drive from the one that it presents.
 func (j *job) checkSerial(field []byte) error {
 	reported := api.Disk{Serial: strings.Trim(string(field), " \x00")}
 	if reported.RealSerial() != j.disk.RealSerial() {
@@ -88,7 +91,8 @@ func (j *job) checkSerial(field []byte) error {
 	return nil
 }
 
-// waitForSanitize waits until the drive runs no sanitize, and fails if the last one failed.
+// waitForSanitize polls the drive until no SANITIZE command is running, and reports the progress. It
+// returns an error if the drive's last SANITIZE failed or is stuck, or if the drive stops answering.
 func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 	const maxUnanswered = 60
 	var progress uint16
@@ -184,7 +188,8 @@ func (j *job) command(ctx context.Context, name string, args ...string) error {
 	return err
 }
 
-// query runs a tool on the disk, and fails unless it promptly prints at least size bytes.
+// query runs a tool on the disk and returns its output. It fails if the tool takes longer than
+// queryTimeout, or prints fewer bytes than the argument size.
 func (j *job) query(ctx context.Context, size int, name string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -200,7 +205,7 @@ func (j *job) query(ctx context.Context, size int, name string, args ...string) 
 
 var versionNumber = regexp.MustCompile(`\d+(\.\d+)+`)
 
-// recordVersion adds a tool's name and version to the result, unless they are already there.
+// recordVersion adds a tool's name and version to j.Result.Tools, unless they are already there.
 func (j *job) recordVersion(ctx context.Context, name string) {
 	flag := "-V"
 	if name == "nvme" {

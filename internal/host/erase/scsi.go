@@ -15,7 +15,7 @@ import (
 // scsi is the controller for SCSI drives. It sends its commands with the tools of sg3-utils.
 type scsi struct {
 	*job
-	sanitizes bool
+	sanitizes bool // probe has found that the drive supports SANITIZE
 }
 
 // The operation codes of SCSI commands.
@@ -38,7 +38,7 @@ func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
 	if len(page) >= 6 {
 		d.Rotates = isRotationRate(binary.BigEndian.Uint16(page[4:])) && !s.disk.SSD
 	}
-	// A drive refuses to list its commands during a sanitize.
+	// A drive refuses to list its commands while a SANITIZE is running, so wait for that to end.
 	if status, err := s.sanitizeStatus(ctx); err == nil && status.running {
 		if err := s.waitForSanitize(ctx, s); err != nil {
 			return err
@@ -51,8 +51,8 @@ func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
 	// The answer to REPORT SUPPORTED OPERATION CODES has a header of 4 bytes, and then 8 bytes for each
 	// command. Byte 0 of those is the operation code, and byte 3 is the service action.
 	commands := slices.Collect(slices.Chunk(list[4:], 8))
-	// Only a real drive can list its defects. A rotation rate is no evidence, because RAID volumes and
-	// USB bridges report one too.
+	// Support for READ DEFECT DATA shows that this is a physical drive. A rotation rate would not show that,
+	// because RAID volumes and USB bridges report one too.
 	d.Physical = slices.ContainsFunc(commands, func(c []byte) bool {
 		return c[0] == readDefectData10 || c[0] == readDefectData12
 	})
@@ -91,7 +91,7 @@ func (s *scsi) sanitizeStatus(ctx context.Context) (sanitizeStatus, error) {
 	if err != nil {
 		return sanitizeStatus{}, err
 	}
-	const unitAttention = 6                   // a sense key, which reports some other event first
+	const unitAttention = 6                   // a sense key: the data describes another event, not the sanitize
 	const inProgress, failed = 0x041b, 0x3103 // additional sense codes, with their qualifiers
 	isFixedFormat := sense[0]&0x7e == 0x70
 	senseKey := sense[2] & 0xf

@@ -31,8 +31,9 @@ const (
 	uncorrectedLimit = 2
 )
 
-// judge returns a warning or a healthy verdict for a drive that does not predict its own failure. source
-// becomes the prefix of the reason, and found lists faults that the caller has already found.
+// judge rates a drive by its counters. It returns DiskWarning and the reason, or else DiskHealthy. The
+// argument source, such as "SMART", begins the reason. The remaining arguments describe faults that the
+// caller has already found, and that cause a warning too.
 func (c driveCounters) judge(source string, found ...string) (api.DiskCondition, string) {
 	add := func(n, limit int64, what string) {
 		if n >= limit {
@@ -83,13 +84,14 @@ func judgeHealthLog(log []byte) (api.DiskCondition, string) {
 	return counters.judge("NVMe")
 }
 
-// smartctlOutput is the part of smartctl's JSON that holds the verdict and the counters.
+// smartctlOutput is the part of smartctl's JSON that holds the drive's overall SMART status and its
+// counters.
 type smartctlOutput struct {
 	Model    string `json:"model_name"`
 	Smartctl struct{ Messages []struct{ String string } }
 	Support  struct{ Available, Enabled any } `json:"smart_support"`
 	Status   struct {
-		Passed any // a pointer would turn a value of another type into false
+		Passed any // normally a bool; a *bool would decode any other JSON type as false, which means failing
 		SCSI   struct {
 			Exception string `json:"ie_string"`
 			ASC, ASCQ int
@@ -129,6 +131,7 @@ func (a smartAttribute) count() (n int64) {
 // several packed fields instead, which look like a huge count. A large count is therefore believed only
 // if the drive has also lowered the normalized value.
 func (a smartAttribute) isPlausibleCount() bool {
+	// SSDs with a SandForce controller keep an error rate in attribute 187, not a count.
 	isSandForceRate := a.ID == 187 && a.Thresh == 50 && a.Value > 100
 	if isSandForceRate {
 		return false
@@ -136,7 +139,8 @@ func (a smartAttribute) isPlausibleCount() bool {
 	return a.count() <= math.MaxUint16 || (a.Value < 100 && a.count() < 1<<24)
 }
 
-// wearNames matches the attributes that count an SSD's rated endurance down.
+// wearNames matches the names of the SMART attributes that track how much of an SSD's rated endurance
+// is left.
 var wearNames = regexp.MustCompile(`Wearout|Wear_Level|Life_?Left|Life(time)?_(Left|Remain|Used)|Remaining_Life|Endurance|End_of_Life`)
 
 // isWornOut reports whether the attribute shows that an SSD's rated endurance is used. Many wear attributes

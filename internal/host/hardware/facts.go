@@ -39,6 +39,7 @@ func (m *System) Facts() (inventory.Facts, error) {
 			f.UUID = own
 		}
 	}
+	// If m.UUID is already set, it overrides the UUID found above. Otherwise remember that UUID there.
 	if m.UUID == "" {
 		uuid, err := api.ParseUUID(f.UUID)
 		if err != nil {
@@ -51,7 +52,7 @@ func (m *System) Facts() (inventory.Facts, error) {
 }
 
 // factsFrom reads the DMI identity, the kind of firmware, and the numbers of CPUs and MiB of memory.
-// Without a UUID from the firmware, it uses /etc/machine-id below root.
+// If the firmware has no UUID, it makes one from the file etc/machine-id in the file system root.
 func factsFrom(sys, proc, root fs.FS) inventory.Facts {
 	dmi := func(name string) string { return ReadAttribute(sys, "class/dmi/id/"+name) }
 	plate := inventory.Identify(inventory.DMI{

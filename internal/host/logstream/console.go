@@ -13,16 +13,17 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A ConsoleFunc connects in and out to the serial port of the named guest. It returns nil when the guest
-// stops or leaves the node, and it must return when ctx ends. A read from in never blocks beyond the end
-// of ctx, and a write to out never fails.
+// A ConsoleFunc connects a reader and a writer to the serial port of the named guest (virtual machine). It
+// returns nil when the guest stops or leaves the node, and it must return when ctx ends. The reader never
+// blocks beyond the end of ctx, and the writer never fails.
 type ConsoleFunc func(ctx context.Context, guest string, in io.Reader, out io.Writer) error
 
 // consoleInterval is how often a console sends output and asks for input.
 const consoleInterval = 50 * time.Millisecond
 
-// readConsole verifies the ticket of a console request, and connects the guest's serial port to the
-// stream's input and queue until the console ends. It is the counterpart of read, which serves logs.
+// readConsole verifies the ticket that authorizes a console request. Until the console ends, it then passes
+// the keystrokes from t.input to the guest's serial port, and that port's output to t.queue. It does for a
+// console what Server.read does for a log.
 func (s *Server) readConsole(ctx context.Context, t *stream, c setup.Credential, now time.Time) error {
 	if _, _, err := ticket.Verify(logKey(c), api.TicketConsole, c.ServerUUID, t.request.Ticket, now); err != nil {
 		return fmt.Errorf("its agent rejected the console ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
@@ -46,9 +47,9 @@ func (s *Server) readConsole(ctx context.Context, t *stream, c setup.Credential,
 	return s.Console(ctx, t.request.Console, in, t.queue)
 }
 
-// uploadConsole sends a console's output to the control plane, and passes the input in each receipt on to
-// the guest. While there is no output, it asks for input by repeating the last sequence number, which
-// costs the control plane no write.
+// uploadConsole sends a console's output to the control plane. The reply to each upload may carry the
+// operator's keystrokes, which it passes on to the guest. While there is no output, it polls for keystrokes
+// with empty uploads that repeat the last sequence number, so that the control plane has nothing to store.
 func (t *stream) uploadConsole(ctx context.Context) {
 	var typed int64 // bytes of input passed to the guest
 	u := t.queue.take(ctx, answerDelay)

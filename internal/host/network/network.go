@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A Host is the network of one machine.
+// A Host reads and changes the network configuration of the machine on which the agent runs.
 type Host struct {
 	// Root is prepended to every path. Only tests set it.
 	Root string
@@ -39,7 +39,7 @@ type manager struct {
 	unit   string
 	prefix string // begins the path of each file that muster writes for this service
 	mode   fs.FileMode
-	// check returns an error that lists the settings which the service lacks.
+	// check returns an error that lists the declared settings which this service does not support.
 	check func(*resource.Network) error
 	// render returns the contents of the files, keyed by the part of their path that follows prefix.
 	render func(*record) map[string]string
@@ -50,7 +50,8 @@ type manager struct {
 var managers = []*manager{&networkd, &networkManager}
 
 const (
-	// recordFile is in /etc because, like the manager's files, it belongs to one root file system.
+	// recordFile stores the record as JSON. It is in /etc so that it is on the same root file system as the
+	// network manager's files, which it describes.
 	recordFile = "/etc/muster-network.json"
 	// settledFile exists once the network has had time to come up in this boot.
 	settledFile = "/run/muster-network.settled"
@@ -61,15 +62,16 @@ type record struct {
 	Manager string            `json:"manager"`
 	Network *resource.Network `json:"network"`        // with the defaults filled in
 	MACs    map[string]string `json:"macs,omitempty"` // the MAC addresses to set, by interface ID
-	NICs    map[string]string `json:"nics,omitempty"` // the name of each ethernet's first NIC
-	// Addressed holds the MAC addresses of the interfaces that had an IP address before the first
-	// change. Later changes keep it, so that a revert restores the same MAC addresses.
+	NICs    map[string]string `json:"nics,omitempty"` // by the ID of a declared ethernet, the name of the first NIC that matches it
+	// Addressed holds the MAC addresses of the interfaces that had an IP address before the agent first
+	// configured the network. Later changes keep this list, so that reverting to an earlier configuration
+	// leads to the same MAC addresses.
 	Addressed []string `json:"addressed,omitempty"`
 	// FormerMACs holds, by interface name, the MAC address to use when none is declared. For a bond or
 	// bridge that is the address from before the first change. For a NIC it is the address that a
 	// declared macaddress has replaced.
 	FormerMACs map[string]string `json:"former_macs,omitempty"`
-	// Active is set once the manager has been given the files.
+	// Active is set once the network manager has been told to apply the files of this configuration.
 	Active bool `json:"active,omitempty"`
 }
 
@@ -129,7 +131,8 @@ func (h *Host) files(m *manager) map[string]string {
 	return all
 }
 
-// replaceFiles writes the files in want that differ, and deletes all other files that muster has written for m.
+// replaceFiles makes muster's files for network manager m equal to the map want, which is keyed like
+// the result of m.render. It writes only the files that differ, and deletes those that the map lacks.
 func (h *Host) replaceFiles(m *manager, want map[string]string) error {
 	have := h.files(m)
 	for name, text := range want {
@@ -183,7 +186,8 @@ func (h *Host) Read() (resource.State, error) {
 	var k kernel
 	if isFirstSinceBoot && h.isInEffect(r) {
 		k, err = h.settle(r.Network, h.Settle)
-		// The reboot has dropped the alternative names. Put has already reported any name that is taken.
+		// The NICs' alternative names do not survive a reboot, so add them again. A name that is taken
+		// causes an error, which is ignored because Put has already reported it.
 		_ = h.addAltNames(k, r.Network)
 	} else {
 		k, err = h.readKernel()
@@ -199,15 +203,15 @@ func (h *Host) Read() (resource.State, error) {
 	return s, nil
 }
 
-// differences returns how the kernel differs from n.
+// differences returns how the kernel's network state differs from the declared network n.
 func (k kernel) differences(n *resource.Network) []resource.Difference {
 	want := n.State()
 	delete(want, resource.FieldContent)
 	return resource.Differences(k.state(n), want)
 }
 
-// settle waits until the kernel's state matches n, for at most the time within, and returns the last state.
-// It also records that the network has had time to come up in this boot.
+// settle waits until the kernel's state matches n or the given time has passed, and returns the last
+// state read. It also records that the network has had time to come up in this boot.
 func (h *Host) settle(n *resource.Network, within time.Duration) (kernel, error) {
 	defer h.write(settledFile, "", 0o644) // if this fails, the next Read only waits again
 	for deadline := time.Now().Add(within); ; time.Sleep(min(time.Second, h.Settle/10)) {
@@ -258,7 +262,8 @@ func (h *Host) Put(n *resource.Network) error {
 		return errors.Join(err, k.verify(n))
 	}
 
-	// This check cannot block a revert, because the earlier configuration has already passed it.
+	// Refuse settings that the network manager does not support. This cannot block a revert to an earlier
+	// configuration, because that one has already passed the check.
 	if err := r.manager().check(n); err != nil {
 		return err
 	}
@@ -269,7 +274,8 @@ func (h *Host) Put(n *resource.Network) error {
 	return h.await(r)
 }
 
-// identify records the names and MAC addresses that the manager's files need.
+// identify fills in r.MACs, r.NICs and r.FormerMACs from the kernel's interfaces. The network
+// manager's files are rendered from these.
 func (r *record) identify(k kernel) {
 	for _, l := range r.Network.Links() {
 		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {
@@ -316,8 +322,8 @@ func (h *Host) await(r *record) error {
 	return k.verify(r.Network)
 }
 
-// switchTo replaces the configuration old, which may be nil, with r. It saves r first, so that a later apply
-// can finish or remove an interrupted change.
+// switchTo changes the network from the previous configuration, old, to r. old may be nil. It saves r
+// first, so that a later apply can finish or remove an interrupted change.
 func (h *Host) switchTo(k kernel, old, r *record) error {
 	m := r.manager()
 	if err := h.save(r); err != nil {
@@ -338,7 +344,7 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 	return h.save(r)
 }
 
-// Remove returns the interfaces to the machine's own configuration.
+// Remove deletes muster's network configuration, so that the machine's other network files apply again.
 func (h *Host) Remove() error {
 	old, err := h.load()
 	if err != nil {
@@ -379,9 +385,10 @@ func (h *Host) findManager() (string, error) {
 		"enable one, or declare this system's own network files instead", strings.Join(units, " or "))
 }
 
-// resetLeftovers undoes what a network manager would leave behind when its files change from old, which may
-// be nil, to n. A manager neither deletes nor reconfigures an existing bond or VLAN, and does not reset a NIC
-// that it no longer manages. Failures are ignored, because the manager must run anyway and the result is verified.
+// resetLeftovers undoes what a network manager would leave behind when the configuration changes to n.
+// The argument old is the previous configuration, or nil. A manager neither deletes nor reconfigures
+// an existing bond or VLAN, and does not reset a NIC that it no longer manages. Failures are ignored,
+// because the manager must run anyway and the result is verified.
 func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	old = cmp.Or(old, &record{Network: new(resource.Network)})
 	previous := old.Network
@@ -432,9 +439,9 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	}
 }
 
-// restoreMACs gives each NIC its former MAC address back if old declared a macaddress for it and n does not.
-// Call it after activating the network manager. Otherwise the manager would apply old again when the link
-// comes back up.
+// restoreMACs gives a NIC its former MAC address back if the previous configuration, old, declared a
+// macaddress for it and the new one, n, does not. Call it after activating the network manager.
+// Otherwise the manager would apply the previous configuration again when the link comes back up.
 func (h *Host) restoreMACs(k kernel, old *record, n *resource.Network) (err error) {
 	if old == nil {
 		return nil
@@ -469,8 +476,9 @@ func (h *Host) ip(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)
 
 const ethernetMTU = 1500
 
-// dropRules removes the routing policy rules that previous declares and n does not. The network manager would
-// remove them only a moment later, and until then an old rule could make a broken configuration seem to work.
+// dropRules removes the routing policy rules that the previous configuration declares and n does not.
+// The network manager would remove them only a moment later, and until then an old rule could make a
+// broken configuration seem to work.
 func (h *Host) dropRules(k kernel, previous, n *resource.Network) {
 	kept := map[string]bool{}
 	for _, r := range allRules(n) {
@@ -500,7 +508,8 @@ func allRules(n *resource.Network) (all []resource.RoutingRule) {
 func (h *Host) dropUndeclared(d *device, l resource.Link) {
 	for _, r := range d.routes {
 		isUndeclared := r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.matches)
-		// systemd-networkd keeps a lease's routes across a restart, and would add the new ones beside them.
+		// A route from a DHCP lease must go too if it contradicts l's DHCP options. systemd-networkd would keep
+		// it across a restart, and add the new routes beside it.
 		hasOldDHCPOptions := bool(l.DHCP4) && r.violates(l.DHCP())
 		if isUndeclared || hasOldDHCPOptions {
 			h.ip(slices.Concat([]string{"route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
@@ -533,8 +542,9 @@ func (a address) isAllowedOn(l resource.Link) bool {
 	return hasIPv6 && (bool(l.DHCP6) || acceptsRA)
 }
 
-// mustRecreate reports whether the virtual interface d must be deleted and created again to become l, which n
-// declares. An existing bridge is always changed in place, which keeps its virtual machines connected.
+// mustRecreate reports whether the virtual interface d must be deleted and created again to match l,
+// its declaration in the new configuration n. An existing bridge is always changed in place, which
+// keeps its virtual machines connected.
 func (k kernel) mustRecreate(d *device, l resource.Link, previous, n *resource.Network) bool {
 	want := n.State()
 	differs := func(property string) bool {
@@ -568,8 +578,9 @@ func (h *Host) addAltNames(k kernel, n *resource.Network) (err error) {
 	return err
 }
 
-// checkNICs returns an error if a NIC that n needs does not exist. A bond needs only one member,
-// so that a machine with a failed NIC gets its network in a new root file system.
+// checkNICs returns an error if a NIC that n needs does not exist. A bond needs only one member.
+// The check runs again on each new root file system, and one failed NIC must not leave the machine without
+// its network then.
 func (k kernel) checkNICs(n *resource.Network) error {
 	exists := func(id string) bool { return len(k.devices(n, id)) > 0 }
 	for _, l := range n.Links() {
@@ -585,7 +596,8 @@ func (k kernel) missingError(id string) error {
 	return fmt.Errorf("no NIC matches the ethernet %s; correct it or mark it optional. This machine has %s", id, k.describeNICs())
 }
 
-// lacksMember reports whether an interface that exists and has a carrier is not in its bond or bridge.
+// lacksMember reports whether any interface that exists and has a carrier is not in the bond or bridge
+// that n declares for it.
 func (k kernel) lacksMember(n *resource.Network) bool {
 	actual := k.state(n)
 	return slices.ContainsFunc(k.differences(n), func(d resource.Difference) bool {
@@ -594,7 +606,8 @@ func (k kernel) lacksMember(n *resource.Network) bool {
 	})
 }
 
-// isOnlyCabling reports whether every difference from n is due to a NIC, a cable or a switch.
+// isOnlyCabling reports whether every difference between the kernel's state and n has a cause that no
+// configuration can fix: a missing NIC, or the lack of a carrier, an LACP partner or a DHCP lease.
 func (k kernel) isOnlyCabling(n *resource.Network) bool {
 	actual := k.state(n)
 	for _, d := range k.differences(n) {

@@ -12,7 +12,7 @@ var (
 	errRemoved  = errors.New("this node was removed from its trust quorum; only the recovery key opens its disks")
 )
 
-// Keys are a member's disk keys at one moment.
+// Keys is a snapshot of the disk encryption keys that this node has as a member of a trust quorum.
 type Keys struct {
 	Quorum string
 	Node   string // the ID of this node
@@ -23,10 +23,11 @@ type Keys struct {
 // Keys returns the current keys. It never blocks.
 func (p *Peer) Keys() *Keys { return p.keys.Load() }
 
-// KeysChanged receives a value after Keys has changed.
+// KeysChanged returns a channel that receives a value when the result of Peer.Keys has changed.
 func (p *Peer) KeysChanged() <-chan struct{} { return p.keysChanged }
 
-// Epoch returns the newest unlocked epoch, or why there is none.
+// Epoch returns the newest epoch (version of the trust quorum's secret) whose keys this node can
+// derive. The error says why no keys are available.
 func (k *Keys) Epoch() (uint64, error) { return uint64(k.ring.Epoch()), k.err }
 
 // DiskKey derives the key of a disk. The arguments are the values recorded in the disk's header.
@@ -65,7 +66,8 @@ func (p *Peer) currentKeys() *Keys {
 		return &Keys{err: errRemoved}
 	case !p.isMember():
 		return &Keys{err: errNoQuorum}
-	case p.unsaved: // keep the previous keys: a disk must not move to an epoch that a restart would forget
+	case p.unsaved: // The member's new state is not saved yet, and a restart would lose it.
+		// Keep the previous keys, so that no disk is given a key that could then not be derived.
 		return p.keys.Load()
 	case m.Keys() == nil:
 		c := m.Certificate()

@@ -22,11 +22,11 @@ import (
 // communicate as long as either of them can dial the other.
 
 const (
-	handshakeTimeout = 5 * time.Second  // also the lifetime of a non-member's connection
-	idleTimeout      = 10 * time.Second // also detects a peer that lost power
-	addressDelay     = 250 * time.Millisecond
-	maxHello         = 1 << 10
-	queueLength      = 16 // messages; the protocol repeats those that are dropped
+	handshakeTimeout = 5 * time.Second        // also the lifetime of a non-member's connection
+	idleTimeout      = 10 * time.Second       // also detects a peer that lost power
+	addressDelay     = 250 * time.Millisecond // between the starts of dials to one peer's addresses
+	maxHello         = 1 << 10                // the largest hello, in bytes
+	queueLength      = 16                     // messages waiting for one peer; further ones are dropped, and the protocol repeats them
 
 	// These limit the delay between attempts to reach a peer. maxUrgentDelay applies while the member
 	// waits for that peer. Otherwise the delay can be long, because a peer that restarts dials by itself.
@@ -34,25 +34,28 @@ const (
 	maxDialDelay   = time.Minute
 )
 
+// A hello is the first frame on a connection, and is sent by the side that dialed.
 type hello struct {
 	Port uint16 `json:"port,omitempty"` // of the dialer's listener
-	// Secret is the committed epoch's secret. Only the member's own key may send it; see Recover.
+	// Secret is the trust quorum's secret for the committed epoch. Recover sends it to the member on the same
+	// node. It is accepted only from a dialer that authenticates with that member's own private key.
 	Secret []byte `json:"secret,omitempty"`
 }
 
-// A remote is this member's contact with a peer.
+// A remote holds the connections to one other member of the trust quorum, and the state of dialing
+// that member.
 type remote struct {
 	inbound, outbound *connection
-	current           *connection        // whichever of the two last received a message
-	queue             chan quorum.Secret // messages that wait for a dial in progress; nil without one
+	current           *connection        // used for sending: whichever of the two was last dialed or received a message
+	queue             chan quorum.Secret // messages that wait for a dial to finish; nil if no dial is in progress
 	err               error              // why the last dial failed
-	delay             time.Duration
-	dialAt            time.Time
+	delay             time.Duration      // how long to wait after the next failed dial
+	dialAt            time.Time          // the earliest time for the next dial
 }
 
 type connection struct {
 	peer  quorum.MemberID
-	raw   net.Conn // closing it never blocks, unlike closing tls
+	raw   net.Conn // the connection below TLS; unlike the TLS connection, it never blocks when closed
 	tls   *tls.Conn
 	queue chan quorum.Secret
 	// These are for inbound connections.
@@ -89,8 +92,8 @@ func readFrame(r io.Reader, limit uint32) ([]byte, error) {
 	return data, nil
 }
 
-// updateListener opens the listener if the node is a present or a proposed member, and otherwise closes
-// it and all connections.
+// updateListener listens for peers if the node is a current or proposed member of a trust quorum.
+// Otherwise it closes the listener and all connections.
 func (p *Peer) updateListener() {
 	p.problems.listen = nil
 	isInQuorum := p.member != nil && !p.member.Expunged() && p.knows(p.self.id)
@@ -253,7 +256,8 @@ func (p *Peer) serve(self *identity, c *connection) {
 	}
 }
 
-// receive hands a message to the member, and reports whether the connection may stay open.
+// receive hands a message from connection c to p.member, which runs the quorum protocol, and reports
+// whether the connection may stay open.
 func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -268,7 +272,8 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 		p.publish()
 		return true
 	}
-	// A non-member must not be able to fill the log or the status, or to make this member dial.
+	// The sender is not a member. It must not be able to fill the log or the status, or to make this member
+	// dial. So hide the error and the outgoing messages from apply, and reply only on this connection.
 	replies, ok := out.Send, out.Err == nil
 	out.Send, out.Err = nil, nil
 	p.apply(out)
@@ -283,7 +288,9 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 	return ok
 }
 
-// markActive makes c the connection for messages to its peer, and saves the peer's address.
+// markActive is called when a message from a member arrives on c. It makes c the connection for
+// sending to that member. If c is a new inbound connection, it replaces the previous one, and its
+// address is remembered.
 func (p *Peer) markActive(c *connection) {
 	r := p.remote(c.peer)
 	r.current, r.err = c, nil
@@ -372,15 +379,16 @@ func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) b
 			limit = maxUrgentDelay
 		}
 		r.err = err
+		// Back off exponentially. The first retry is not delayed, because r.delay starts at zero.
 		r.dialAt = time.Now().Add(r.delay)
 		r.delay = min(max(2*r.delay, tickInterval/2), limit)
 	}
 	return false
 }
 
-// dial connects to member id and sends h. It tries the addresses concurrently, each starting addressDelay
-// after the previous one, and keeps the first connection that succeeds. If all fail, it returns the
-// first address's error.
+// dial connects to the member with the given ID and sends h. It tries the addresses concurrently, each
+// starting addressDelay after the previous one, and keeps the first connection that succeeds. If all
+// fail, it returns the first address's error.
 func dial(ctx context.Context, network Network, self *identity, id quorum.MemberID, addresses []string, h hello) (winner *connection, err error) {
 	if len(addresses) == 0 {
 		return nil, errors.New("its address is unknown")

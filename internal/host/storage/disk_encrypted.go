@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// findMapping returns the first of the agent's open encrypted volumes for which matches returns true.
+// findMapping returns the first of the agent's open encrypted volumes that the given function accepts.
 func (m *DataDisks) findMapping(matches func(hardware.Mapping) bool) (hardware.Mapping, bool) {
 	dirs, _ := fs.Glob(m.Sys, "block/dm-*")
 	for _, dir := range dirs {
@@ -70,11 +70,11 @@ func (m *DataDisks) closeWhenIdle(id string) error {
 	return nil
 }
 
-// mountedMark returns a directory that exists only while an encrypted disk is mounted. See
-// GuardEncryptedDisks.
+// mountedMark returns the path of a marker directory that exists only while the encrypted disk with
+// the given ID is mounted. See GuardEncryptedDisks.
 func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "unlocked", id) }
 
-// locked marks an error as the reason why the key of a disk is not available.
+// locked wraps reason, which says why the key of a disk is not available, in agent.ErrLocked.
 func locked(reason error) error { return fmt.Errorf("%w: %w", agent.ErrLocked, reason) }
 
 // putEncrypted opens and mounts an encrypted disk, formatting it first if it is blank. The caller has made sure
@@ -152,8 +152,9 @@ func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
 	return nil
 }
 
-// openVolume opens a disk's encrypted volume. It first creates the volume if the disk is blank, or if interrupted
-// says that an earlier formatting did not finish. created means that the volume still needs a file system.
+// openVolume opens a disk's encrypted volume. It first creates the volume if the disk is blank, or if
+// the argument interrupted is set because an earlier formatting did not finish. It reports whether it
+// created the volume, which then still needs a file system.
 func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (created bool, err error) {
 	d, exclusive, err := openUnused(k.m.System, want.Identity, want.ID)
 	if err != nil {
@@ -190,6 +191,7 @@ func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (crea
 	exclusive.Close() // cryptsetup needs exclusive access
 	created = interrupted || !hasVolume
 	if created {
+		// Leave a marker first, so that a later apply can tell that this formatting was interrupted.
 		if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {
 			return false, err
 		}
@@ -212,7 +214,8 @@ func holdsVolume(f *os.File, id string) bool {
 	return err == nil
 }
 
-// openDiskVolume returns the volume on a disk. The caller closes its file.
+// openDiskVolume opens the device of disk d, and returns a handle for the LUKS volume on it, without
+// unlocking that volume. The caller must close the handle's file.
 func (m *DataDisks) openDiskVolume(id string, d api.Disk) (*volume, error) {
 	f, err := os.Open(d.Path)
 	if err != nil {
@@ -228,8 +231,9 @@ func (m *DataDisks) openDiskVolume(id string, d api.Disk) (*volume, error) {
 // immutableFlag is FS_IMMUTABLE_FL.
 const immutableFlag = 0x10
 
-// setImmutable keeps even root from writing into an empty mount point, or allows it again. It
-// does nothing on a file system without that attribute.
+// setImmutable sets or clears the immutable attribute of a mount point, which keeps even root from
+// writing into it. It sets the attribute only on an empty directory, and does nothing on a file system
+// without that attribute.
 func setImmutable(dir string, on bool) {
 	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if err != nil {

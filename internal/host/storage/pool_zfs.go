@@ -18,9 +18,9 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// unfinishedMark is a ZFS property that is set when the pool is created, before the
-// machine's UUID is written on zones/var. It distinguishes an interrupted setup from a
-// pool that muster did not create.
+// unfinishedMark is a ZFS property that holds the machine's UUID from the moment the pool is created. The
+// regular mark of the pool's owner, api.StampProperty on the dataset zones/var, is written only later. With
+// unfinishedMark, a pool from an interrupted setup can be told from one that muster did not create.
 const unfinishedMark = "org.muster:server_uuid"
 
 // zfs manages pools with the zpool and zfs tools of OpenZFS or of zfs-fuse, which
@@ -82,8 +82,8 @@ func (z *zfs) startFuse() error {
 	return fmt.Errorf("zfs-fuse is not responding: %w", err)
 }
 
-// linkDisks creates a directory of links to the pool's disks, so that zpool opens no
-// other devices.
+// linkDisks returns a new directory with links to the disks that hold ZFS data, and to their partitions.
+// "zpool import" searches that directory instead of /dev, and so opens no other devices.
 func (z *zfs) linkDisks() (string, error) {
 	dir := filepath.Join(z.m.Run, "disks")
 	if err := os.RemoveAll(dir); err != nil {
@@ -93,7 +93,7 @@ func (z *zfs) linkDisks() (string, error) {
 		return "", err
 	}
 	for _, d := range z.m.surveyed {
-		// The prefix also matches the kinds of spare and cache disks.
+		// Compare only the prefix, because the Kind of a spare or cache disk also begins with ContentPool.
 		isZFS := func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }
 		if !slices.ContainsFunc(d.Contents, isZFS) {
 			continue
@@ -167,8 +167,8 @@ func (z *zfs) readStamp() string {
 	return ""
 }
 
-// findPools returns the pools on the disks that have muster's pool name. To read the owner of a pool that is not
-// imported, it imports that pool briefly for inspection.
+// findPools returns the ZFS pools named api.PoolName that are on the given disks. To read the owner of
+// a pool that is not imported, it imports that pool briefly for inspection.
 func (z *zfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
 	imported, err := z.importedGUID()
 	if err != nil {
@@ -192,7 +192,8 @@ func (z *zfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
 	return all, nil
 }
 
-// poolGUIDs returns the distinct GUIDs of the pools that have muster's pool name.
+// poolGUIDs returns the distinct GUIDs of the pools of the given kind on the disks that are named
+// api.PoolName.
 func poolGUIDs(disks []api.Disk, kind string) []string {
 	var all []string
 	for _, d := range disks {
@@ -244,7 +245,8 @@ func (z *zfs) createArgs(p api.SetupPlan) []string {
 	return args
 }
 
-// create creates the pool. It checks itself that the disks are blank, because -f turns off zpool's own check.
+// create creates the pool. It checks itself that the disks are blank, because it may have to pass -f,
+// which turns off zpool's own check.
 func (z *zfs) create(p api.SetupPlan) error {
 	args := []string{"create"}
 	for _, d := range p.Members() {
@@ -303,8 +305,8 @@ func (z *zfs) createDataset(fs, dir string, options ...string) error {
 	return err
 }
 
-// importOwnPool imports the pool if needed and verifies again that it carries this
-// machine's UUID.
+// importOwnPool imports pool p if no pool is imported yet. It then checks that the imported pool is p,
+// and is marked with this machine's UUID. If not, it exports the pool and returns an error.
 func (z *zfs) importOwnPool(p agent.Pool) error {
 	guid, err := z.importedGUID()
 	if err != nil {
@@ -343,8 +345,8 @@ func (z *zfs) open(p agent.Pool) error {
 		return err
 	}
 	if err := z.mount(api.PoolName+"/var", z.m.VarDir()); err != nil {
-		// An interrupted setup may have left no zones/var. OpenZFS holds the disks of an
-		// imported pool, which would keep the next setup from using them.
+		// The mount fails if an interrupted setup never created zones/var. Export the pool again, because
+		// OpenZFS keeps the disks of an imported pool busy, so that the next setup could not use them.
 		return errors.Join(err, z.close(p.GUID))
 	}
 	return nil
@@ -358,7 +360,7 @@ func (z *zfs) close(string) error {
 	if guid == "" {
 		return nil // no pool is imported
 	}
-	// The query fails if an interrupted setup has left no zones/var.
+	// isMounted fails if an interrupted setup never created zones/var. There is then nothing to unmount.
 	if mounted, _ := z.isMounted(api.PoolName + "/var"); mounted {
 		if _, err := z.m.run("zfs", "unmount", api.PoolName+"/var"); err != nil {
 			return err

@@ -6,13 +6,14 @@ import (
 )
 
 // IPXE reports whether the client is iPXE. Vendor builds change or omit the user class,
-// so a feature list in option 175 is enough.
+// "iPXE", so a client also counts as iPXE if it lists iPXE features in option 175.
 func (p *Packet) IPXE() bool {
 	return p.IPXEFeatures() != 0 || p.HasUserClass(func(class []byte) bool { return string(class) == "iPXE" })
 }
 
-// HasUserClass reports whether option 77 satisfies match, either as a whole, as iPXE sends
-// it, or in one of its length-prefixed entries (RFC 3004 §4). Trailing NULs are ignored.
+// HasUserClass reports whether the function match accepts a user class in option 77. It tries the option's
+// whole value, which is how iPXE sends its class, and then each length-prefixed entry (RFC 3004 §4).
+// Trailing NULs are ignored.
 func (p *Packet) HasUserClass(match func(class []byte) bool) bool {
 	v := p.Get(OptUserClass)
 	if v != nil && match(bytes.TrimRight(v, "\x00")) {
@@ -118,8 +119,8 @@ const (
 	hardwareInfiniBand = 32
 )
 
-// Sender identifies the client of a message that Parse or MAC has rejected, for
-// diagnosis only. p is the result of parsing msg, which may be partial.
+// Sender returns the best guess at the MAC address of a client whose message Parse or Packet.MAC has
+// rejected. It is for diagnosis only. msg is the raw message, and p holds as much of it as could be parsed.
 //
 // An InfiniBand client has no MAC address. It is identified by its port GUID without the
 // two middle bytes, which is the address that such adapters use in Ethernet mode.

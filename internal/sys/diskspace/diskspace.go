@@ -1,6 +1,6 @@
 // Package diskspace keeps large files from filling a file system. Every write of such a file is
 // checked by a Claim, which keeps a reserve free for the database. In case another program uses up
-// that reserve, a Ballast occupies some space that can be released.
+// that reserve, a Ballast keeps some space occupied with files that can be deleted to make room.
 package diskspace
 
 import (
@@ -12,7 +12,8 @@ import (
 	"sync"
 )
 
-// The reserve is a tenth of the file system, within these bounds.
+// The reserve, the space that large files must leave free, is a tenth of the file system within these
+// bounds.
 const (
 	minReserve = 8 << 20
 	maxReserve = 1 << 30
@@ -72,7 +73,7 @@ func measure(dir string) (Usage, error) {
 	return Usage{Dir: dir, Size: size, Free: free}, nil
 }
 
-// A ReserveError refuses a write that would use the reserve.
+// A ReserveError means that a write was refused, because it would leave less free space than Usage.Reserve.
 type ReserveError struct {
 	Usage
 	Needed int64 // bytes for this file and for the other files that are being written
@@ -84,35 +85,40 @@ func (e *ReserveError) Error() string {
 		float64(e.Free)/mib, e.Reserve()/mib, max(float64(e.Needed)/mib, 0.1))
 }
 
-// promised holds, by directory, the bytes that this process has claimed and not yet written.
+// promised holds, by directory, the bytes that this process's Claims have set aside and not yet written.
 var promised = struct {
 	sync.Mutex
 	bytes map[string]int64
 }{bytes: map[string]int64{}}
 
-// A Claim is the permission to write one file. The free space is checked again for each chunk of
-// the file, because its size may be unknown and other programs write too.
+// A Claim sets disk space aside for one file while that file is being written. The free space is
+// checked again for each chunk of the file, because its size may be unknown and other programs write
+// too.
 type Claim struct {
 	dir  string
 	left int64 // bytes that are set aside and not yet written
 }
 
-// NewClaim sets size bytes aside for a file in dir, so that of several files that do not fit together,
-// the first is completed. size is 0 if it is unknown. The error is a *ReserveError if the file does
-// not fit. If there is no error, the caller must call Release.
+// NewClaim sets the given number of bytes aside for a file in dir. If several files do not fit
+// together, the later ones are thus refused, and the first can be completed. Pass 0 if the file's size
+// is unknown. The error is a *ReserveError if the file does not fit. If there is no error, the caller
+// must call Release.
 func NewClaim(dir string, size int64) (*Claim, error) {
 	c := &Claim{dir: dir}
 	return c, c.update(size, size)
 }
 
-// Check returns a *ReserveError if writing n bytes in dir now would use the reserve.
+// Check returns a *ReserveError if writing n bytes in dir now would leave less free space than
+// Usage.Reserve.
 func Check(dir string, n int64) error { return (&Claim{dir: dir}).use(n) }
 
 // use checks that n bytes can be written now, and that the rest of the claim still fits. It then
 // deducts n from the claim.
 func (c *Claim) use(n int64) error { return c.update(max(n, c.left), max(c.left-n, 0)) }
 
-// update checks that needed bytes fit beside the other claims, and then keeps left bytes set aside.
+// update returns a *ReserveError unless the number of bytes in the argument needed fits beside what
+// other Claims have set aside in the directory. If it fits, update changes the amount that c sets
+// aside to the argument left.
 func (c *Claim) update(needed, left int64) error {
 	promised.Lock()
 	defer promised.Unlock()
@@ -122,13 +128,14 @@ func (c *Claim) update(needed, left int64) error {
 	}
 	others := promised.bytes[c.dir] - c.left
 	if needed > u.Spare()-others {
-		return &ReserveError{Usage: u, Needed: max(needed, needed+others)} // the sum may overflow
+		return &ReserveError{Usage: u, Needed: max(needed, needed+others)} // max guards against an overflow of the sum
 	}
 	c.setAside(left)
 	return nil
 }
 
-// setAside changes the claim to left bytes. The caller holds the lock of promised.
+// setAside changes the number of bytes that c sets aside. The caller must hold the mutex of the
+// variable promised.
 func (c *Claim) setAside(left int64) {
 	promised.bytes[c.dir] += left - c.left
 	c.left = left
@@ -144,7 +151,8 @@ func (c *Claim) Release() {
 	c.setAside(0)
 }
 
-// Reader returns a reader of the file's content that fails instead of yielding bytes that do not fit.
+// Reader wraps the source of the file's content. Each read is deducted from c, and fails with a
+// *ReserveError if the bytes read no longer fit on the disk.
 func (c *Claim) Reader(content io.Reader) io.Reader { return claimReader{c, content} }
 
 type claimReader struct {

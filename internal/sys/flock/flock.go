@@ -34,8 +34,8 @@ func Wait(ctx context.Context, f *os.File) (*Lock, error) {
 	})
 }
 
-// acquire tries to lock f, and tries again for as long as the lock is held and retry returns true.
-// On failure it closes f.
+// acquire tries to lock f, and tries again for as long as someone else holds the lock and the function
+// retry returns true. On failure it closes f.
 func acquire(f *os.File, retry func() bool) (*Lock, error) {
 	for {
 		switch err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// minStep is the smallest change of the system clock that counts as a step. Gradual
-// corrections, as NTP makes them, also apply to the monotonic clock.
+// minStep is the smallest change of the system clock that counts as a step, that is, a sudden jump. The
+// gradual corrections of NTP never add up to a step, because they change the monotonic clock as well.
 const minStep = time.Second
 
 // A Clock reads the system clock once, and from then on adds the time that has elapsed,
@@ -20,7 +20,7 @@ type Clock struct {
 	mu     sync.Mutex
 	origin time.Time     // the clock's time is origin plus elapsed()
 	slept  time.Duration // the last result of suspended
-	offset time.Duration // how far the system clock was ahead after its last step
+	offset time.Duration // how far the system clock was ahead of this Clock after it last jumped
 	floor  time.Time     // a time that is known to have passed; see SetFloor
 }
 
@@ -40,9 +40,9 @@ func newClock(system func() time.Time, elapsed, suspended func() time.Duration) 
 	}
 }
 
-// SetFloor gives the clock a time that is known to have passed. If the clock reads less than t, the
-// system clock was wrong when it started. The clock then makes an exception, and follows the step
-// that takes the system clock past t.
+// SetFloor tells c that the true time is at least t. If c shows an earlier time, the system clock must have
+// been wrong when c was created. In that one case c does jump: when the system clock is later set to t or
+// beyond, c takes over its time.
 func (c *Clock) SetFloor(t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -55,7 +55,8 @@ func (c *Clock) Now() time.Time {
 	return now
 }
 
-// Offset returns how far the system clock is ahead of c. It is negative after a step back.
+// Offset returns how far the system clock is ahead of c. It is negative after the system clock was set
+// back.
 func (c *Clock) Offset() time.Duration {
 	_, offset := c.read()
 	return offset
@@ -67,6 +68,7 @@ func (c *Clock) read() (now time.Time, offset time.Duration) {
 	defer c.mu.Unlock()
 	system, elapsed := c.system().Round(0), c.elapsed()
 	now = c.origin.Add(elapsed)
+	// If the two clocks are as far apart as before, the system clock has not jumped.
 	if (system.Sub(now) - c.offset).Abs() < minStep {
 		return now, c.offset
 	}

@@ -24,13 +24,14 @@ import (
 
 // An archiveDir is the directory into which an archive is unpacked, with the sibling directories
 // and the manifests (lists of unpacked files) that an upgrade uses. An upgrade goes through these
-// steps, which are described in terms of the fields. finish completes or undoes it from any point.
+// steps, in which d is the archiveDir. The method finish completes or undoes an upgrade that was
+// interrupted at any point.
 //
-//  1. Unpack into temp, and write the manifest next.
-//  2. Exchange temp and name. From here on, next describes name.
-//  3. Rename temp to old, or to original if the agent did not unpack it.
-//  4. Delete the files of the manifest current from old, and move the rest into name.
-//  5. Rename next to current.
+//  1. Unpack into the directory d.temp, and list its files in the manifest d.next.
+//  2. Exchange the directories d.temp and d.name. From here on, d.next describes d.name.
+//  3. Rename d.temp, now the replaced version, to d.old, or to d.original if the agent did not unpack it.
+//  4. Delete from d.old the files that the manifest d.current lists, and move the rest into d.name.
+//  5. Rename the manifest d.next to d.current.
 type archiveDir struct {
 	driver *Driver
 	full   string // the declared path
@@ -47,8 +48,9 @@ type archiveDir struct {
 	next    string // lists the files of the new version, until the upgrade is finished
 }
 
-// openArchiveDir opens the parent directory of the declared path full with open, which is
-// safepath.OpenParent or a stricter variant. The directory full itself need not exist.
+// openArchiveDir returns the archiveDir for an archive's declared path, which need not exist yet. It
+// opens the path's parent directory with the given function, which is safepath.OpenParent or a
+// stricter variant.
 func (p *Driver) openArchiveDir(full string, open func(string) (int, string, error)) (*archiveDir, error) {
 	parent, name, err := open(full)
 	if err != nil {
@@ -87,7 +89,7 @@ func (p *Driver) dropStaleManifest(full string) error {
 
 func (d *archiveDir) close() { unix.Close(d.parent) }
 
-// inode returns the inode of a directory in the parent, or 0 if there is none.
+// inode returns the inode number of the named subdirectory of d.parent, or 0 if there is no such directory.
 func (d *archiveDir) inode(name string) uint64 {
 	var st unix.Stat_t
 	if unix.Fstatat(d.parent, name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil || st.Mode&unix.S_IFMT != unix.S_IFDIR {
@@ -96,7 +98,7 @@ func (d *archiveDir) inode(name string) uint64 {
 	return st.Ino
 }
 
-// hasDir reports whether the parent has a directory of this name.
+// hasDir reports whether d.parent has a subdirectory of this name.
 func (d *archiveDir) hasDir(name string) bool { return d.inode(name) != 0 }
 
 func openDirectory(parent int, name string) (*os.File, error) {
@@ -107,8 +109,8 @@ func openDirectory(parent int, name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// inRoot opens the directory name in the parent as an os.Root, and calls do with it. It fails if
-// name is a symbolic link.
+// inRoot opens the named subdirectory of d.parent as an os.Root, and passes that to the given function. It
+// fails if the name is that of a symbolic link.
 func (d *archiveDir) inRoot(name string, do func(*os.Root) error) error {
 	dir, err := openDirectory(d.parent, name)
 	if err != nil {
@@ -136,7 +138,8 @@ func (d *archiveDir) openNext() (*manifest, error) {
 
 // vacatedHeader returns the manifest for a directory that stays after its archive is removed,
 // because it holds other files. That manifest is only a header, which identifies the directory. It
-// lets the agent unpack there again without adopting it, for example when a declaration is reverted.
+// lets the agent unpack there again, for example when a declaration is reverted, without mistaking the
+// directory for someone else's.
 func (d *archiveDir) vacatedHeader() manifestHeader {
 	var st unix.Statx_t
 	// Not every file system records the creation time. The inode alone then identifies the directory.
@@ -144,8 +147,8 @@ func (d *archiveDir) vacatedHeader() manifestHeader {
 	return manifestHeader{Inode: d.inode(d.name), Born: time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)).UnixNano()}
 }
 
-// ReadArchive returns the state of a path, which has the type "archive" if the agent
-// unpacked it. It costs one lstat for each unpacked file.
+// ReadArchive returns the state of a path. The state's type is "archive" if the path is a directory into
+// which the agent has unpacked one. The call costs one lstat for each unpacked file.
 func (p *Driver) ReadArchive(full string) (resource.State, error) {
 	s, err := p.Read(full)
 	if err != nil {
@@ -165,7 +168,7 @@ func (p *Driver) ReadArchive(full string) (resource.State, error) {
 	if err != nil {
 		return s, err
 	}
-	change := ""
+	change := "" // how the directory differs from its manifest
 	if m == nil {
 		if m, err = openManifest(d.current); err != nil {
 			return s, err
@@ -199,8 +202,9 @@ func (p *Driver) ReadArchive(full string) (resource.State, error) {
 	return s, err
 }
 
-// PutArchive downloads an archive and puts its contents in place atomically. If adopt is
-// set, it moves an existing directory aside.
+// PutArchive downloads an archive and puts its contents in place atomically. If adopt is set, it moves
+// aside an existing directory that the agent did not unpack. The argument current is the path's state as
+// last read, or nil if the path was missing.
 func (p *Driver) PutArchive(a *resource.Archive, adopt bool, current resource.State) error {
 	access, err := p.resolvePermissions("", "0755", a.Owner, a.Group)
 	if err != nil {
@@ -294,6 +298,7 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		if err := root.Chmod(".", fs.FileMode(access.Mode)); err != nil {
 			return err
 		}
+		// Flush all the unpacked files at once. fd, the download, is on the same file system.
 		return unix.Syncfs(fd)
 	})
 	if err != nil {
@@ -315,7 +320,7 @@ func chownUnpacked(root *os.Root, a safepath.Permissions) error {
 	})
 }
 
-// saveNext lists the files in root in the manifest d.next, which it writes atomically and durably.
+// saveNext writes the manifest d.next, atomically and durably. It lists the files below the given root.
 func (d *archiveDir) saveNext(root *os.Root, h manifestHeader, a safepath.Permissions) error {
 	dir := path.Dir(d.next)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -421,7 +426,8 @@ func (d *archiveDir) syncParent() error {
 	return syncAndClose(parent)
 }
 
-// removeUnpacked deletes the files that the manifest d.current lists from the directory name in the parent.
+// removeUnpacked deletes, from the named subdirectory of d.parent, the files that the manifest
+// d.current lists.
 func (d *archiveDir) removeUnpacked(name string) error {
 	m, err := openManifest(d.current)
 	if err != nil {
@@ -434,8 +440,8 @@ func (d *archiveDir) removeUnpacked(name string) error {
 	return d.inRoot(name, func(root *os.Root) error { return removeListed(root, m) })
 }
 
-// mergeInto moves everything in the directory from into the directory to, and removes from. Both
-// are names in the parent directory.
+// mergeInto moves everything from the first directory into the second, and removes the first. Both
+// arguments name subdirectories of d.parent.
 func (d *archiveDir) mergeInto(from, to string) error {
 	return d.merge(d.parent, from, d.parent, to, d.full, time.Now().Add(mergeTimeout))
 }
@@ -445,7 +451,7 @@ const mergeTimeout = time.Minute
 
 // merge recursively moves the entries of one directory into another, and removes the emptied source.
 // Each directory is given as a descriptor of its parent and a name. An entry whose name is taken in
-// the destination gets a suffix. shown is the destination's path, for messages.
+// the destination gets a suffix. The argument shown is the destination's path, for messages.
 func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName, shown string, deadline time.Time) error {
 	const maxRemarks = 3
 	from, err := openDirectory(fromParent, fromName)
@@ -572,14 +578,14 @@ func (d *archiveDir) restoreOriginal() error {
 			return err
 		}
 	}
-	// Delete the manifest before the rename. After a crash, the agent could otherwise take the
-	// original's files for unpacked ones.
+	// Delete the manifest before the rename. After a crash, the agent could otherwise mistake the
+	// original directory's files for files that it has unpacked.
 	if err := atomicfile.RemoveIfExists(d.current); err != nil {
 		return err
 	}
 	if err := atomicfile.SyncDir(path.Dir(d.current)); err != nil {
 		return err
 	}
-	d.driver.pending.addName(d.full)
+	d.driver.pending.addName(d.full) // the driver's next Sync makes the rename durable
 	return safepath.RenameInDir(d.parent, d.original, d.name, unix.RENAME_NOREPLACE)
 }

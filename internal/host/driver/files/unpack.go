@@ -26,8 +26,8 @@ import (
 // Limits on an archive. A small download can otherwise fill a disk or the agent's memory.
 const (
 	maxUnpackedBytes   = 8 << 30
-	minUnpackedLimit   = 64 << 20 // allowed whatever the compression ratio
-	maxUnpackRatio     = 200
+	minUnpackedLimit   = 64 << 20 // this many unpacked bytes are allowed even if they exceed maxUnpackRatio
+	maxUnpackRatio     = 200      // unpacked size divided by the archive's size
 	maxArchiveEntries  = 200_000
 	maxArchiveDepth    = 64
 	maxZipIndexBytes   = 8 << 20
@@ -44,14 +44,15 @@ type archiveEntry struct {
 	content  io.Reader
 }
 
-// An extractor unpacks an archive into a root that no name or link can leave.
+// An extractor unpacks an archive into a directory. No file name or link in the archive can make it write
+// outside that directory.
 type extractor struct {
 	root     *os.Root
 	strip    int    // how many leading directories to drop from each name
 	limit    int64  // the most bytes that may be unpacked
 	written  int64  // the bytes unpacked so far
 	entries  int    // the entries read so far, and the directories that they imply
-	unpacked int    // the entries that strip did not drop
+	unpacked int    // the entries that still had a name after their leading directories were dropped
 	lastDir  string // the most recent parent directory, which is known to exist
 }
 
@@ -125,7 +126,8 @@ func (x *extractor) extractTar(stream io.Reader) error {
 	}
 }
 
-// A meteredReaderAt fails once more than a number of bytes have been read.
+// A meteredReaderAt limits the total number of bytes that may be read. The field left is what remains of
+// that limit, and a read that exceeds it fails.
 type meteredReaderAt struct {
 	io.ReaderAt
 	left int64
@@ -175,7 +177,7 @@ func (x *extractor) addZipEntry(f *zip.File, content io.Reader) error {
 	return x.add(e)
 }
 
-// localName returns a name from the archive without its stripped directories, or "" if
+// localName returns a name from the archive without its first x.strip directories, or "" if
 // nothing is left. As in tar(1), a leading "./" counts as a directory.
 func (x *extractor) localName(name string) (string, error) {
 	parts := strings.FieldsFunc(name, func(r rune) bool { return r == '/' })
@@ -195,7 +197,7 @@ func (x *extractor) localName(name string) (string, error) {
 	return name, nil
 }
 
-// add counts an entry against the limit, and unpacks it.
+// add counts an entry against maxArchiveEntries, and unpacks it.
 func (x *extractor) add(e archiveEntry) error {
 	x.entries++
 	if x.entries > maxArchiveEntries {
@@ -274,6 +276,7 @@ func (x *extractor) create(name string, e archiveEntry) error {
 		return err
 	}
 	defer f.Close()
+	// Copy up to one byte more than the limit allows, so that exceeding the limit can be detected.
 	n, err := io.Copy(f, io.LimitReader(e.content, x.limit-x.written+1))
 	x.written += n
 	if x.written > x.limit {
