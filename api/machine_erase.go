@@ -6,8 +6,9 @@ import "time"
 type MachineErasurePlan struct {
 	Disks   []ErasurePlan `json:"disks"`
 	Skipped []SkippedDisk `json:"skipped,omitempty"`
-	// Digest covers the machine, and the identity, size and attempt of each disk. It does not cover
-	// the disks' contents, which keep changing until the node has left the fleet.
+	// Digest is the hash by which an EraseMachineRequest approves this plan. It covers the machine,
+	// and each disk's identity, size and erasure number (ErasurePlan.Attempt). It does not cover the
+	// disks' contents, which keep changing until the node has left the fleet.
 	Digest string `json:"digest"`
 }
 
@@ -37,10 +38,11 @@ type EraseMachineRequest struct {
 type MachineErasure struct {
 	NodeID     string        `json:"node_id"`
 	ServerUUID string        `json:"server_uuid"`
-	Plan       string        `json:"plan"` // the approved digest
+	Plan       string        `json:"plan"` // the Digest of the approved MachineErasurePlan
 	ErasureIDs []string      `json:"erasure_ids"`
 	Skipped    []SkippedDisk `json:"skipped,omitempty"`
-	// DueAt is when the node left the fleet or, if it had already left, the time of the approval.
+	// DueAt is the time from which the machine should be erasing: when the node left the fleet, or
+	// when the erasure was approved if that was later. It is nil while the node is in the fleet.
 	DueAt *time.Time `json:"due_at,omitempty"`
 	// BootedAt is when the machine last booted and started to erase. BootProblem is the reason why
 	// a later boot was refused, if one was.
@@ -81,14 +83,16 @@ const (
 	StepShutDown      ExpungeStepName = "shut_down"
 )
 
-// An ErasureKeyRequest registers the key of a machine that has booted to erase its disks. The
-// machine generates the key, so neither the booter nor the boot network sees it.
+// An ErasureKeyRequest registers the key with which a machine that has booted to erase its disks
+// authenticates its reports. The machine generates the key and sends only a hash here, so neither
+// the booter nor the boot network sees the key.
 type ErasureKeyRequest struct {
 	Booter  string `json:"booter,omitempty"`
 	KeyHash string `json:"key_hash"` // SHA-256, in hex
 }
 
-// An ErasureContact tells a machine where to use its erasure key. It holds no secret.
+// An ErasureContact tells a machine that has booted to erase its disks how to reach the control
+// plane with its reports. It holds no secret.
 type ErasureContact struct {
 	NodeID string   `json:"node_id"`
 	URLs   []string `json:"urls"`
@@ -101,7 +105,7 @@ type MachineErasureReport struct {
 	NodeID string `json:"node_id" maxLength:"64"`
 	Key    string `json:"key" maxLength:"128"`
 	// Machine describes the machine, and asks which erasures are left. The control plane accepts no
-	// other report with this key until it has recognized the machine from that description.
+	// other report with the same Key until it has recognized the machine from that description.
 	Machine *ErasingMachine `json:"machine,omitempty"`
 	Erasure *ErasureReport  `json:"erasure,omitempty"`
 }
@@ -118,6 +122,7 @@ type MachineErasureReceipt struct {
 	ErasureReceipt
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
 	// PowerOff tells the machine to power itself off, because no erasure is left. It is not set if
-	// the machine has meanwhile been marked as shared or been readmitted.
+	// the machine has been readmitted since the erasure was approved, or its ownership has been set
+	// to shared, which forbids muster to control its power.
 	PowerOff bool `json:"power_off,omitempty"`
 }

@@ -25,14 +25,14 @@ type Guest struct {
 	// Stopped is set when an operator asks to stop the guest, and cleared when an operator asks to
 	// start it. The planner never changes this field.
 	Stopped bool `json:"stopped,omitempty"`
-	// Lost is set if the guest has lost its local disks, and says how. Such a guest is not started
-	// elsewhere.
+	// Lost describes how the guest lost its local disks, and is empty if it has not lost them. A
+	// guest that has lost its disks is not started on another node.
 	Lost string `json:"lost,omitempty"`
 	// Retired is set once the guest is no longer desired. The guest is dropped from the blueprint
 	// when it has stopped.
 	Retired bool `json:"retired,omitempty"`
-	// Migration is the latest attempt to migrate the guest. It is shared between blueprints and
-	// must not be modified.
+	// Migration is the latest attempt to migrate the guest. Several blueprints may point to the same
+	// MigrationAttempt, so it must not be modified in place.
 	Migration *MigrationAttempt `json:"migration,omitempty"`
 	// FailedOn lists the destination node of each migration that has failed since the guest had to
 	// leave its node.
@@ -100,13 +100,15 @@ type MigrationAttempt struct {
 	Error   string         `json:"error,omitempty"`
 	// SourceLost is set if the attempt failed because the source node was expunged.
 	SourceLost bool `json:"source_lost,omitempty"`
-	// Destination.Placement also serves as the ID of the attempt, and of the Move that records it.
+	// Source is where the guest leaves from, and Destination is where it goes. Destination.Placement
+	// also serves as the ID of the attempt, and of the Move that records the attempt.
 	Source      MigrationEnd `json:"source"`
 	Destination MigrationEnd `json:"destination"`
-	// CopiedMiB and TotalMiB count memory and local disks. TotalMiB grows while the guest writes.
+	// CopiedMiB is how much of the guest's memory and local disks has been copied, out of TotalMiB.
+	// TotalMiB grows while the guest writes, because changed data must be copied again.
 	CopiedMiB int64 `json:"copied_mib,omitempty"`
 	TotalMiB  int64 `json:"total_mib,omitempty"`
-	// PauseMillis is how long the guest was paused for the hand-over.
+	// PauseMillis is how long the guest was paused while it switched to the destination node.
 	PauseMillis int64 `json:"pause_millis,omitempty"`
 	// ProgressAt is when the state last changed, or the copy was last found to advance.
 	ProgressAt time.Time `json:"progress_at"`
@@ -117,7 +119,7 @@ type MigrationEnd struct {
 	Node      string `json:"node_id"`
 	Placement string `json:"placement_id"`
 	Address   string `json:"address,omitempty"` // set only for the destination
-	// Action is the instruction in the node's declaration, if there is one.
+	// Action is the migration step that the node's declaration tells its agent to perform, if any.
 	Action resource.MigrationAction `json:"action,omitempty"`
 }
 

@@ -18,17 +18,17 @@ type NodeService interface {
 	// Node returns a node with its disks, placements and claims. It also returns decommissioned
 	// nodes.
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
-	// TransitionNode applies the event no_provision or resume. It also accepts the events quiesce
-	// and graceful_remove, which call DrainNode and RemoveNode without options.
+	// TransitionNode cordons a node (the event no_provision) or returns it to service (resume). The
+	// events quiesce and graceful_remove act like DrainNode and RemoveNode without options.
 	TransitionNode(ctx context.Context, nodeID string, e Event) (Node, error)
-	// DrainNode starts to drain a node, as the event quiesce does. o can override the disruption
-	// budget.
+	// DrainNode starts to drain a node. The argument o can exempt the drain from the disruption budget.
 	DrainNode(ctx context.Context, nodeID string, o Override) (Node, error)
 	// RebootNodes starts a rolling reboot or image upgrade.
 	RebootNodes(ctx context.Context, r RebootRequest) (Rollout, error)
 	// PatchNodes starts a rollout that installs package updates.
 	PatchNodes(ctx context.Context, r PatchRequest) (Rollout, error)
-	// ForceReboot reboots nodes at once. It is an audited emergency override.
+	// ForceReboot reboots nodes at once, ignoring the disruption budget. It is meant for emergencies,
+	// and is recorded in the audit log.
 	ForceReboot(ctx context.Context, r ForceRebootRequest) (RebootImpact, error)
 	// RemoveNode starts a graceful removal. Until the node has left the fleet, calling RemoveNode
 	// again changes the options of that removal.
@@ -165,15 +165,15 @@ type Node struct {
 	Serial     string     `json:"serial,omitempty"` // the machine's serial number
 	Policy     NodePolicy `json:"policy"`
 	State      NodeState  `json:"state"`
-	// Held is the state of the machine's registration while it is not approved (pending
-	// or disabled), and otherwise empty. A held node receives no updates; its
+	// Held is the state of the machine's registration (pending or disabled) while the registration
+	// is not approved, and otherwise empty. While Held is set, the node receives no updates; its
 	// placements keep running but count as unavailable.
 	Held RegistrationState `json:"held,omitempty"`
-	// KeepBootRecords is set if the node's graceful removal leaves its boot records
-	// enrolled.
+	// KeepBootRecords is set if the node's graceful removal leaves the machine's boot records
+	// enrolled, so that the machine can still boot its image from the network.
 	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
-	// ForceReason is set while an Override exempts the node's drain or removal from the
-	// disruption budget.
+	// ForceReason is the reason that an operator gave for exempting the node's drain or removal from
+	// the disruption budget (see Override). It is empty if there is no such exemption.
 	ForceReason string     `json:"force_reason,omitempty"`
 	CreatedAt   time.Time  `json:"created_at"`
 	LastSeen    *time.Time `json:"last_seen,omitempty"`
@@ -183,13 +183,13 @@ type Node struct {
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	// LostLabels lists the keys of labels whose latest change was lost when the database was
-	// restored. Their values may be outdated, so no operator's NodeLimit matches them until they
-	// are set or removed again.
+	// restored from a backup. Their values may be outdated, so until they are set or removed again,
+	// these labels give no access to an operator who is limited to some nodes (see NodeLimit).
 	LostLabels []string `json:"lost_labels,omitempty"`
-	// Fence is set once the node is expunged.
+	// Fence says whether the machine of an expunged node is known to be off. It is nil for other nodes.
 	Fence *Fence `json:"fence,omitempty"`
-	// Status is set only in lists that were requested with NodeFilter.WithStatus, and never for a
-	// decommissioned node.
+	// Status is the node's health. It is set only in lists that were requested with
+	// NodeFilter.WithStatus, and never for a decommissioned node.
 	Status *NodeStatus `json:"status,omitempty"`
 }
 
@@ -204,8 +204,8 @@ func (n Node) SendsOnlyHeartbeats() bool {
 func (n Node) Title() string { return NodeTitle(n.ID, n.Hostname, n.Serial) }
 
 // Name returns the hostname if a command can select the node by it, and otherwise the node's Title.
-// Name is for the CLI's own messages. The control plane's messages must use Title, whose ID lets it
-// hide the node from operators who are limited to other nodes.
+// Name is for the CLI's own messages. The control plane's messages must use Title, because the
+// control plane needs the ID in a title to hide the node from operators who are limited to other nodes.
 func (n Node) Name() string {
 	if n.Ref() == n.Hostname {
 		return n.Hostname
@@ -233,7 +233,8 @@ func (n Node) Ref() string {
 	return n.Hostname
 }
 
-// A ReservoirChange sets the amounts of a node's reservoir that are not nil.
+// A ReservoirChange changes a node's reservoir, the capacity that the planner must not give to
+// placements. A nil field leaves that amount unchanged.
 type ReservoirChange struct {
 	CPUMillis *int64 `json:"cpu_millis,omitempty"`
 	MemoryMiB *int64 `json:"memory_mib,omitempty"`
@@ -262,15 +263,16 @@ type NodeDetail struct {
 	Moves      []Move            `json:"moves"`      // moves in progress
 	Foreign    []ForeignWorkload `json:"foreign"`
 	Commands   []NodeCommand     `json:"commands"` // commands that the agent has not completed
-	// Claims lists the workload claims on the whole node that block its removal. For a
-	// node that has left the fleet, it lists the claims that were not waited for.
+	// Claims lists the claims by which external schedulers say that they use the whole node, and
+	// which block its removal. For a node that has left the fleet, it lists the claims that their
+	// holders had not released when the node left.
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
 	// Stopped lists the IDs of the node's placements that are declared as stopped, and that the
 	// agent has confirmed to be stopped.
 	Stopped []string `json:"stopped,omitempty"`
-	// PlacementNames has the name of each of its placements in the target blueprint, by ID.
+	// PlacementNames has the name of each of the node's placements in the target blueprint, by ID.
 	PlacementNames map[string]string `json:"placement_names,omitempty"`
 	// HandOvers lists the node's placements for which the module's evacuate or forget command is in
 	// progress.
@@ -288,8 +290,8 @@ type NodeDetail struct {
 	Quorum *QuorumMember `json:"quorum,omitempty"`
 	// Overlay is set if the node has an address in the WireGuard overlay.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
-	// SharedVersions has the current version of each shared set (the DNS zone, the overlay's peers)
-	// that the node receives, by name. Link.Shared has the versions that the node has loaded.
+	// SharedVersions has the current versions of the fleet-wide data that the node receives (the DNS
+	// zone, the overlay's peer list), by name. Link.Shared has the versions that the node has loaded.
 	SharedVersions map[string]int64 `json:"shared_versions,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
@@ -297,7 +299,8 @@ type NodeDetail struct {
 	Erasure *MachineErasure `json:"erasure,omitempty"`
 	// AgentRollback is set if an update of the agent failed, and the previous version runs instead.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
-	// LocalBoot is nil unless the node's pool has EFI partitions.
+	// LocalBoot describes the node's ability to boot from its own disks. It is nil unless the disks
+	// of the node's pool have EFI partitions.
 	LocalBoot *LocalBoot `json:"local_boot,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
 	// no root file system. See [NodeDetail.ImageProblem].
@@ -350,8 +353,8 @@ type ExpungeRequest struct {
 	ConfirmOff bool `json:"confirm_off,omitempty"`
 	// Erase also erases a node's machine. It is invalid for a disk; see EraseDiskRequest.Removal.
 	Erase *EraseMachineRequest `json:"erase,omitempty"`
-	// AbandonData names the modules whose last copy of data may be given up. It is needed if the
-	// node and disk that hold such a copy still work.
+	// AbandonData names the modules whose last copy of data the expunge may destroy. A module must be
+	// named here if the node and disk that hold its last copy still work.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
@@ -361,7 +364,7 @@ type Expunged struct {
 	At      time.Time            `json:"at"`
 	By      string               `json:"by"`
 	Reason  string               `json:"reason,omitempty"`
-	Seq     int64                `json:"seq"`
+	Seq     int64                `json:"seq"` // the position of the expunge in the change feed
 	Booters []BooterConfirmation `json:"booters,omitempty"`
 }
 

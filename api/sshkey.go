@@ -47,7 +47,8 @@ func ParseAuthorizedKeys(file string) (keys []string) {
 	return keys
 }
 
-// SSHKeysDigest returns the value of LinkPoll.SSHKeysDigest for an authorized_keys file.
+// SSHKeysDigest returns the SHA-256 hash of an authorized_keys file in hex, which is what an agent
+// reports in LinkPoll.SSHKeysDigest.
 func SSHKeysDigest(file []byte) string {
 	sum := sha256.Sum256(file)
 	return hex.EncodeToString(sum[:])

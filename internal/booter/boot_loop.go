@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A watch wraps boot.Watch, the boot loop detector, with a mutex, so that all protocols can share it.
+// A watch wraps boot.Watch, the boot loop detector, with a mutex, so that the DHCP, TFTP and
+// HTTP servers can share it. The methods are documented on boot.Watch.
 type watch struct {
 	mu sync.Mutex
 	w  *boot.Watch

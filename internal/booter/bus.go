@@ -22,7 +22,7 @@ import (
 // busOptions configures a Bus. Zero limits take the defaults.
 type busOptions struct {
 	Booter   string // this booter's name
-	User     string // passed to every machine in its boot parameters
+	User     string // the login to the bus, which every machine gets in its boot parameters
 	Password string
 	Machines *Directory
 	Control  api.BooterService
@@ -36,13 +36,13 @@ type busOptions struct {
 	AskAfter       time.Duration // wait before requesting sysinfo from a silent new connection; default 2 s
 }
 
-// A Bus is the server side of the boot bus. It validates a client's identity before
-// reporting it to the control plane. It addresses messages to a connection, never to a
-// UUID, which two machines may share. Messages that one machine publishes never reach
-// another.
+// A Bus is the server side of the boot bus, the AMQP service through which a booter runs scripts on
+// machines that it has booted. It validates a client's identity before it reports the client to the
+// control plane. It addresses messages to a connection, never to a UUID, which two machines may
+// share. Messages that one machine publishes never reach another machine.
 type Bus struct {
 	o      busOptions
-	run    string // identifies this booter process; boot bus sessions do not outlive it
+	run    string // a random ID of this booter process, with which all machines' connections end
 	counts *busCounters
 	// hasUnreportedSuccess reports whether a machine has finished a setup whose success has not
 	// reached the control plane yet. The installer sets it before the Bus serves.
@@ -52,8 +52,8 @@ type Bus struct {
 	ctx       context.Context
 	conns     map[*busConn]struct{}
 	sources   map[netip.Addr]int      // the number of connections, by source address
-	holders   map[string]*busConn     // connections by canonical queue name
-	bySession map[string]*busConn     // the same connections, by session ID
+	holders   map[string]*busConn     // connections, by the canonical name of the AMQP queue that each declared
+	bySession map[string]*busConn     // the connections in holders, by session ID
 	expected  map[string]*expectation // awaited replies, by request ID
 	changed   chan struct{}           // closed when a session starts, ends or identifies itself
 	changes   sessionChanges
@@ -87,8 +87,8 @@ func newBus(o busOptions) *Bus {
 // Counters returns the event counts since startup, by name.
 func (b *Bus) Counters() map[string]int64 { return b.counts.snapshot() }
 
-// Changed returns a channel that is closed when a session starts, ends or identifies
-// itself. Call it before reading state, or a change may be missed.
+// Changed returns a channel that is closed when a machine connects, disconnects or identifies
+// itself. Call it before reading the Bus's state, or a change may be missed.
 func (b *Bus) Changed() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -129,7 +129,7 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
 		// The process is probably out of file descriptors, so wait for some to be closed.
 		ctxtime.Sleep(ctx, delay)
-		delay = backoff.Next(delay, 0, time.Second)
+		delay = backoff.Next(delay, 0, time.Second) // longer after each failure, up to a second
 	}
 }
 
@@ -167,9 +167,9 @@ func sourceOf(c net.Conn) (netip.Addr, bool) {
 	return ap.Addr().Unmap(), err == nil
 }
 
-// removeConn unregisters a closed connection and releases its queue name. The end of its
-// session is reported to the control plane, unless a newer connection has taken over the name or
-// the booter is stopping.
+// removeConn unregisters a closed connection and releases the name of its AMQP queue. The control
+// plane is told that the machine has disconnected, unless a newer connection has taken over the
+// queue name or the booter is stopping.
 func (b *Bus) removeConn(c *busConn) {
 	b.mu.Lock()
 	delete(b.conns, c)
@@ -192,8 +192,8 @@ func (b *Bus) removeConn(c *busConn) {
 	b.notifyChanged()
 }
 
-// claimQueueName assigns a queue name to the newest connection and closes the previous
-// holder, which is usually a half-open connection of the same machine.
+// claimQueueName makes c the owner of the AMQP queue name that it has declared. It closes the
+// connection that had the name before, which is usually a half-open one of the same machine.
 func (b *Bus) claimQueueName(c *busConn) {
 	b.mu.Lock()
 	old := b.holders[c.name]
@@ -223,7 +223,7 @@ func (b *Bus) closeAll() {
 }
 
 // enforceReservations closes connections whose source address is no longer reserved for
-// their MAC.
+// their MAC. It checks them whenever the boot records change, until ctx is canceled.
 func (b *Bus) enforceReservations(ctx context.Context) {
 	for {
 		changed := b.o.Machines.Changed()
@@ -236,6 +236,7 @@ func (b *Bus) enforceReservations(ctx context.Context) {
 				c.close(amqp.ConnectionForced, reason)
 			}
 		}
+		// Pause longer with more connections, so that a burst of changes does not keep this loop busy.
 		ctxtime.Sleep(ctx, passPause(len(conns)))
 		select {
 		case <-changed:
@@ -245,7 +246,8 @@ func (b *Bus) enforceReservations(ctx context.Context) {
 	}
 }
 
-// checkSource returns the reason why source may not act for mac, or "" if it may.
+// checkSource returns why a client at the given source address may not speak for the machine with
+// the given MAC address. It returns "" if the source address is the one reserved for that MAC.
 func (b *Bus) checkSource(mac string, source netip.Addr) string {
 	r, ok := b.o.Machines.Record(mac)
 	if !ok {
@@ -288,8 +290,8 @@ func (b *Bus) accountBuffer(c *busConn, bytes int) bool {
 	return b.buffered <= b.o.MaxBuffered || bytes == 0
 }
 
-// Holder returns the machine behind a live boot bus session. A session is live if its
-// connection has identified itself and can receive scripts.
+// Holder returns the machine whose connection has the given session ID. It returns false unless
+// that connection exists, has identified its machine and can receive scripts.
 func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	if c := b.findSession(session); c != nil && c.canExecute() {
 		return c.uuid, c.mac, c.currentPublicKey(), true
@@ -297,7 +299,7 @@ func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	return "", "", "", false
 }
 
-// Sessions returns the ID of this booter process and its current boot bus sessions.
+// Sessions returns the ID of this booter process and the session IDs of the connected machines.
 func (b *Bus) Sessions() (run string, sessions []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -78,8 +78,8 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 }
 
 // handleHTTP serves GET and HEAD for /boot/MAC/…. It never redirects, because some
-// firmware cannot follow. The response writer is passed on unwrapped, or in a fairWriter,
-// so that files are sent with sendfile.
+// firmware cannot follow redirects. Files are sent with sendfile, which works only as long as the
+// response writer is wrapped in nothing but a fairWriter.
 func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
 	b.grub.noteRequest(r)
@@ -101,6 +101,7 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Allow", "GET, HEAD")
 		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
 	case boot.IsOptionalFile(r.URL.Path) && !q.policy.IsLoader(file):
+		// Shim and GRUB look for these files at every boot, so the request is not logged as a failure.
 		writeError(w, http.StatusNotFound, "no such file")
 	case boot.IsGRUBConfig(r.URL.Path):
 		b.serveGRUBConfig(w, r, &q)
@@ -112,8 +113,8 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// siteFor returns the booter's services at the local address on which r arrived, because the
-// client can evidently reach that address.
+// siteFor returns the addresses of the booter's services for use in a response to r. They use the
+// local IP address on which r arrived, because the client can evidently reach that address.
 func (b *Booter) siteFor(r *http.Request) boot.Site {
 	if at, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); ok {
 		return b.site.At(at.AddrPort().Addr().Unmap())
@@ -121,8 +122,8 @@ func (b *Booter) siteFor(r *http.Request) boot.Site {
 	return b.site
 }
 
-// describePath returns a requested path for logs and traces, without the part that could
-// be a nonce.
+// describePath returns a requested path for logs and traces. It drops what follows boot.OncePath,
+// because that part is the secret nonce with which a machine fetches single-use data.
 func describePath(path string) string {
 	if before, _, found := strings.Cut(path, boot.OncePath); found {
 		path = before + boot.OncePath + "..."
@@ -130,7 +131,7 @@ func describePath(path string) string {
 	return escapeText(path)
 }
 
-// serveMachineFile serves a file in a machine's directory.
+// serveMachineFile serves a request for /boot/MAC/FILE. The argument file is the FILE part.
 func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fileRequest, file string) {
 	switch file {
 	case "start.ipxe":
@@ -140,7 +141,7 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 		b.serveScript(w, r, q, scriptRequest{file, r.URL.Query().Get("uuid"), serviceTag(r.URL.RawQuery), arch, hasArch, boot.Render})
 	case boot.GRUBScriptPath:
 		b.serveScript(&grubErrorWriter{ResponseWriter: w}, r, q, grubScriptRequest(r))
-	case autoexec: // iPXE first looks for this file next to its own binary
+	case autoexec: // iPXE first looks for this file next to its own binary, and gets an empty one
 		d, _ := q.decide(boot.Autoexec)
 		if authorize(w, q, autoexec, &d, 0) {
 			writeText(w, r, nil)
@@ -202,7 +203,7 @@ func (b *Booter) serveLoader(w http.ResponseWriter, r *http.Request, q *fileRequ
 	http.ServeContent(w, r, "", time.Time{}, file)
 	succeeded := finishDownload(w, r, q, file, file.Size())
 	if succeeded && r.Method == http.MethodGet && r.Header.Get("Range") == "" {
-		q.served(&d)
+		q.served(&d) // count the download in the boot loop detector
 	}
 }
 
@@ -218,7 +219,8 @@ func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, q *fil
 }
 
 // A scriptRequest is a loader's request for its boot script. It carries the UUID and
-// serial number that the firmware reports, which is all that a service tag probe needs.
+// the serial number (service tag) that the firmware reports, so the booter can identify a machine
+// without booting an image on it.
 type scriptRequest struct {
 	file, uuid, serviceTag string
 	arch                   uint16
@@ -233,6 +235,8 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 	}
 	q.reached(boot.Script)
 	d, rec := q.decide(boot.Script)
+	// Pass the firmware's UUID and serial number on to the control plane, whose boot policy may admit
+	// the machine because of them.
 	if tag := asked.serviceTag; tag != "" || d.Reason == boot.AwaitingUUID {
 		uuid, err := api.ParseUUID(asked.uuid)
 		if err != nil {
@@ -296,9 +300,10 @@ func serviceTag(query string) string {
 	return chooseServiceTag(between("serial=", "&product="), between("&board=", "&buildarch="))
 }
 
-// chooseServiceTag returns the serial number by which the machine will register: that of its system
-// or that of its board. If neither is a real serial number, it returns the vendor's placeholder for
-// the system, so that the control plane does not keep waiting for a service tag.
+// chooseServiceTag returns the serial number by which the machine will register, given the two that
+// its firmware reports for the whole system and for the mainboard. If both are only placeholders
+// that the vendor left in, it returns the system's, so that the control plane does not keep waiting
+// for a serial number.
 func chooseServiceTag(system, board string) string {
 	clean := func(s string) string { return strings.TrimSpace(display.ASCII([]byte(s), 64, '.')) }
 	dmi := inventory.DMI{System: inventory.Nameplate{Serial: clean(system)}, Board: inventory.Nameplate{Serial: clean(board)}}
@@ -308,8 +313,8 @@ func chooseServiceTag(system, board string) string {
 	return dmi.Board.Serial
 }
 
-// serveRendered serves a configuration file that render generates for a SmartOS machine, or the
-// file's hash. Rescue mode gets no such files.
+// serveRendered serves a configuration file that the function render generates for a SmartOS machine,
+// or the file's hash if path ends in boot.HashSuffix. A machine in rescue mode gets neither.
 func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRequest, path string,
 	render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
 	d, rec := q.decide(boot.File)
@@ -368,6 +373,7 @@ func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileR
 	defer blob.Close()
 	b.counters.add(countFiles)
 	q.reached(boot.File)
+	// Allow enough time for a client that downloads only slowRate bytes per second.
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace + time.Duration(f.Size/slowRate)*time.Second))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
@@ -435,8 +441,8 @@ func (w fairWriter) ReadFrom(src io.Reader) (sent int64, err error) {
 	return sent, nil
 }
 
-// authorize records the request and, if d denies it, responds with the reason and returns
-// false. asked is the file's purpose instead of the URL, which may contain secrets.
+// authorize records the request and, if d denies it, responds with the reason and returns false.
+// The argument asked names the file in the record. It must not be the URL, which may contain secrets.
 func authorize(w http.ResponseWriter, q *fileRequest, asked string, d *boot.Decision, size int64) bool {
 	q.record(asked, d, size)
 	if !d.Serve {

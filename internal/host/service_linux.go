@@ -51,8 +51,8 @@ func installServiceCommand(ctx context.Context, e *env) error {
 	})
 }
 
-// checkServiceInstall returns an error if program must not be installed as the agent's service on the system
-// whose root directory is root.
+// checkServiceInstall returns an error if the executable at the given path must not be installed as the
+// agent's service. The argument root is the system's root directory, normally "/".
 func checkServiceInstall(root, program string) error {
 	for _, dir := range []string{"usr/lib/systemd/system", "lib/systemd/system"} {
 		if _, err := os.Stat(filepath.Join(root, dir, agentUnit)); err == nil {
@@ -80,6 +80,7 @@ func checkServiceInstall(root, program string) error {
 // agentUnits returns the agent's systemd units by name. They are those of the package, adapted to an agent
 // whose executable is at the path program.
 func agentUnits(program string) map[string]string {
+	// The rollback command runs from a saved copy of the agent, so it must be told which file to restore.
 	rollback := provenFile + " rollback"
 	r := strings.NewReplacer(installedProgram, program, rollback, rollback+" --program "+program)
 	return map[string]string{

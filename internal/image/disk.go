@@ -13,9 +13,10 @@ import (
 const (
 	// DiskRole is the role of a cloud image's only file.
 	DiskRole = "disk"
-	// MaxDiskSize is in bytes.
+	// MaxDiskSize is the size of the largest disk that a cloud image may hold, in bytes.
 	MaxDiskSize = 16 << 40
-	// MaxContents bounds the size of a setup plan, which has a copy of a disk's contents.
+	// MaxContents is the most entries, such as file systems, that a manifest may list as the contents of
+	// a cloud image's disk. The list is copied into setup plans, which must stay small.
 	MaxContents = 32
 )
 

@@ -28,7 +28,8 @@ type Platform struct {
 	Out  string   // output image directory
 	Name string   // default: "smartos-" and the platform's build stamp
 	Args []string // boot properties, as NAME=VALUE
-	// KeepReserve ends the import with a *diskspace.ReserveError before it uses the reserve of Out's disk.
+	// KeepReserve makes the import fail with a *diskspace.ReserveError if it would use the free space
+	// that package diskspace keeps in reserve on Out's disk.
 	KeepReserve bool
 }
 
@@ -94,7 +95,8 @@ func ImportPlatform(p Platform) (api.Image, error) {
 var buildStamp = regexp.MustCompile(`^\d{8}T\d{6}Z$`)
 
 // platformName derives an image name from a build stamp, such as 20190228T233723Z. It looks for the stamp
-// in top, the directory inside the platform, and then in the last element of from.
+// first in the argument top, the directory that contains i86pc/ within the imported files, and then in the
+// base name of the imported directory or tar file (the argument from).
 func platformName(from, top string) string {
 	for _, s := range []string{top, filepath.Base(from)} {
 		for _, w := range strings.FieldsFunc(s, func(r rune) bool { return r == '-' || r == '.' || r == '/' }) {
@@ -115,8 +117,8 @@ type platformImporter struct {
 	hash, archive string                   // expected and actual SHA-1 of the boot archive
 }
 
-// matchPart returns the index in platformParts that a path matches, and the path's
-// prefix.
+// matchPart returns the index of the element of platformParts whose path the given name ends with,
+// and the directories that precede that path in the name.
 func matchPart(name string) (part int, top string, ok bool) {
 	name = path.Clean("/" + name)[1:]
 	for i, p := range platformParts {
@@ -189,7 +191,8 @@ func (in *platformImporter) readTar(file string) error {
 	}
 }
 
-// storePart validates and stores the file platformParts[i], which r reads. top is the prefix of its path.
+// storePart validates and stores the file platformParts[i], whose content is read from r. The
+// argument top is the directory that contains i86pc/ within the imported files.
 func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
 	p := platformParts[i]
 	if _, twice := in.found[p.role]; twice {

@@ -106,9 +106,9 @@ func searchAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 	return entries, next, nil
 }
 
-// warnIncomplete tells the user how to continue a search that stopped at the cursor next. It prints
-// nothing if the search reached the end of the log, or if it found filter.Limit entries and the user
-// did not ask for a whole period with --since.
+// warnIncomplete tells the user how to continue a search that stopped early. The argument next is the
+// cursor at which it stopped. Nothing is printed if the search reached the end of the log, or if it
+// found filter.Limit entries and the user did not ask for a whole period with --since.
 func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, filter api.AuditFilter, found int, next string) error {
 	switch {
 	case next == "" || found == filter.Limit && filter.Since == "":
@@ -148,8 +148,8 @@ func auditCells(e api.AuditEntry, wide bool) []string {
 	return []string{e.At.UTC().Format(time.DateTime), actor, action, subject, audit.Summary(e)}
 }
 
-// printAuditTable prints entries as a table. complete says whether the whole log was searched, which
-// decides the message for an empty result.
+// printAuditTable prints entries as a table. The argument complete says whether the whole log was
+// searched, which decides the message for an empty result.
 func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {
 	wide := a.Output == "wide" || a.Output == "csv"
 	list := cmdutil.List[api.AuditEntry]{Columns: []string{"TIME (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, Empty: "no match so far"}
@@ -204,6 +204,7 @@ func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.Au
 	if err != nil {
 		return err
 	}
+	// After a forward search, or if the log was still empty above, stream from the last entry found.
 	if len(entries) > 0 && (!filter.NewestFirst || position == "") {
 		position = api.AfterSeq(entries[len(entries)-1].Seq).After
 	}

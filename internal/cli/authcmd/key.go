@@ -92,8 +92,9 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 	}
 }
 
-// findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
-// success, which would mislead an operator who mistyped the ID.
+// findKey returns the ID of the key whose ID is or begins with ref, and fails if there is none. Even
+// a full ID is looked up, because the API treats revoking an unknown key as success, which would
+// mislead an operator who mistyped the ID.
 func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return find.ByIDPrefix("key", "see muster auth key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) {
 		return api.All(ctx, f.Keys, api.KeyFilter{Search: strings.TrimSpace(ref)})

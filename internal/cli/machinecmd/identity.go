@@ -70,7 +70,7 @@ func identityLs(a *cmdutil.App) *cobra.Command {
 }
 
 // identityResolution returns a command that resolves an identity conflict with the lifecycle event e.
-// meaning says what the operator asserts with that command.
+// The argument meaning is help text that says what the operator asserts by running the command.
 func identityResolution(a *cmdutil.App, e api.Event, name, meaning string) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " MACHINE",
@@ -90,8 +90,8 @@ func printResolution(a *cmdutil.App, m api.Machine) error {
 	return a.PrintResultf(m, "%s: %s", m.ID, cmp.Or(m.Reason, "done"))
 }
 
-// completeConflicts completes the machines whose identity conflict the command can
-// resolve.
+// completeConflicts offers machines for shell completion. For a command that resolves an identity
+// conflict, it offers only the machines that list that command among their possible actions.
 func completeConflicts(ctx context.Context, f cmdutil.Fleet, request cmdutil.CompletionRequest) ([]string, error) {
 	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	var words []string

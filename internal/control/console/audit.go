@@ -220,6 +220,7 @@ var auditActions = []*action{{
 		d.ReadOnly = true
 		d.Wide = true
 		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // invalid text yields 0, which matches no entry
+		// Fetch the entry as the first one after the preceding sequence number.
 		before := strconv.FormatInt(max(seq, 1)-1, 10)
 		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{After: before, Limit: 1}})
 		if err != nil {
@@ -306,7 +307,9 @@ var auditActions = []*action{{
 	},
 }}
 
-// compareCheckpoint marks a verified log as broken if it lacks the entry of a saved checkpoint.
+// compareCheckpoint checks that the audit log still has the entry that a checkpoint names, with the
+// same hash. The argument saved is the checkpoint's text. If the entry is missing or differs,
+// compareCheckpoint turns v, the result of verifying the log, into a failure.
 func compareCheckpoint(ctx context.Context, log api.AuditService, saved string, v *api.AuditVerdict) error {
 	invalid := api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
 	c, err := checkpoint.Parse(strings.ReplaceAll(strings.TrimSpace(saved), "\r", "") + "\n")

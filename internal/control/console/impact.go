@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// previewImpact makes the dialog show how the API requests that send makes would affect workloads.
-// It shows nothing if the requests cannot disturb a workload.
+// previewImpact makes the dialog show how workloads would be affected by the API requests that the
+// function send makes. It shows nothing if the requests cannot disturb a workload.
 func (d *dialog) previewImpact(send func(context.Context) error) {
 	impact := d.findImpact(send)
 	if impact == nil {
@@ -18,9 +18,9 @@ func (d *dialog) previewImpact(send func(context.Context) error) {
 	}
 	d.impact = impact
 
-	// The losses and the placements that would end become part of the revision, so that the operator
-	// gives up only what the dialog showed. The rest of the preview is left out, because it may change
-	// by itself.
+	// The form is accepted only if d.Revision is the same as when the dialog was shown. Adding the
+	// losses and the placements that would end ensures that the operator gives up only what was shown.
+	// The rest of the preview is left out, because it may change by itself.
 	if losses := d.impact.Losses(); losses != nil {
 		d.Revision += fmt.Sprint(losses)
 	}
@@ -31,9 +31,9 @@ func (d *dialog) previewImpact(send func(context.Context) error) {
 	}
 }
 
-// findImpact records the API requests that send makes, and asks the API for their combined impact in
-// one dry run. It returns nil if the requests cannot disturb a workload. If the dry run fails, the
-// preview says that the impact could not be checked.
+// findImpact calls the function send and records its API requests without executing them. It then
+// asks the API for their combined impact in one dry run. It returns nil if the requests cannot disturb
+// a workload. If the dry run fails, it returns a preview that says the impact could not be checked.
 func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview {
 	var result api.DryRunResult
 	requests, err := api.Record(d.request.ctx, send)
@@ -63,7 +63,8 @@ func isRefusal(err error) bool {
 // request. The other kind of dry run records requests for the impact preview.
 func onlyChecks(ctx context.Context) bool { return api.IsDryRun(ctx) && api.Recording(ctx) == nil }
 
-// showImpact adds the preview, together with the impacts that the operator has to accept.
+// showImpact adds a card to the dialog that describes the effect on workloads: what previewImpact
+// found, together with d.Impacts, which the operator has to accept.
 func (d *dialog) showImpact() {
 	if d.impact == nil && len(d.Impacts) == 0 {
 		return

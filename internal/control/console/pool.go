@@ -163,6 +163,7 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		}
 		for _, m := range g.Members {
 			disk := poolMember(m, disks)
+			// If the node is disconnected, show a healthy disk's status as unknown.
 			disk.Status = disconnectedNodes{nodeID: p.Stale}.qualify(nodeID, disk.Status)
 			group.Disks = append(group.Disks, disk)
 		}
@@ -174,6 +175,7 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		if health == inventory.PoolUnreadable || pool.Damaged != "" {
 			n.Tone = display.Danger
 		}
+		// Offer to replace each member that is not online or has errors, if the pool allows that now.
 		for _, k := range disks {
 			if !k.Member || k.ReplacedBy != "" {
 				continue
@@ -196,7 +198,7 @@ func isSound(pool *inventory.Pool, identity string) bool {
 }
 
 // poolMember describes a member of an existing pool for the diagram. The disk's model and size come from
-// its first record in adopted, if it has one.
+// the first matching element of the argument adopted, which lists the node's disk records.
 func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
 	disk := poolDisk{Name: m.Name, Size: "Unknown disk"}
 	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Is(k.Disk.Identity()) }); i >= 0 {

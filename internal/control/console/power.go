@@ -150,7 +150,7 @@ func powerAction(
 				d.Location = href("/machines", q.Machines[0], "power")
 			}
 			d.Run = func(ctx context.Context) error {
-				q := q // a copy, so that a dry run's placeholder does not replace the operator's reason
+				q := q // a copy, because a dry run fills in a dummy reason, which the real request must not get
 				q.Confirm = d.confirmedModules(ctx)
 				q.Reason = reasonInput{text: q.Reason}.value(ctx)
 				return errorOf(r.api.RequestPower(ctx, q))
@@ -261,7 +261,7 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	if power.BMC == nil && power.SuggestedBy == api.SuggestedByInventory {
 		help = "The machine itself reported " + address + ". " +
 			"Check that before you enter it, because it will receive the password."
-		address = ""
+		address = "" // not prefilled: a compromised machine could name any address to get the password
 	}
 	q := api.ConfirmBMCRequest{
 		Protocol: api.BMCProtocol(d.choose(field{

@@ -76,7 +76,8 @@ func rolloutButton(r *request, o api.Rollout, e api.Event) button {
 		lifecycle.ResumeRollout: "rollout-resume",
 		lifecycle.UndoRollout:   "rollout-undo",
 	}[e]
-	// An operator who may not change plans can still control a plain reboot.
+	// Controlling a rollout needs the permission ActPlanChange, except for a rolling reboot that
+	// neither changes the nodes' image nor is forced.
 	keepsImage := o.Image.Name == "" && o.RollbackOf == ""
 	isPlainReboot := o.Kind == api.RolloutReboot && keepsImage && !o.Forced
 	return r.button(id, "id", o.ID).
@@ -123,8 +124,8 @@ func rolloutsPage(r *request) (*page, error) {
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
 }
 
-// maxLiveRolloutNodes is the largest fleet in which a rollout's page reloads itself. The
-// control plane reads the whole fleet and previews a plan to describe a rollout.
+// maxLiveRolloutNodes is the largest fleet in which a rollout's page reloads itself. A reload is
+// expensive, because the control plane reads the whole fleet and runs the planner to describe a rollout.
 const maxLiveRolloutNodes = 1000
 
 // rolloutPage shows a rollout by its ID, or a module's latest rollout by the module's name.
@@ -181,6 +182,7 @@ func rolloutPage(r *request) (*page, error) {
 // rolloutSummary shows a rollout's properties next to the planner's next steps.
 func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	o := d.Rollout
+	// Attribute appends who acted, and why, to a message. With an empty message, drop its separator.
 	startedBy := strings.TrimLeft(audit.Attribute("", d.StartedBy), ": ")
 	about := slices.Concat(
 		properties{
@@ -304,8 +306,9 @@ func patchTable(r *request, nodes []api.RolloutNode) *table {
 	return t
 }
 
-// versionTable lists the package versions that a patch rollout has pinned for all of its nodes.
-// versions is indexed by the package sources, and then by the package's name.
+// versionTable lists the package versions that a patch rollout has chosen to install on all of its
+// nodes. The outer map's key stands for the repositories that a node uses, and the inner map's key is
+// the package's name.
 func versionTable(versions map[string]map[string]string) *table {
 	t := newTable(empty{
 		Title: "No updates",
@@ -319,7 +322,8 @@ func versionTable(versions map[string]map[string]string) *table {
 	return t
 }
 
-// rolloutSubject loads the rollout of a dialog, and blocks the dialog if event e cannot change the rollout.
+// rolloutSubject loads the rollout that the query parameter "id" names, and makes it the dialog's
+// subject. It keeps the dialog from being submitted if event e cannot change the rollout.
 func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
 	if err != nil {
@@ -372,8 +376,9 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 	return nil
 }
 
-// differenceChoices returns a choice for each node whose turn is held up by units that did not come
-// back after its reboot, or would not. The operator can give those units up to let the rollout continue.
+// differenceChoices returns a checkbox for each node at which the rollout waits because some systemd
+// units did not start again after the node's reboot, or would not if it rebooted. By checking it, the
+// operator lets the rollout continue without those units.
 func differenceChoices(o api.Rollout) (all []choice) {
 	for _, n := range o.Nodes {
 		if len(n.Difference) > 0 && !n.Step.Finished() {

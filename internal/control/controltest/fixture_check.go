@@ -94,7 +94,8 @@ func dumpPostgres(t testing.TB, db *sql.DB) (all string) {
 	return all
 }
 
-// invariants maps each invariant violation to a query that finds it.
+// invariants maps a description of each inconsistency that the database must never have to a query
+// that returns the offending rows.
 var invariants = map[string]string{
 	"an agent key without its registration, or with a revoked credential": `
 SELECT k.id FROM api_keys k LEFT JOIN registrations r ON r.server_uuid = k.server_uuid AND r.key_id = k.id AND r.credential = 'live'
@@ -194,7 +195,8 @@ func CheckInvariants(t testing.TB, db *sql.DB) {
 	}
 }
 
-// CheckStore checks the invariants that must always hold.
+// CheckStore fails the test if the audit log's hash chain is broken, if the database's rows contradict
+// each other, or if a machine's state differs from the last one in the audit log.
 func CheckStore(t testing.TB, s *Fixture) {
 	t.Helper()
 	checkIntegrity(t, s)
@@ -213,8 +215,9 @@ func checkIntegrity(t testing.TB, s *Fixture) {
 	CheckInvariants(t, s.ReadPool())
 }
 
-// CheckFleetCache checks that the reader f, which reads only what has changed, returns the same state
-// as a new reader. It ignores last-seen times, which do not affect plans.
+// CheckFleetCache checks that f, which caches the fleet's state and rereads only what has changed,
+// returns the same state as a new FleetReader, and returns that state. The comparison ignores
+// last-seen times, which do not affect plans.
 func CheckFleetCache(t testing.TB, s *Fixture, f *planning.FleetReader, now time.Time) planning.FleetState {
 	t.Helper()
 	got := Must[planning.FleetState](t)(f.ReadAll(t.Context(), now))

@@ -30,9 +30,9 @@ func TwoNodes(t testing.TB, s *Fixture) (ids []string) {
 	return ids
 }
 
-// ChildBlueprint returns a blueprint with the given nodes, whose parent may be nil. placements[i] lists
-// the placements of module "web" on nodes[i]. Each is written as "ID STATE", or as "ID STATE OLD_ID"
-// if it replaces another placement.
+// ChildBlueprint returns a blueprint with the given nodes. The argument parent may be nil.
+// placements[i] lists the placements of module "web" on nodes[i]. Each is written as "ID STATE", or
+// as "ID STATE OLD_ID" if it replaces another placement.
 func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, placements ...[]string) *api.Blueprint {
 	b := &api.Blueprint{ID: id, CreatedAt: StartTime, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
 	if parent != nil {
@@ -71,10 +71,11 @@ func SerialOf(t testing.TB, s *Fixture, node string) string {
 	return Must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), node)).Serial
 }
 
-// Scheduler is the caller of an external scheduler, such as Kubernetes, which holds workload claims.
+// Scheduler is the identity with which tests call the API as an external scheduler, such as
+// Kubernetes, that claims nodes and disks for its workloads.
 var Scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
 
-// FileSecret is the content of a secret file.
+// FileSecret is the content of the secret file in SampleDeclaration.
 const FileSecret = "a planted file's secret"
 
 // SampleDeclaration returns a parsed declaration that contains a secret.
@@ -85,7 +86,8 @@ func SampleDeclaration(t testing.TB, motd string) resource.Declaration {
 {"file": {"path": "/etc/secret", "content": "`+FileSecret+`", "secret": true}}]}`)))
 }
 
-// SampleReport returns a report on generation 1, made at StartTime plus at.
+// SampleReport returns an agent's report on applying generation 1 of its declaration. The argument at
+// is the report's time, as an offset from StartTime.
 func SampleReport(at time.Duration, o resource.Outcome, lines ...resource.Line) resource.Report {
 	return resource.Report{Generation: 1, Trigger: "timer", Started: StartTime.Add(at), Finished: StartTime.Add(at), Version: "1", Outcome: o, Lines: lines}
 }
@@ -111,7 +113,8 @@ func ExerciseLink(t testing.TB, s *Fixture, node string) {
 	}
 }
 
-// NodeAuditActions returns a node's audit actions after a feed position.
+// NodeAuditActions returns the actions of the audit entries about a node whose sequence numbers are
+// greater than the argument after.
 func NodeAuditActions(t testing.TB, s *Fixture, node string, after int64) (actions []string) {
 	t.Helper()
 	for _, e := range Must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Subject: store.NodeSubject(node)})) {
@@ -137,7 +140,7 @@ func ReportPool(t testing.TB, s *Fixture, node string, tolerance int, disks ...a
 	ReportProfile(t, s, node, inventory.Profile{Pool: &p})
 }
 
-// ReportProfile sends a profile as the node's agent does.
+// ReportProfile sends a node's inventory profile as its agent does, and records a poll from the agent.
 func ReportProfile(t testing.TB, s *Fixture, node string, current inventory.Profile) {
 	t.Helper()
 	text, err := json.Marshal(current)
@@ -192,8 +195,8 @@ func NewDiskFixture(t *testing.T, s *Fixture) *DiskFixture {
 	return g
 }
 
-// ReportDisks advances Now by a minute, and reports that node i has its pool disks and the disks ds.
-// It sends the same report twice.
+// ReportDisks advances g.Now by a minute, and reports that g.Nodes[i] has the given disks in addition
+// to those of its pool. It sends the same report twice.
 func (g *DiskFixture) ReportDisks(i int, ds ...api.HardwareDisk) {
 	g.T.Helper()
 	g.Now = g.Now.Add(time.Minute)
@@ -210,7 +213,7 @@ func (g *DiskFixture) Adopt(i int, disk string) (api.AdoptedDisk, error) {
 	return g.Fixture.At(g.Now, Ada).AdoptDisk(g.T.Context(), g.Nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
-// DiskBySerial returns the node's newest disk with a serial number.
+// DiskBySerial returns the newest disk record of g.Nodes[i] that has the given serial number.
 func (g *DiskFixture) DiskBySerial(i int, serial string) (d api.NodeDisk) {
 	g.T.Helper()
 	for _, k := range Must[api.NodeDetail](g.T)(g.Fixture.Nodes.LoadNode(g.T.Context(), g.Nodes[i])).Disks {
@@ -274,7 +277,8 @@ func StoredBMC(t testing.TB, s *Fixture, uuid string) (b *store.BMC) {
 	return b
 }
 
-// LeaseBMCs leases the BMCs that are due to be contacted, and fails the test unless their number is want.
+// LeaseBMCs leases the BMCs that are due to be contacted, and fails the test unless it gets the
+// wanted number of leases.
 func LeaseBMCs(t testing.TB, s *Fixture, now time.Time, want int) []power.BMCLease {
 	t.Helper()
 	leases := Must[[]power.BMCLease](t)(s.Power.LeaseBMCs(t.Context(), now, func(*api.Node) {}))

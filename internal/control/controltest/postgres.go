@@ -69,8 +69,8 @@ func PostgresURL(t testing.TB) string {
 	return c.URL(name)
 }
 
-// SecondEngineURL is PostgresURL for a test that also runs on SQLite. It skips the test except
-// under "make test-extended", unless the package calls MainOnBothEngines.
+// SecondEngineURL is PostgresURL for a test that also runs on SQLite. It skips the test, unless this
+// is a run of "make test-extended" or the package calls MainOnBothEngines.
 func SecondEngineURL(t testing.TB) string {
 	t.Helper()
 	if !alwaysOnBothEngines {
@@ -119,6 +119,7 @@ func (c *Cluster) rawDB(name string) *sql.DB {
 
 // EmptyDatabase resets a used database to its freshly migrated state.
 func EmptyDatabase(db *sql.DB) error {
+	// The replica role turns off foreign key checks, so the tables can be emptied in any order.
 	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
 	for _, table := range append([]string{"master_key", "installation_keys", "last_pass", "recent_writes"}, Tables...) {
 		text += "DELETE FROM " + table + ";"
@@ -159,7 +160,7 @@ func newCluster() *Cluster {
 	return c
 }
 
-// RequirePasswords makes the server require a password from everyone except its owner.
+// RequirePasswords makes the server require a password from every role except the superuser muster.
 func RequirePasswords(pg *pgtest.Server) error {
 	file := ""
 	if err := pg.Admin.QueryRow("SHOW hba_file").Scan(&file); err != nil {

@@ -86,7 +86,7 @@ func (m *BareMachine) Boot() {
 
 var sessions atomic.Int64
 
-// NewSessionID returns the ID of a boot bus session that no other test uses.
+// NewSessionID returns an ID for a machine's connection to its booter. No other test gets the same ID.
 func NewSessionID() string { return fmt.Sprintf("%032x", sessions.Add(1)) }
 
 // ReportSighting reports the machine as a booter would and returns its boot record.
@@ -102,7 +102,8 @@ func (m *BareMachine) ReportSighting() api.BootRecord {
 	return rs[0]
 }
 
-// BootPassword is the boot bus password in the Sysinfo of a BareMachine.
+// BootPassword is the password for connecting to the booter, as it appears in the boot parameters
+// in a BareMachine's Sysinfo.
 const BootPassword = "planted-bus-password"
 
 // Sysinfo returns the machine's description of its hardware.
@@ -165,12 +166,14 @@ func (m *BareMachine) StartSetup() api.SetupGrant {
 	})
 }
 
-// TakeBundle fetches the setup bundle of an attempt, as the booter does.
+// TakeBundle fetches the encrypted credentials and instructions for the given setup attempt from the
+// control plane, as the booter does.
 func (m *BareMachine) TakeBundle(attempt int64) (api.TakenBundle, error) {
 	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Attempt: attempt, Session: m.Session})
 }
 
-// OpenBundle takes the bundle and decrypts it as the machine would.
+// OpenBundle calls TakeBundle and decrypts the result as the machine would. It registers the keys in
+// the bundle with Server.AddSecrets.
 func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	m.Server.Helper()
 	taken, err := m.TakeBundle(attempt)
@@ -193,8 +196,8 @@ func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	return b
 }
 
-// Complete reports a successful setup. others lists the MAC addresses of additional NICs that the
-// booter saw.
+// Complete reports a successful setup. The argument others lists the MAC addresses of additional
+// NICs that the booter saw.
 func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
 	return m.Server.Booter.SetupComplete(m.Server.Context(), m.UUID, api.SetupOutcome{
 		Attempt: b.Attempt, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Attempt), MACs: append(others, m.MAC)})
@@ -206,7 +209,8 @@ func (p *Server) TokenRequest(n int, hostname string, sysinfo json.RawMessage) a
 	return p.tokenRequestAs("", n, hostname, sysinfo)
 }
 
-// tokenRequestAs is TokenRequest with a token that enrolls the machine as an existing node, unless node is "".
+// tokenRequestAs is like TokenRequest, but its token lets the machine take over the existing node
+// with the given ID. With an empty ID, it is the same as TokenRequest.
 func (p *Server) tokenRequestAs(node string, n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
 	p.Helper()
 	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: node})

@@ -30,10 +30,10 @@ type AuditPage struct {
 	End string // the cursor that follows the last entry that was examined
 }
 
-// SearchAudit returns one page of the unarchived audit entries that match q and are within the Limit
-// of ctx. The subject, the actor, the restriction to people and the period are found through indexes;
-// the other filters are applied to each entry. After examining MaxAuditScan entries, it returns what
-// it has found and a cursor to continue from.
+// SearchAudit returns one page of the unarchived audit entries that match q. If ctx limits the caller
+// to some nodes (see Limit), it returns only entries that the caller may see. Indexes serve the
+// filters by subject, actor, people and period; the other filters are applied to each entry. After
+// examining MaxAuditScan entries, it returns what it has found and a cursor to continue from.
 func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newestFirst bool) (AuditPage, error) {
 	limit, err := PageSize(p)
 	if err != nil {
@@ -77,7 +77,8 @@ func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newes
 	return page, d.CheckNotArchived(ctx, after)
 }
 
-// An auditSource selects candidates for a query from one index.
+// An auditSource is an SQL condition that one index can serve. The audit entries that it selects are
+// the candidates, which a search then compares with its other filters.
 type auditSource struct {
 	condition string // empty for all entries
 	args      []any
@@ -111,18 +112,19 @@ func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource
 	return []auditSource{{}}, nil
 }
 
-// An auditSearch is one call of SearchAudit within its read.
+// An auditSearch is the state of one call of SearchAudit, with its read transaction.
 type auditSearch struct {
 	*ReadTx
 	query      audit.Query
 	sources    []auditSource
-	within     *Limit // the caller's limit, or nil if the sources have no entries outside that limit
+	within     *Limit // the nodes that the caller may see; nil if the caller may see all that the sources select
 	list       *List
 	first, end int64 // the sequence numbers to examine; end is exclusive, and 0 means unbounded
 }
 
-// run returns up to limit matching entries that follow the cursor after.
+// run returns up to limit matching entries. The argument after is the cursor at which to start.
 func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
+	// Turn the period into a range of sequence numbers, widened because times can be out of order.
 	if s.first, err = s.seqAt(s.query.Since, -auditDisorder); err != nil {
 		return page, err
 	}
@@ -146,10 +148,10 @@ func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 	return page, err
 }
 
-// narrow restricts s.first and s.end to the MaxAuditScan entries that follow the cursor after. A
-// search with a Limit needs that bound, because the database skips the entries of other nodes and scan
-// cannot count them. narrow returns the sequence number at which the range ends, in the direction of
-// the search, and whether more entries lie beyond it.
+// narrow restricts s.first and s.end to the MaxAuditScan entries that follow the given cursor. That
+// bounds the work for a caller who is limited to some nodes: the SQL query itself skips the entries
+// about other nodes, so the method scan cannot count them. narrow returns the sequence number at which
+// the range ends, in the direction of the search, and whether more entries lie beyond it.
 func (s *auditSearch) narrow(after string) (last int64, more bool, err error) {
 	archive, err := FindNewestArchive(s)
 	if err != nil {
@@ -178,8 +180,9 @@ func (s *auditSearch) narrow(after string) (last int64, more bool, err error) {
 	return max(cursor, s.end-1), more, nil
 }
 
-// scan reads candidates in batches, from the cursor after, until it has limit matches or has examined
-// MaxAuditScan entries. The first batch is small, because often every candidate matches.
+// scan reads entries from s.sources in batches, starting at the given cursor, until it has limit
+// matches or has examined MaxAuditScan entries. The first batch is only about as large as limit,
+// because often every entry matches.
 func (s auditSearch) scan(after string, limit int) (page AuditPage, _ error) {
 	page.Items, page.End = []api.AuditEntry{}, after
 	batch := min(limit+1, api.MaxPageSize)

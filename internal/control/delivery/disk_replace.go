@@ -37,8 +37,9 @@ func finishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) er
 	return nil
 }
 
-// recordReplacement records that disk d has replaced disk old in the pool. synced says that the pool has
-// finished copying data to d. Until then the replacement stays open, because the agent still has work to do.
+// recordReplacement records that disk d has replaced disk old in the pool. The argument synced says
+// whether the pool has finished copying data to d. Until it has, d stays marked as replacing the old
+// disk, because the agent still has work to do.
 func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 	m, err := t.LoadMachineByNode(d.NodeID)
 	if err != nil {
@@ -50,6 +51,7 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 		}
 	}
 	if synced {
+		// Attribute the audit entry to whoever requested the replacement.
 		cause, err := db.FindCause(t, "disk/"+old.ID, hardware.ActionReplaceDisk, "")
 		if err != nil {
 			return err
@@ -59,6 +61,7 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 		if err != nil {
 			return err
 		}
+		// Clear d.Replaces, which makes d an ordinary member of the pool.
 		if _, err := t.Exec(hardware.SetPoolMemberQuery, d.ID, "", seq); err != nil {
 			return err
 		}
@@ -66,9 +69,9 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 	return t.RedeclarePool(m)
 }
 
-// reinstateReplacement handles a replacement that an operator canceled after the pool had already replaced
-// old with d. It keeps d and removes old after all. If another disk has been chosen to replace old since,
-// that replacement is withdrawn.
+// reinstateReplacement undoes an operator's cancellation of a disk replacement that the pool had already
+// carried out. It keeps the new disk d, and removes the old disk after all. If a third disk has since been
+// chosen to replace the old one, that second replacement is canceled.
 func reinstateReplacement(t *store.Tx, m *store.Machine, d, old api.NodeDisk) error {
 	if err := hardware.WithdrawReplacement(t, m, old); err != nil {
 		return err

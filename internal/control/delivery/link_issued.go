@@ -10,10 +10,12 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Issued returns the latest generation and the placement IDs that the database has issued to a node. The
-// node's reports are accepted only for those.
+// Issued returns the latest generation of a node's declaration and the IDs of the node's placements.
+// The control plane ignores what the node reports about later generations or other placements.
 func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.Issued, err error) {
 	err = s.Snapshot(ctx, "reading what was issued to a node", func(r *db.ReadTx) error {
+		// After a restore, the agent and the database may have different declarations with the same
+		// generation. h.baseline is the latest one that they are known to share, normally the newest.
 		h, err := findHold(r, nodeID)
 		if err != nil {
 			return err
@@ -33,7 +35,8 @@ func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.I
 	return issued, err
 }
 
-// addOwnChecks adds to ids the IDs under which an agent reports the health of its node's own declaration.
+// addOwnChecks adds to the map ids the IDs under which an agent reports the health of the checks and
+// workloads that are declared directly on its node, not by a module.
 func (s *Service) addOwnChecks(from db.Querier, nodeID string, ids map[string]bool) error {
 	row, err := store.FindOwnDeclaration(from, nodeID)
 	if err != nil {

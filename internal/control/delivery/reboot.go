@@ -13,6 +13,7 @@ import (
 )
 
 func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
+	// Let a dry run preview the effect of the reboots on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
@@ -21,6 +22,7 @@ func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.
 }
 
 func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	// Let a dry run preview the effect of the patch on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image, Patch: &r.Patch})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
@@ -31,7 +33,8 @@ func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Ro
 	return op.planning.StartPatch(ctx, op.Now(), op.by, r)
 }
 
-// checkPatchPackages refuses a misspelled package, whose rollout would complete without installing anything.
+// checkPatchPackages validates a patch request, and refuses a package that none of the nodes has
+// installed. With such a misspelled name, the rollout would complete without installing anything.
 func (s *Service) checkPatchPackages(ctx context.Context, r api.PatchRequest) error {
 	if err := r.Patch.Validate(); err != nil {
 		return err
@@ -41,8 +44,9 @@ func (s *Service) checkPatchPackages(ctx context.Context, r api.PatchRequest) er
 	})
 }
 
-// checkRebootImages returns a conflict if one of the nodes has no agent because of its
-// image, or would have none after booting its assigned image. image may be empty.
+// checkRebootImages returns a conflict if one of the nodes runs an image without an agent, or would
+// not come back with an agent from a reboot into the given image. An empty image name stands for the
+// image that each node is already assigned.
 func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image string) error {
 	if err := s.checkNodeImages(ctx, nodeIDs, "reboot", image == ""); err != nil {
 		return err
@@ -51,6 +55,7 @@ func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image
 }
 
 func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (impact api.RebootImpact, err error) {
+	// Let a dry run preview the effect of the reboots on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Force: true})
 	if len(r.NodeIDs) == 0 {
 		return impact, api.Invalid("node_ids", "name at least one node")
@@ -70,11 +75,13 @@ func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) 
 }
 
 func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
-	// A reboot has operations of its own, which check the disruption budget or the impact.
+	// The reboot command is not accepted here. It must go through RebootNodes or ForceReboot, which
+	// check the disruption budget or the impact on workloads.
 	if err := api.OneOf("kind", kind, []api.CommandKind{api.CommandReportNow, api.CommandRetire, api.CommandRekey}); err != nil {
 		return api.NodeCommand{}, err
 	}
 	if kind == api.CommandRetire {
+		// A dry run previews the retirement of an agent as the removal of its node.
 		core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{nodeID}})
 	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)

@@ -59,8 +59,9 @@ func (s *Service) machineCertificates(ctx context.Context, uuid string) (api.Era
 	return c, nil
 }
 
-// findErasedDisks divides a machine's disks into erased and uncertified ones. Only the newest erasure
-// of each disk counts, because the disk may have received new data after an earlier erasure.
+// findErasedDisks divides a machine's disks into those that were erased, and those that get no
+// certificate because their erasure has not succeeded or skipped them. Only the newest erasure of each
+// disk counts, because the disk may have received new data after an earlier erasure.
 func findErasedDisks(from db.Querier, uuid string) (c api.ErasureCertificate, _ error) {
 	all, err := db.Collect(from, erasuresOfMachineQuery, []any{uuid}, db.Document[api.Erasure])
 	if err != nil {

@@ -17,7 +17,7 @@ func (s *Service) RefreshAuthority(ctx context.Context) error {
 	}
 	changed, err := s.Authority.Update(stored)
 	if changed {
-		s.auth.ForgetCallers() // the cache may hold certificates that a retired CA signed
+		s.auth.ForgetCallers() // its cache of authenticated callers may hold certificates from a retired CA
 		s.Log.Info("the trusted CAs have changed", "serving", s.Authority.Fingerprint(), "newest", s.Authority.Newest().Fingerprint())
 	}
 	return err

@@ -12,9 +12,9 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// Sign issues a node certificate. Its subject names the node and the agent key;
-// revoking that key invalidates the certificate. Only the public key is taken from the
-// request. ca is the issuer.
+// Sign issues a node certificate from the given CA. The certificate's subject names the node and
+// its agent's API key; revoking that API key invalidates the certificate. Only the public key is
+// taken from the signing request csr.
 func (a *Authority) Sign(ca CA, csr, nodeID, keyID string) (*x509.Certificate, error) {
 	key, err := parseRequest(csr)
 	if err != nil {
@@ -84,13 +84,14 @@ func (a *Authority) SignTombstone(keyID string) (string, error) {
 	return credential.SignTombstone(a.statementCA().Key, keyID)
 }
 
-// SignPackage returns a signed statement that the agent's package ref has the content f.
+// SignPackage returns a signed statement that f describes the file of the agent package that ref names.
 func (a *Authority) SignPackage(ref api.PackageRef, f api.PackageFile) (api.SignedPackage, error) {
 	return credential.SignPackage(a.statementCA().Key, ref, f)
 }
 
-// statementCA returns the version of the CA that signs tombstones and packages. That is the issuer of the
-// server certificate, which all nodes trust, or the newest version if the issuer's key is lost.
+// statementCA returns the version of the CA that SignTombstone and SignPackage use. It is the version
+// that issued the server certificate, because all nodes trust that one. If its key is lost, it is the
+// newest version.
 func (a *Authority) statementCA() CA {
 	if ca := a.servingCA(); ca.Key != nil {
 		return ca

@@ -35,7 +35,7 @@ type patchSchedule struct {
 	api.Budget
 	window     api.WindowStatus
 	dueFrom    time.Time // windows that opened before this need no patch
-	patchedAt  time.Time // when a window last started its patch or gave up; each window does so once
+	patchedAt  time.Time // when a recurring patch was last started or given up, which happens once per window
 	gaveUp     bool      // at patchedAt no patch was started, because the selector matched no node
 	obstacle   string    // why a window could not start its patch
 	obstacleAt time.Time // when obstacle was recorded
@@ -49,7 +49,8 @@ func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, e
 	return findScheduleOf(from, budget, now)
 }
 
-// findScheduleOf returns the state of recurring patching at now, under the given budget.
+// findScheduleOf returns the state of recurring patching at the given time. The disruption budget
+// supplies the maintenance windows and the selector of the nodes to patch.
 func findScheduleOf(from db.Querier, budget api.Budget, now time.Time) (p patchSchedule, err error) {
 	p.Budget = budget
 	var dueFrom, patchedAt, obstacleAt int64
@@ -96,8 +97,8 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return err
 	}
 	if len(selected) == 0 {
-		// The window gives up. Otherwise a label that is changed later in the window would unexpectedly
-		// start a patch.
+		// Do not try again in this window. Otherwise a label that is changed later in the window would
+		// unexpectedly start a patch.
 		if _, err := t.Exec(setPatchedQuery, t.Now, true); err != nil {
 			return err
 		}
@@ -143,7 +144,8 @@ func findFreeNodes(target api.BlueprintTarget, rollouts []api.Rollout, selected 
 		r := &rollouts[i]
 		hasFailed := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
 		metBadUpdate := r.Patch != nil && r.State == api.RolloutHalted && hasFailed
-		// A patch by an operator with a selector does not count. That operator could make it fail, for
+		// A halted patch suggests a bad update, so it stops recurring patches. A patch from an operator who
+		// is limited to some nodes does not, because that operator could make it fail on purpose, for
 		// example with a short deadline, and so stop patching for the whole fleet.
 		if metBadUpdate && !r.Limited {
 			return nil, "the " + r.Title() + " was halted, which stops recurring patches until it is resumed or undone"
@@ -191,7 +193,7 @@ func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
 	return slices.Sorted(maps.Keys(nodes)), err
 }
 
-// findPatchJoiners runs change. If the change makes further nodes match the selector of the recurring
+// findPatchJoiners calls the function change. If that makes further nodes match the selector of the recurring
 // patch, it returns an impact that names those nodes, which the operator must confirm.
 func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
 	budget, err := findBudgetOr(t, api.Budget{}) // only a stored budget has a schedule
@@ -246,8 +248,10 @@ func (p patchSchedule) describe(nodeIDs []string) api.RecurringPatch {
 	}
 }
 
-// reschedulePatch returns the patchSchedule.dueFrom for a change of the budget to next. Unless confirmed
-// is set, it refuses a change that selects other nodes for patching, adds reboots, or makes a patch due now.
+// reschedulePatch checks how replacing the disruption budget with the argument next affects recurring
+// patching. It returns the time from which maintenance windows need a patch (patchSchedule.dueFrom).
+// Unless the operator has confirmed it, it refuses a change that selects other nodes for patching, adds
+// reboots, or makes a patch due now.
 func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) (dueFrom time.Time, err error) {
 	before, err := s.findSchedule(t, t.Now)
 	if err != nil {
@@ -255,6 +259,7 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	}
 	after := before
 	after.Budget, after.window = next, windowStatus(next.Windows, t.Now)
+	// With a new selector or new windows, past windows must not count as having missed their patch.
 	switch {
 	case next.PatchSelector == before.PatchSelector && next.Windows.String() == before.Windows.String():
 		dueFrom = before.dueFrom
@@ -288,9 +293,9 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	return dueFrom, api.UnconfirmedPatch(after.describe(ids))
 }
 
-// explainsUnpatchedNodes reports whether an ended rollout must stay in the blueprint when next starts,
-// because the fleet status still needs it. An ended recurring patch is the only record of why a node was
-// left unpatched, or why the patch reached no node at all.
+// explainsUnpatchedNodes reports whether an ended rollout must stay in the blueprint when a new rollout,
+// the argument next, starts. That is so for a recurring patch that is the fleet status's only record of
+// why a node was left unpatched, or of why the patch reached no node at all.
 func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
 	if !ended.Recurring {
 		return false
@@ -302,8 +307,9 @@ func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
 	return slices.ContainsFunc(ended.Nodes, func(n api.RolloutNode) bool { return len(n.Difference) > 0 })
 }
 
-// withoutDifferences returns a copy of an ended rollout's nodes, with Difference cleared for each node whose
-// ID is a key of patched. A new patch covers those nodes, so they must no longer be reported as skipped.
+// withoutDifferences returns a copy of an ended rollout's nodes. It clears Difference, the reason why the
+// rollout skipped a node, for each node whose ID is a key of the map patched. A new patch covers those
+// nodes, so they must no longer be reported as skipped.
 func withoutDifferences(nodes []api.RolloutNode, patched map[string]int) []api.RolloutNode {
 	nodes = slices.Clone(nodes)
 	for i := range nodes {

@@ -23,26 +23,27 @@ const linkSaveInterval = time.Minute // resolution of the stored last-connected 
 // request causes a poll, so the interval must stay within pollRate.
 const probeRequestInterval = 2 * time.Second
 
-// evidenceLifetime is an upper bound on how long the planner may rely on a health probe.
+// evidenceLifetime is an upper bound on how long the planner may rely on an agent's answer to a
+// request to check its placements' health (a probe).
 const evidenceLifetime = api.NodeSilence
 
 const maxConcurrentPolls = 8 // per node: one live poll plus some broken ones
 
-const pollRetryDelay = 10 * time.Second // retry delay for polls beyond that limit
+const pollRetryDelay = 10 * time.Second // how long a poll that exceeds maxConcurrentPolls is told to wait
 
 // pollRate limits polls per node. An agent polls at most once a second, except after an
 // update.
 var pollRate = ratelimit.Rate{Interval: time.Second, Burst: 60}
 
-// A Tracker tracks the nodes connected to this replica. A node's first
-// connection is saved before it is tracked. Later state is saved in batches; the next
-// poll restores anything lost in a crash.
+// A Tracker tracks the nodes connected to this replica. A node's first connection is saved to the
+// database before the Tracker learns of it. Later changes are saved in batches. If musterd crashes
+// before saving them, the node's next poll supplies them again.
 type Tracker struct {
 	mu    sync.Mutex
 	nodes map[string]*nodePresence
 
 	opened   time.Time             // when this replica started
-	replicas map[string]replicaRun // the others, by ID
+	replicas map[string]replicaRun // the other replicas, by ID
 
 	Changes atomic.Uint64 // increases when a node connects or its connection state changes
 	Lag     Lag
@@ -58,22 +59,24 @@ type nodePresence struct {
 	polls   int // polls in progress
 	arrival ratelimit.ArrivalTime
 	last    time.Time     // when the agent was last known to be connected
-	savedAt time.Time     // the value of last that was saved most recently
+	savedAt time.Time     // the value that the field last had when the state was most recently saved
 	request api.LinkPoll  // the latest poll, without its transient fields
 	changed bool          // the state must be saved with the next batch
 	skew    time.Duration // how far the node's clock is ahead
 	load    *api.Load     // saved only along with other state, so it causes no writes
 
-	// shared is saved only along with other state too, unless it has a new error or SaveZoneSoon is called.
+	// shared says which versions of the DNS zone and the overlay's peer list the node has loaded. A
+	// change to it causes a database write only if its error changes, or SaveZoneSoon is called.
 	shared    api.SharedStatus
-	savedZone int64 // the version of the DNS zone in the last saved shared
+	savedZone int64 // the node's version of the DNS zone, as last saved to the database
 
 	latest   int       // number of the latest poll
 	polledAt time.Time // when the latest poll began
 	broken   bool      // the latest poll's connection was closed before the response
 
-	// probedAt dates the agent's latest confirmation of its placements' health: it is when the request
-	// for that probe was sent. It is zero if the confirmation has become invalid.
+	// A probe is a request that the agent check its placements' health now. probedAt is when this
+	// replica sent the latest probe that the agent has answered. It is zero if the connection has
+	// broken since, or the agent has missed a response, because the answer then no longer counts.
 	probedAt     time.Time
 	probeAskedAt time.Time // when a probe was last requested or answered
 	probeWanted  bool      // the next response must ask for a probe
@@ -155,7 +158,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	n.polledAt = n.last
 	n.latest++
 	n.broken = false
-	n.recordEvidence(reported)
+	n.recordEvidence(reported) // note whether the poll answers a health probe
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
 }
 
@@ -179,15 +182,15 @@ func (n *nodePresence) checkPollRate(now time.Time, node string) error {
 			"check for cloned machines that share its certificate. If there are any, run \"muster machine retire\" or "+
 			"\"muster machine disable\" and enroll each machine separately",
 			node, pollRate.Describe(), maxConcurrentPolls)
-		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
+		q.RetryAfter = int((wait + time.Second - 1) / time.Second) // seconds, rounded up
 		return q
 	}
 	return nil
 }
 
-// RecordMissedTurn records that a node's request was turned away by the queue. That counts as contact
-// with the node: an agent polls only once its reports are accepted, so during an overload there is no
-// other sign of life. It is no evidence of the node's health.
+// RecordMissedTurn records that the API turned a node's request away because it was overloaded. That
+// counts as contact with the node: an agent polls only once its reports are accepted, so during an
+// overload there is no other sign of life. It says nothing about the health of the node's placements.
 func (p *Tracker) RecordMissedTurn(now time.Time, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -198,10 +201,10 @@ func (p *Tracker) RecordMissedTurn(now time.Time, node string) {
 	}
 }
 
-// recordEvidence updates probedAt for a poll that has just begun. A probe is dated by when this
-// replica asked for it, and not by when the answer arrived, because the answer may have been delayed
-// by a handshake or in the socket of a frozen process. An answer to another replica's request
-// therefore does not count.
+// recordEvidence updates probedAt, the time of the node's latest health probe, for a poll that has
+// just begun. A probe is dated by when this replica asked for it, and not by when the answer arrived,
+// because the answer may have been delayed by a handshake or in the socket of a frozen process. An
+// answer to another replica's request does not count, because the time of that request is unknown here.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 	if p.Probed && !n.probeSentAt.IsZero() {
 		n.probedAt, n.probeWanted = n.probeSentAt, false
@@ -209,7 +212,7 @@ func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 	} else if p.Missed {
 		n.probedAt = time.Time{}
 	}
-	if !p.Busy {
+	if !p.Busy { // a keepalive from a busy agent leaves the request open; any other poll closes it
 		n.probeSentAt = time.Time{}
 	}
 }
@@ -350,6 +353,7 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 		polledSince := !n.polledAt.Equal(s.PolledAt)
 		n.changed = differs || (n.changed && polledSince)
 	}
+	// Forget the silent nodes. Periods in which the control plane was overloaded postpone the deadline.
 	behind := p.Lag.Periods(now)
 	for id, n := range p.nodes {
 		if n.polls == 0 && !n.changed && now.After(behind.SilenceDeadline(n.last, api.NodeSilence)) {
@@ -414,7 +418,7 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 		l.LastLinked = now
 	}
 	switch {
-	case stored == nil, stored.LastLinked.Sub(now) > api.NodeSilence: // a clock that was ahead stored that time
+	case stored == nil, stored.LastLinked.Sub(now) > api.NodeSilence: // a time far in the future is from a wrong clock
 		return l
 	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
 		return stored
@@ -423,8 +427,9 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 	if stored.PolledAt.After(n.polledAt) { // the agent has moved to another replica, though its poll here is still open
 		l.Shared = stored.Shared
 	}
-	// The time of a probe must come from the same database snapshot as the health that it confirms. So
-	// this replica's view never advances ProbedAt, and can only leave it zero.
+	// ProbedAt says how recent the stored health results are, so it must come from the same database
+	// snapshot as they do. It is therefore copied from the stored state, never from n.probedAt. It is
+	// left zero if this replica has the latest poll and knows of no valid probe.
 	if !n.probedAt.IsZero() || stored.PolledAt.After(n.polledAt) {
 		l.ProbedAt = stored.ProbedAt
 	}
@@ -432,7 +437,7 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 }
 
 // isSilent reports whether a node has gone too long without polling. Periods in which the control
-// plane was behind postpone that deadline.
+// plane was too overloaded to take polls in time (see Lag) extend the time allowed.
 func (p *Tracker) isSilent(now time.Time, l *api.NodeLink) bool {
 	if p.missedFailover(now, l) {
 		return true
@@ -459,7 +464,9 @@ type NodeSeen struct {
 	Shared api.SharedStatus
 	// ClockSkew is how far the node's clock is ahead.
 	ClockSkew time.Duration
-	// PolledAt, ProbedAt and Broken are as in api.NodeLink.
+	// PolledAt is when the agent's latest poll began. ProbedAt is when the latest health probe that
+	// the agent has answered was requested. Broken is set if the latest poll's connection was closed
+	// before the response.
 	PolledAt, ProbedAt time.Time
 	Broken             bool
 }

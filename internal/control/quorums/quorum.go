@@ -84,8 +84,8 @@ func describe(from db.Querier, p api.QuorumPolicy, q *membership.Quorum) (_ api.
 	return q.Describe(p, disks), nil
 }
 
-// addWaiting adds to out the nodes that should be in a quorum, but are not assigned to one. full has the label
-// values whose quorum has no room.
+// addWaiting lists in out.Waiting the nodes that should be in a quorum, but are not assigned to one. Nodes
+// are grouped into quorums by the value of a label; the map full has the values whose quorum has no room.
 func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool) error {
 	all, err := findQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
 	if err != nil {
@@ -121,7 +121,7 @@ func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref 
 			return err
 		}
 		if e == nil {
-			return t.LostRace()
+			return t.LostRace() // the quorum has vanished since resolve found it, so retry the transaction
 		}
 		if err := apply(e); err != nil {
 			return err
@@ -134,7 +134,8 @@ func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref 
 	return out, err
 }
 
-// RotateQuorum proposes an epoch with a new secret.
+// RotateQuorum starts to replace a quorum's secret, by proposing a new epoch (version of the quorum's
+// membership and secret) to its members.
 func (op Operations) RotateQuorum(ctx context.Context, name string, r api.RotateQuorumRequest) (api.Quorum, error) {
 	// After a restore, the members may be in a newer epoch than the database knows.
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
@@ -148,7 +149,7 @@ func (op Operations) RotateQuorum(ctx context.Context, name string, r api.Rotate
 	})
 }
 
-// AbortQuorumEpoch gives up an unfinished epoch.
+// AbortQuorumEpoch gives up a change of a quorum's members or secret (an epoch) that is not committed yet.
 func (op Operations) AbortQuorumEpoch(ctx context.Context, name string, r api.AbortEpochRequest) (api.Quorum, error) {
 	// After a restore, an epoch that looks unfinished in the database may have been committed.
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
@@ -183,8 +184,8 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 	return out, err
 }
 
-// AddQuorum adds a node's membership in its quorum to d. For an expunged node, it also inserts the quorum's
-// step into d.ExpungeSteps, which must already have the other steps.
+// AddQuorum adds a node's membership in its quorum to d. For an expunged node, it also inserts the step of
+// leaving the quorum into d.ExpungeSteps, which must already have the other steps.
 func (s *Service) AddQuorum(ctx context.Context, d *api.NodeDetail) error {
 	member, step, err := s.nodeQuorum(ctx, &d.Node)
 	d.Quorum = member
@@ -220,6 +221,7 @@ func (s *Service) nodeQuorum(ctx context.Context, n *api.Node) (member *api.Quor
 		if q == nil {
 			return nil
 		}
+		// A candidate has never been in an epoch, so the quorum need not change to exclude it.
 		if n.Policy == api.PolicyExpunged && standing != membership.Candidate {
 			step = new(q.ExpungeStep(n.ID))
 		}
@@ -265,7 +267,8 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 	return new(waitingMember(n, reason)), nil
 }
 
-// The versions of the assignment of a node that has no quorum. An agent sends a report whenever its version
+// Special versions of the api.QuorumAssignment of a node: one for a node that has yet to report its quorum
+// state, and one for a node that has no quorum. An agent sends a report whenever the version that it has
 // differs from the control plane's. No agent is ever given quorumVersionUnreported, so that value always
 // triggers a report.
 const (
@@ -306,7 +309,7 @@ func quorumSubject(name string) string { return "quorum/" + name }
 type Quorum struct {
 	membership.Quorum
 	Text    string // the stored JSON of its Record
-	Version string // the version of its members' assignment; see encode
+	Version string // the version of the api.QuorumAssignment that its members get; see encode
 	Due     bool   // it needs a review by AdvanceEpochs
 	Rev     int64  // increased by every change, so that a concurrent update fails
 }

@@ -12,23 +12,25 @@ import (
 
 // Limits on the structure of a body.
 const (
-	MaxValues = api.DefaultValueLimit // in one list or object, whatever the route allows in total
+	MaxValues = api.DefaultValueLimit // JSON values in one list or object, whatever the route allows in total
 	MaxDepth  = 64
-	// OwnedEntryLimit applies to one resource in a list of owned resources, in bytes.
+	// OwnedEntryLimit is the most bytes that one entry may take in an agent's list of the resources
+	// that it manages.
 	OwnedEntryLimit = 1 << 20
 )
 
-// A body is large if it exceeds LargeBody bytes or LargeValues values, and huge if it exceeds
-// HugeBody or MaxValues.
+// A request body is large if it exceeds LargeBody bytes or LargeValues JSON values, and huge if it
+// exceeds HugeBody bytes or MaxValues JSON values.
 const (
 	LargeBody   = api.MediumBodyLimit
 	LargeValues = 2_000
 	HugeBody    = api.DefaultBodyLimit
 )
 
-// Budgets for the large and the huge bodies that nodes and booters are sending, by declared
-// size. A body from an anonymous caller counts against its connection instead. A slow anonymous
-// upload is then evicted, and cannot block a machine that enrolls with a token.
+// Limits in bytes on the large and the huge request bodies that nodes and booters are sending at the
+// same time, counted by their declared sizes. Each Budget is the total, and each Share is what one
+// caller may use of it. A body from an anonymous caller counts against its connection instead, so that
+// a slow anonymous upload can be disconnected, and cannot block a machine that enrolls with a token.
 const (
 	LargeBodyBudget, LargeBodyShare = 16 << 20, 4 << 20
 	HugeBodyBudget, HugeBodyShare   = 2 * api.MirrorBodyLimit, api.MirrorBodyLimit
@@ -63,8 +65,9 @@ const MaxLongPolls = 4096
 // MaxEventStreams limits the concurrent event streams of a process.
 const MaxEventStreams = 256
 
-// The streams and long polls of operators with a selector have their own budget, so that one team cannot use up
-// the streams that other teams, admins and booters need. These are its total and one operator's share.
+// LimitedStreams limits the streams and long polls of all operators who are limited to some nodes, and
+// LimitedStreamShare those of one such operator. They keep one team from using up the streams that other
+// teams, admins and booters need.
 const LimitedStreams, LimitedStreamShare = MaxEventStreams / 2, 8
 
 // MaxNodePolls limits the concurrent long polls of agents. Each node has one.

@@ -86,8 +86,8 @@ func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Regi
 	return found, err
 }
 
-// operatorEvents maps the operator events that take no parameters to the reason shown
-// afterwards.
+// operatorEvents lists the lifecycle events that an operator can apply to a registration without
+// parameters. Each value is the reason that the registration shows afterwards, if any.
 var operatorEvents = map[api.Event]string{
 	lifecycle.Disable:      "",
 	lifecycle.FactoryReset: "",
@@ -112,7 +112,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		}
 	}
 	if e == lifecycle.Disable || e == lifecycle.FactoryReset {
-		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}})
+		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}}) // lets a dry run preview the impact
 	}
 	var found api.Registration
 	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
@@ -154,7 +154,7 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 	if err != nil {
 		return err
 	}
-	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Delete, Machines: []string{uuid}})
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Delete, Machines: []string{uuid}}) // lets a dry run preview the impact
 	return op.Write(ctx, "deleting a registration", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
 		if err != nil {
@@ -198,7 +198,7 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 }
 
 // checkDeletionConfirmed requires the serial number or UUID as confirmation if deleting m would decommission
-// a node. The machine may have become a node after the operator last looked at it.
+// a node. That protects a machine which has become a node since the operator last looked at it.
 func checkDeletionConfirmed(m *store.Machine, confirm string) error {
 	switch {
 	case !m.HasLiveNode():
@@ -224,7 +224,8 @@ func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, 
 }
 
 // endPlacements marks all placements of a machine's node as removed, without going through the planner. It
-// fails if the node is still in the fleet and keeps data. verb names the operation in that error.
+// fails if the node is still in the fleet and holds data, of a module or of resources declared directly on
+// the node. The argument verb names the operation in that error.
 func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	if n := &m.Node; n.Policy != api.PolicyExpunged && n.State != api.NodeDecommissioned {
 		if err := planning.CheckNoData(t, verb+" node "+n.Title(), n.ID, ""); err != nil {
@@ -238,7 +239,8 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 }
 
 // FactoryReset returns a machine to awaiting setup. It erases no data and does not restart the machine.
-// restart is only recorded in the audit entry, and says how the caller is going to restart it.
+// The argument restart says how the caller is going to restart the machine, and is only recorded in the
+// audit entry.
 func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
@@ -357,9 +359,10 @@ func (op Operations) ApproveCode(ctx context.Context, a api.CodeApproval) (api.R
 	return op.approveWithCode(ctx, uuid, a.Code)
 }
 
-// checkQuorumSurvives refuses a reset or deletion that has just ended the node n, if the node's trust quorum
-// would be left with too few shares to unlock the other members' disks. It must run after the change is
-// saved, because that locks the quorum's row. An expunge does not call it, and is never refused.
+// checkQuorumSurvives refuses a reset or deletion that has just decommissioned the node n, if the node's trust
+// quorum would be left with too few key shares to unlock the other members' disks. It must run after the
+// change is saved, because saving locks the quorum's row against concurrent removals. An expunge does not
+// call it, and is never refused.
 func checkQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
 	name, _, err := store.FindStanding(t, n.ID)
 	if err != nil {

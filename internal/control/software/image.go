@@ -34,7 +34,7 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, nodes [
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	results := map[string]api.ImageUpdates{}
-	compared := map[comparison][]api.PackageUpdate{} // replaces the cache, which drops its unused entries
+	compared := map[comparison][]api.PackageUpdate{} // becomes the new s.compared, so that unused cache entries are dropped
 	for _, image := range images {
 		if image.Build == nil {
 			results[image.Digest] = api.ImageUpdates{Unchecked: "muster did not build it, so its packages are unknown"}
@@ -97,7 +97,8 @@ func withoutRepeats[T any](items []T, name func(T) string) []T {
 func updateName(u api.PackageUpdate) string { return u.Name }
 
 // findNewer returns an update for each of an image's packages of which a node has or is offered a newer
-// version. versions maps the image's package names to their versions. kernel is the node's newest kernel.
+// version, ignoring versions from Debian's backports. The argument versions maps the image's package
+// names to their versions, and the argument kernel is the version of the node's newest kernel.
 func findNewer(versions map[string]string, node api.PackageList, kernel string) []api.PackageUpdate {
 	newer := updateSet{}
 	consider := func(name, version string, security bool) {
@@ -131,7 +132,8 @@ func lacksFix(versions map[string]string, u api.PackageUpdate) bool {
 	return resource.CompareVersions("apt", inImage, u.Installed) <= 0
 }
 
-// findInsecure returns the names of the packages that markInsecure has recorded, by the image's digest.
+// findInsecure returns the names of each image's packages that are known to lack a security fix, by the
+// image's digest. See markInsecure.
 func findInsecure(from db.Querier) (map[string][]string, error) {
 	all := map[string][]string{}
 	err := from.Each(insecurePackagesQuery, nil, func(scan db.Scan) error {

@@ -25,6 +25,7 @@ type Authority struct {
 	RetiredAt   *time.Time
 }
 
+// authorityOwner returns the name to which the vault binds the encrypted key of a version of the CA.
 func authorityOwner(version int64) string { return fmt.Sprint("authority/", version) }
 
 // ReadAuthorities returns every version of the CA.
@@ -34,7 +35,7 @@ func (s *Store) ReadAuthorities(q db.Querier) ([]Authority, error) {
 		if err := scan(&sealed, db.Fields(&a)); err != nil {
 			return a, err
 		}
-		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Version))
+		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Version)) // stays nil if the master key is lost
 		return a, nil
 	})
 }

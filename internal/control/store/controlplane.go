@@ -17,15 +17,15 @@ type Self struct {
 // methods run in the transaction of a change. Each Guard method refuses the change by returning a
 // conflict. Package selfhost implements the interface.
 type ControlPlaneGuard interface {
-	// GuardMachine runs before a machine's transition to next is saved.
+	// GuardMachine runs before a machine's new lifecycle state, the argument next, is saved.
 	GuardMachine(t *Tx, m *Machine, next lifecycle.State) error
-	// GuardDisks runs before the machine's disks are changed to match next.
+	// GuardDisks runs before the machine's disks are changed to match its new lifecycle state.
 	GuardDisks(t *Tx, m *Machine, next lifecycle.State) error
-	// GuardTakeover runs before another machine takes over old's node.
+	// GuardTakeover runs before another machine takes over the node of the given machine.
 	GuardTakeover(t *Tx, old *Machine) error
-	// GuardTarget runs before an operator makes b the target.
+	// GuardTarget runs before an operator makes b the target blueprint.
 	GuardTarget(t *Tx, b *api.Blueprint) error
-	// Obstacles returns what forbids a change to modules or labels. before.Parent is the target
-	// before the change.
+	// Obstacles returns the reasons to refuse a change to modules or labels, given the planner's input
+	// before and after the change. before.Parent is the current target blueprint.
 	Obstacles(t *Tx, before, after *planner.Input, impacts []api.Impact) ([]planner.Obstacle, error)
 }

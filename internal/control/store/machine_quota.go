@@ -109,7 +109,8 @@ func (t *Tx) ChargeWaitingMachine(m *Machine) error {
 	return t.chargeStorage(m.UUID, size)
 }
 
-// ChargeConflict is like ChargeWaitingMachine for a conflicting machine.
+// ChargeConflict is like ChargeWaitingMachine, for a machine that has no registration because its
+// identity conflicts with that of a known machine.
 func (t *Tx) ChargeConflict(m *api.Machine) error {
 	var size int64
 	for _, e := range evidenceRows(m) {
@@ -119,7 +120,8 @@ func (t *Tx) ChargeConflict(m *api.Machine) error {
 }
 
 // ChargedToKey returns the machines that count against the storage budget of a key, because that key
-// reported them last. It gives the UUID of a waiting machine, and the ID of a conflicting machine.
+// reported them last. It gives the UUID of a machine that awaits approval, and the ID of a machine
+// with an identity conflict.
 func (t *Tx) ChargedToKey(keyID string) ([]string, error) {
 	return db.Select[string](t, chargedToQuery, keySourcePrefix+keyID)
 }
@@ -195,8 +197,9 @@ func (t *Tx) releaseStorage(id string) error {
 }
 
 // PurgeEnded deletes an ended enrollment token, enrollment window or workload claim, and reports
-// whether it did. drop takes the row's key and the time before which the row must have ended. That
-// check is repeated here because another process may have reopened a window.
+// whether it did. The argument drop is the DELETE statement. Its parameters are the row's key and the
+// time before which the row must have ended. The statement checks that time, although the caller has
+// done so too, because another process may have reopened an enrollment window since.
 func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
 	n, err := t.Exec(drop, key, t.Now.Add(-EndedRetention))
 	return n > 0, err

@@ -28,12 +28,13 @@ func ScanModule(scan db.Scan) (v api.ModuleVersion, err error) {
 }
 
 // ActionRevokeAccounts is the audit action for removing accounts, group memberships or SSH keys from a
-// module or from a node's own declaration.
+// module, or from the resources declared directly on a node.
 const ActionRevokeAccounts = "revoke_accounts"
 
-// AuditRevokedAccess audits the access that is taken away when resources change from before to after.
-// Agents remember revoked access too, but only if the change has reached them. The audit entry lets a
-// restore revoke the access on the other nodes as well.
+// AuditRevokedAccess records in the audit log the accounts, group memberships and SSH keys that the old
+// resources (before) grant and the new ones (after) do not. If the database is later restored from an
+// older backup, that access would come back. Agents that have seen the change remember to keep it
+// revoked; the audit entry lets the restore revoke it on the other nodes as well.
 func (t *Tx) AuditRevokedAccess(subject string, before, after []resource.Resource) error {
 	revoked := blueprint.RevokedAccess(before, after)
 	if len(revoked) == 0 {

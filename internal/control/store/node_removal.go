@@ -36,8 +36,8 @@ type RemovalBlockers struct {
 	claims     []api.Claim // active workload claims only
 }
 
-// FindRemovalBlockers loads the removal blockers of a machine. A decommissioned node
-// contributes none.
+// FindRemovalBlockers loads what can block the removal of a machine. If the machine has no node, or a
+// decommissioned one, only the workloads that muster does not manage are loaded.
 func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err error) {
 	if m.HasLiveNode() {
 		if err = h.LoadForNode(from, m.Node.ID); err != nil {
@@ -88,8 +88,9 @@ func (h *RemovalBlockers) Unacknowledged() (names []string) {
 	return names
 }
 
-// SetFacts sets the lifecycle facts that can block event e. A reserved placement counts
-// as placed, except for a factory reset, whose rule checks reservations separately.
+// SetFacts sets the fields of f that tell the lifecycle rules whether anything in h blocks event e.
+// A reserved placement makes f.NothingPlaced false, except for a factory reset, whose rule checks
+// f.NoReservation separately.
 func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
 	placed := h.serviceNames(api.PlacementPlaced, api.PlacementMoving)
 	reserved := h.serviceNames(api.PlacementReserved)

@@ -13,7 +13,7 @@ import (
 // Issued is what the control plane has given to one node.
 type Issued struct {
 	Generation int64           // the generation of the node's newest declaration
-	Placements map[string]bool // by ID, including the health checks in the node's own declaration
+	Placements map[string]bool // the IDs of its placements, and of the checks and workloads declared directly on it
 }
 
 // Covers reports whether the node was given a declaration with this generation. It also accepts 0,
@@ -37,8 +37,8 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 	return all
 }
 
-// Report returns a CodeConflict problem if r is about a declaration that was never issued to the node.
-// Otherwise it removes from r the reverts that name such a declaration.
+// Report returns a CodeConflict problem if r is about a generation of the declaration that was never
+// issued to the node. Otherwise it removes the entries of r.Reverts whose generation was never issued.
 func (i Issued) Report(r *resource.Report) error {
 	if !i.Covers(r.Generation) {
 		return api.Problemf(api.CodeConflict,

@@ -64,7 +64,7 @@ type linter struct {
 	b          *api.Blueprint
 	r          *Renderer
 	ids        map[string]*api.BlueprintPlacement // the placements checked so far, by ID
-	names      map[string]string                  // their IDs, by name
+	names      map[string]string                  // the IDs of those placements, by placement name
 	firsts     map[string]string                  // name of each module's first replica
 	used       map[key]bool                       // the module versions that the blueprint needs
 	twoPerNode map[key]bool                       // caches allowsTwoPerNode
@@ -150,7 +150,7 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 }
 
 // checkPlacement checks p against the placements checked before it, against its module, and against
-// its node n. It reports each inconsistency to add.
+// its node n. It calls the function add for each inconsistency.
 func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement, add func(string, ...any)) {
 	if l.ids[p.ID] != nil {
 		add("duplicate ID %s", p.ID)
@@ -168,6 +168,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	} else if p.First && !p.HasEnded() {
 		l.firsts[p.Module] = p.Name
 	}
+	// An input that lists other placements is stored as a digest, which b.Groups must resolve.
 	for name, digest := range p.Inputs {
 		if _, found := l.b.Groups[digest]; !found && isGroupKey(name) {
 			add("its list of %s is not in the blueprint", name)
@@ -216,7 +217,8 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	}
 }
 
-// fitsRunState reports whether a placement's state and generations are possible in its run state.
+// fitsRunState reports whether p.RunState agrees with p.State, and with the generations at which the
+// placement was started (Since) and stopped (AsOf).
 func fitsRunState(p *api.BlueprintPlacement) bool {
 	wasStopped := p.Since > 0 && p.AsOf > 0
 	switch p.RunState {

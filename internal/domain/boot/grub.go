@@ -13,15 +13,15 @@ const (
 	// GRUBConfigPath is where Debian's signed GRUB looks for its configuration. The path is
 	// part of the signed file, so it cannot name the machine.
 	GRUBConfigPath = "/grub/" + GRUBConfigName
-	// GRUBConfigName is that file's name in boot traces.
+	// GRUBConfigName is the name of GRUB's configuration file, as boot traces show it.
 	GRUBConfigName = "grub.cfg"
 	// GRUBScriptPath is the path of GRUB's boot script, relative to a machine's URL.
 	GRUBScriptPath = "script.grub"
 )
 
-// GRUBConfig returns GRUB's counterpart of StartScript, which is the same for every
-// machine. The script retries and finally reboots. It must never just end, because GRUB would then
-// wait at its prompt forever.
+// GRUBConfig returns GRUB's first-stage script, which requests the machine's boot script as StartScript
+// does for iPXE. It is the same for every machine. It repeats the request and finally reboots. It must
+// never just end, because GRUB would then wait at its prompt forever.
 //
 // GRUB cannot escape a URL. The serial numbers are therefore the last parameters, end before
 // the first unprintable character, and have only their spaces replaced. If the booter is a
@@ -68,6 +68,7 @@ type GRUBQuery struct {
 
 // ParseGRUBQuery parses the query string of a request for GRUBScriptPath.
 func ParseGRUBQuery(query string) GRUBQuery {
+	// Split off the serial numbers first. GRUB escapes only their spaces, so they may contain "&".
 	query, serial, _ := strings.Cut(query, "&serial=")
 	serial, board, _ := strings.Cut(strings.ReplaceAll(serial, "%20", " "), "&board=")
 	values := map[string]string{}
@@ -101,9 +102,10 @@ func hexAddresses(option string, limit int) string {
 // runs the body whatever the status is.
 func GRUBRefusal(reason string) string { return "echo " + grubQuote("muster: "+reason) }
 
-// grubScriptUnit is the number of bytes to a multiple of which a script is padded. After HTTP boot,
-// GRUB first asks for the script's size, and then reads no more than that. Only the second response
-// contains a nonce, so without padding it would be longer than the size that GRUB was told.
+// grubScriptUnit is the block size in bytes to which a boot script is padded. After HTTP boot, GRUB
+// requests the script twice: first to learn its size, and then to read no more than that size. Only
+// the script of the second request contains a single-use secret, so without padding it would be longer
+// than the size that GRUB was told.
 const grubScriptUnit = 4096
 
 // Render returns the boot script for the GRUB that sent q, as the function Render does for

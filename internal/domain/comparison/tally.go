@@ -18,18 +18,20 @@ func (v votes) exceeds(o votes) bool {
 
 func (v votes) all() int { return v.nodes + v.waiting }
 
+// trusted counts only the nodes, because anyone on the boot network can invent unapproved machines.
 func (v votes) trusted() int { return v.nodes }
 
 // A tally holds the values that the machines of one model have for one property.
 type tally struct {
-	property *entry // the property's entry in one of the sets; its value is irrelevant
+	property *entry // any machine's entry for the property, used only to describe the property
 	values   map[string]votes
 	total    votes
-	// places has the typical slots or addresses for each value. They come from the set that the most
-	// machines with that value share.
+	// places has, for each value, the slots or addresses at which parts with that value typically sit.
+	// They come from the largest group of identically configured machines that have the value.
 	places map[string]placesOf
 
-	// These are set by decide.
+	// usual is the value that counts as normal, and usualFor says which machines made it so. The
+	// method decide sets both.
 	usual    string
 	usualFor electorate
 }
@@ -45,7 +47,7 @@ type electorate int
 const (
 	nobody   electorate = iota // no value is usual
 	nodes                      // at least two nodes agree
-	fewNodes                   // nodes decide, but they are too few to judge each other
+	fewNodes                   // only one or two nodes have the property, too few to call either one's value unusual
 	waiting                    // no node has the property, so the machines that await approval decide
 )
 
@@ -63,10 +65,11 @@ func (t *tally) add(e *entry, value string, v votes) {
 	}
 }
 
-// decide finds the usual value. Anyone on the boot network can invent waiting machines, so they
-// decide only if no node has the property, and never make a node's value unusual.
+// decide finds the value that counts as normal, and sets t.usual and t.usualFor. Anyone on the boot
+// network can invent machines that await approval, so those decide only if no node has the property,
+// and never make a node's value unusual.
 func (t *tally) decide() {
-	if t.property.identifies {
+	if t.property.identifies { // a value that identifies a machine is meant to differ
 		return
 	}
 	amongNodes, nodesAgree := t.commonest(votes.trusted)
@@ -83,7 +86,7 @@ func (t *tally) decide() {
 }
 
 // commonest returns the value with the most votes, and whether it is common enough to be the usual one.
-// count selects the votes that count.
+// The function count says which machines vote: votes.trusted for nodes only, or votes.all.
 func (t *tally) commonest(count func(votes) int) (value string, usual bool) {
 	most := 0
 	unique := 0 // the number of values that only one machine has
@@ -104,11 +107,12 @@ func (t *tally) commonest(count func(votes) int) (value string, usual bool) {
 	return value, isCommon && !isLabel
 }
 
-// hasUsual reports whether the property can be judged. t may be nil.
+// hasUsual reports whether the property has a usual value to compare machines with. t may be nil.
 func (t *tally) hasUsual() bool { return t != nil && t.usualFor != nobody }
 
-// isOdd reports whether value is unusual, which normally means that at least twice as many machines have
-// the usual value. If there are too few nodes to judge each other, a value is unusual if no node has it.
+// isOdd reports whether the given value is unusual, which normally means that at least twice as many
+// machines have the usual value. If the usual value rests on a single node (fewNodes), a value is unusual
+// only if no node has it.
 // t may be nil.
 func (t *tally) isOdd(value string) bool {
 	if !t.hasUsual() || value == t.usual {

@@ -12,8 +12,8 @@ import (
 // corrected errors are normal.
 const correctedLimit = 100
 
-// OfMemory returns the conditions that follow from a kernel's error counters. All are one-time events,
-// because a reboot resets the counters and repairs nothing.
+// OfMemory returns the conditions that follow from a kernel's error counters. All are marked OneTime, so
+// that they do not clear when a later report lacks them: a reboot resets the counters but repairs nothing.
 func OfMemory(e api.MemoryErrors) Report {
 	r := Report{Source: api.SourceMemory}
 	if e.Controllers <= 0 {
@@ -21,7 +21,8 @@ func OfMemory(e api.MemoryErrors) Report {
 			"mc": "the kernel counts no memory errors: it has no EDAC driver, or the memory has no ECC",
 		}
 	}
-	// An acknowledged condition is raised again when its level changes, or when it appears in a later boot.
+	// A condition that an operator has acknowledged is raised again when its Occurrence changes: when it
+	// appears in a later boot, or when level, a measure of the number of errors, changes.
 	add := func(key string, s api.Severity, level int64, message, remedy string) {
 		r.Findings = append(r.Findings, Finding{
 			Key: key, Severity: s, OneTime: true, Message: message, Remedy: remedy, Occurrence: fmt.Sprint(level, " ", e.BootID),

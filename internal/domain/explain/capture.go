@@ -41,7 +41,7 @@ type Attempt struct {
 	Admitted *api.BootVerdict `json:"admitted,omitempty"`
 
 	rank  int  // how far the boot has come; see senderRanks
-	acked bool // a server has sent a DHCP ACK at this rank
+	acked bool // a server has sent a DHCP ACK to the program that rank stands for
 }
 
 // senderRanks orders the programs that send DHCP requests in the course of a boot.
@@ -73,7 +73,8 @@ type Server struct {
 	Gives   string `json:"gives"` // summary of the server's last answer
 }
 
-// Sites returns what a booter would need to decide on a request from a MAC address.
+// Sites returns the boot record, policy and other inputs with which a booter would decide how to answer
+// the machine with the given MAC address.
 type Sites func(mac string) Site
 
 // ReadWire groups the frames of a capture by machine and boot attempt.
@@ -214,8 +215,8 @@ func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 	fw := Firmware(p)
 	rank := senderRanks[fw.Stage]
 	if a := w.current[mac]; a != nil && p.Type() == dhcp.Discover {
-		wentBack := rank < a.rank // such as firmware after iPXE
-		repeatsStage := rank == a.rank && a.acked
+		wentBack := rank < a.rank                 // such as firmware after iPXE
+		repeatsStage := rank == a.rank && a.acked // the same program starts over although it got an address
 		if wentBack || repeatsStage || l.At.Sub(a.To) > maxAttemptGap {
 			delete(w.current, mac)
 		}
@@ -274,6 +275,7 @@ func (w *captureReader) verdictIfAdmitted(p *dhcp.Packet, mac string) *api.BootV
 		s.Policy.EnrollmentImage = &api.ImageRef{Name: placeholder.Name, Digest: placeholder.Digest}
 		s.Image = func(string) *api.Image { return &placeholder }
 	}
+	// Pretend that the machine is admitted, with a dummy address.
 	s.Record = &api.BootRecord{MAC: mac, State: api.Enrolling, Mode: api.NormalMode, Address: "192.0.2.1",
 		Networking: &api.Networking{Address: "192.0.2.1/24"}}
 	d, ok := s.Decide(p)
@@ -315,8 +317,9 @@ func (w *captureReader) readReply(f *capture.Frame, p *dhcp.Packet, mac string, 
 	a.addLine(l)
 }
 
-// macAt returns the MAC address of the machine at an IP address. eth is the source address of its Ethernet
-// frame. An address that DHCP assigned is preferred, because a routed frame carries the router's MAC address.
+// macAt returns the MAC address to which a DHCP ACK in the capture assigned the given IP address. Only if
+// there is none does it return eth, the source address of the Ethernet frame, because a routed frame
+// carries the router's MAC address.
 func (w *captureReader) macAt(at netip.AddrPort, eth [6]byte) string {
 	if mac := w.owners[at.Addr()]; mac != "" {
 		return mac
@@ -362,7 +365,8 @@ func (w *captureReader) finish() Wire {
 	return out
 }
 
-// decideFile returns the current decision on a file request.
+// decideFile returns how a booter would now answer the machine's TFTP or HTTP request for a boot stage,
+// or nil if mac is invalid.
 func (w *captureReader) decideFile(mac string, via boot.Via, stage boot.Stage) *api.BootVerdict {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {

@@ -33,7 +33,7 @@ func CloudInitSettings(in *api.ImageInstall) (all []InstallFact) {
 	return all
 }
 
-// ImageFacts describes what the import found in a cloud image.
+// ImageFacts describes what muster found in a cloud image when it imported the image.
 func ImageFacts(v api.ImageVariant) (all []InstallFact) {
 	add := func(name, value string) {
 		if value != "" {
@@ -93,7 +93,8 @@ const diskBootAdvice = "Check its screen. " +
 	"Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
 
 // checkSentToDisk diagnoses a machine with an installed cloud image whose last request was for its boot script,
-// and reports whether it did. That script boots from the local disk, so no further download is expected.
+// and reports whether the machine is in that situation. The script boots from the local disk, so no further
+// download is expected.
 func (c *diagnosis) checkSentToDisk() bool {
 	s := c.last
 	hasCloudImage := c.Machine != nil && c.Machine.Install() != nil

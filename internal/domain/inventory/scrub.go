@@ -43,8 +43,9 @@ func NextScrub(guid string, last time.Time, hasErrors bool) time.Time {
 	return time.Unix(earliest+wait, 0).UTC()
 }
 
-// ScrubOverdue reports whether a scrub should have ended by now. s may be nil. New disk errors shorten
-// the period, which can move DueAt far into the past at once, so the last scrub must be old too.
+// ScrubOverdue reports whether a scrub should have ended by now. s may be nil. It is not enough that
+// s.DueAt is long past, because new disk errors shorten the period between scrubs, which can move DueAt
+// far into the past at once. The last scrub must also be older than the normal period allows.
 func ScrubOverdue(s *api.Scrub, now time.Time) bool {
 	if s == nil || s.DueAt.IsZero() {
 		return false
@@ -52,7 +53,8 @@ func ScrubOverdue(s *api.Scrub, now time.Time) bool {
 	return now.Sub(s.DueAt) > scrubGrace && now.Sub(s.FinishedAt) > ScrubPeriod+scrubGrace
 }
 
-// ScrubBlocker returns the reason why a scrub must wait, or "". Restoring redundancy comes first.
+// ScrubBlocker returns the reason why a scrub must wait, or "". A pool that is busy or lacks a
+// disk is not scrubbed, because restoring its redundancy is more urgent.
 func (p *Pool) ScrubBlocker() string {
 	if p.Busy != "" {
 		return "the pool is busy (" + p.Busy + ")"

@@ -21,7 +21,7 @@ type chooser struct {
 	mod             *moduleState
 	m               *module.Module // the version to place
 	connectedOnly   bool
-	reject          func(*node) rejection // a further check, which replaces the one for stale data; may be nil
+	reject          func(*node) rejection // if not nil, rules out nodes in place of node.staleDataReason
 	allowColocation bool                  // a node may have several replicas
 	groups          groups
 	byLabel         map[string]*group
@@ -42,8 +42,8 @@ type candidate struct {
 	count   int // all its replicas of the module
 	total   int // its placements of all modules
 	offline int // 1 if the node is disconnected
-	faulty  int // 1 if it has a critical condition, but avoidFaulty has reached its limit
-	failing int // 1 if other placements are failing on it, and the canary has not passed
+	faulty  int // 1 if it has a critical condition; avoidFaulty rules out only a limited number of such nodes
+	failing int // 1 if other placements are failing on it, and the module's rollout has yet to verify its canary
 }
 
 // compare returns a negative number if c is the better node for a new replica.
@@ -59,8 +59,9 @@ func (c candidate) compare(o candidate) int {
 	)
 }
 
-// newChooser returns a chooser for replicas of version m. staying lists the module's replicas that
-// keep their nodes. See chooser for connectedOnly and reject.
+// newChooser returns a chooser for replicas of version m. The argument staying lists the module's
+// replicas that keep their nodes. If connectedOnly is set, disconnected nodes are ruled out. The
+// function reject may be nil; otherwise it rules out nodes in place of node.staleDataReason.
 func (p *plan) newChooser(
 	mod *moduleState, m *module.Module, staying []placementRef, connectedOnly bool, reject func(*node) rejection,
 ) *chooser {
@@ -146,7 +147,8 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 	if reason := c.p.unmetRequirement(n, c.m); reason != nil {
 		return reason
 	}
-	// Only a guest that moves has c.reject. It brings its own disks, so stale data is no risk to it.
+	// c.reject is set only when a virtual machine moves. It brings its own disks, so data that an earlier
+	// placement of the module left on the node is no risk to it.
 	if c.reject != nil {
 		if reason := c.reject(n); reason != nil {
 			return reason
@@ -174,7 +176,8 @@ func (c *chooser) crowdsGroup(n *node) bool {
 	return len(c.groups) > 0 && c.groups[0].staying > c.groupOf(n).staying
 }
 
-// commitChoice records that the node returned by next received a replica.
+// commitChoice records that the node which c.next returned has received a replica, and restores the
+// order of the heaps.
 func (c *chooser) commitChoice() {
 	g := c.groups[0]
 	best := &g.nodes[0]

@@ -15,9 +15,10 @@ import (
 // removal invalidates the results of the others, because those may have relied on a copy in the
 // removed placement.
 
-// needsEvacuation reports whether pl must be evacuated before it is removed. That includes a
-// placement whose own version has no evacuate command while the desired version has one; it must be
-// updated first. A replica is exempt from that, because it may be replaced instead.
+// needsEvacuation reports whether the module's evacuate command must succeed for pl before pl is
+// removed. If only the desired version has that command, and pl's version does not, the result is
+// still true, and pl must be updated first. A replica is the exception: it may be replaced without
+// being updated and evacuated.
 func (p *plan) needsEvacuation(pl *api.BlueprintPlacement) bool {
 	if pl.Since == 0 { // it has never started
 		return false
@@ -33,7 +34,8 @@ func (p *plan) handOverBlocker(mod *moduleState, n *node, indexes ...int) (first
 		switch {
 		case !p.needsEvacuation(&n.planned.Placements[at]):
 		case mod.desired == nil:
-			// The removal of the module can still be canceled while it leaves DNS, so it must keep its data.
+			// Do not evacuate. The module's removal can still be canceled while its names are being withdrawn
+			// from DNS, so its placements must keep their data.
 			return "its module is being removed"
 		default:
 			first = cmp.Or(first, p.evacuationWait(mod, placementRef{n.index, at}))
@@ -80,9 +82,9 @@ func (p *plan) evacuationWait(mod *moduleState, r placementRef) string {
 	return ""
 }
 
-// departureInProgress returns a wait that names an ended placement of the module which the
-// application may still count as a member, because it has not stopped or is not forgotten yet. It
-// returns "" if there is none.
+// departureInProgress looks for an ended placement of the module that the application may still count
+// as a member, because the placement has not stopped or the module's forget command has not succeeded
+// for it. It returns a message that says what to wait for, or "" if there is no such placement.
 func (p *plan) departureInProgress(mod *moduleState) string {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
@@ -101,10 +103,10 @@ func (p *plan) departureInProgress(mod *moduleState) string {
 	return ""
 }
 
-// mustLeave reports whether a placement still has a reason to leave its node, even if no step has
-// asked for its removal in this pass. Its evacuation then continues while the removal waits for
-// something else, such as a replacement that is briefly unhealthy. It is also true if the node's
-// placements must not change, so that the evacuation is not canceled.
+// mustLeave reports whether a placement's evacuation should continue although no step of this planning
+// pass has asked to remove the placement. That is so if the placement still has a reason to leave its
+// node, and the removal only waits for something else, such as a replacement that is briefly unhealthy.
+// It is also so if the node's placements must not change, because canceling would be a change.
 func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
 	return n.mustKeepPlacements() || pl.State == api.PlacementMoving || p.isUnwanted(n, pl, m)
 }
@@ -131,8 +133,9 @@ func isEvacuating(pl *api.BlueprintPlacement) bool {
 }
 
 // updateEvacuation starts, renews or cancels the evacuation of a placement that has not ended.
-// otherDeparting means that an ended placement of the module has yet to stop or to be forgotten. No
-// result counts until it has.
+// The argument otherDeparting says that an ended placement of the module has yet to stop, or awaits the
+// module's forget command. Until then no evacuation result counts, because it may rely on a copy of the
+// data in that placement.
 func (p *plan) updateEvacuation(mod *moduleState, r placementRef, otherDeparting bool) {
 	n, pl := p.resolve(r)
 	leaves := mod.tasks.leaving[r]
@@ -155,6 +158,7 @@ func (p *plan) updateEvacuation(mod *moduleState, r placementRef, otherDeparting
 	isStale := mod.tasks.placementEnded || otherDeparting || e.Request < pl.Since
 	e.Outdated = e.Request != 0 && (e.Outdated || isStale)
 
+	// e.Request is the generation of the declaration that asks for the evacuation, or 0 before any does.
 	needsRequest := e.Request == 0 || e.Outdated && !otherDeparting
 	switch {
 	case pl.Declared() && n.isReachable() && needsRequest,
@@ -197,7 +201,7 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 	if pl.Evacuation.Canceled {
 		what = "undone"
 	}
-	if pl.Evacuation.Request != 0 && pl.Declared() {
+	if pl.Evacuation.Request != 0 && pl.Declared() { // the command is in the node's declaration, which now changes
 		n.bumpGeneration()
 	}
 	pl = n.editPlacement(at)
@@ -207,7 +211,7 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 
 // runsToEvacuate reports whether node n is being removed, and has a placement that must run to hand
 // over its data, by an evacuation or a live migration. All its stopped placements then start again,
-// because the hand-over may depend on them.
+// because moving the data may depend on them.
 func (p *plan) runsToEvacuate(n *node) bool {
 	if n.input.Policy != api.PolicyGracefulRemove || n.isUnapproved() {
 		return false
@@ -223,7 +227,7 @@ func (p *plan) runsToEvacuate(n *node) bool {
 
 // removeEvacuated evacuates and removes the placements with an evacuate command from a node that is
 // being removed. They go before the node's other placements, which their commands may need. It
-// returns a wait that names the first placement which is still there, or "" once none is left.
+// returns a message that names the first such placement still on the node, or "" once none is left.
 func (p *plan) removeEvacuated(n *node) (first string) {
 	for _, mod := range slices.Backward(p.order) { // dependents first
 		indexes := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
@@ -260,8 +264,9 @@ func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverSt
 	}
 	h := n.newHandOver(pl, step, result)
 	h.Since = pl.Evacuation.StartedAt
-	// Normally the agent reports a stall. It cannot if it has not even applied the request, so time that
-	// case here.
+	// Normally the agent reports that the command makes no progress. It cannot if it has not applied the
+	// declaration with the request, so detect that case here, from the ages of the evacuation and of the
+	// parent blueprint.
 	if n.awaitsResult(pl, task) && n.seen() != nil && n.seen().Reconciled < pl.Evacuation.Request {
 		h.Stalled = min(in.CreatedAt.Sub(h.Since), in.CreatedAt.Sub(in.Parent.CreatedAt)) >= api.StallTime
 	}

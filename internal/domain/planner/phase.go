@@ -37,8 +37,8 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 }
 
 // trackPhases times the transitional phases of all placements, such as starting or moving, and
-// reports the placements that are overdue or flapping. It runs after the other steps, because it
-// quotes their waits as the reasons.
+// reports the placements that are overdue or flapping. It runs after the planner's other steps,
+// because it explains an overdue placement with what those steps reported that it is waiting for.
 func (p *plan) trackPhases() {
 	var obstacles map[string]api.PlanLine // built on first use
 	for i := range p.nodes {
@@ -97,8 +97,8 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 	if pl.InMigration() || pl.Evacuation != nil {
 		return 0
 	}
-	// The placement or its replacement may have come up just before the deadline. Allow time to verify
-	// it, and for the old placement to leave DNS.
+	// The placement or its replacement may have come up just before the deadline. Allow time for it to
+	// prove healthy, and for the name of a replaced placement to be withdrawn from DNS.
 	if m != nil && n.up[at] {
 		deadline += p.minHealthy(m) + p.maxDNSWait() + startupGrace
 	}
@@ -119,7 +119,8 @@ func describePhase(phase api.PlacementPhase) string {
 }
 
 // obstaclesByPlacement returns the report line that best explains why each placement waits, by
-// placement ID. That is the first line that needs a person, or else the first refusal or wait.
+// placement ID. That is the first line that asks for an operator's attention, or else the first line
+// in report.Refused or report.Waits.
 func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 	all := map[string]api.PlanLine{}
 	for _, l := range slices.Concat(p.report.Refused, p.report.Waits) {
@@ -131,8 +132,8 @@ func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 }
 
 // reportOverdue marks a placement as overdue, which makes the control plane raise an event. It also
-// asks for a person's attention, unless obstacle, the report line that explains the wait, already
-// does.
+// asks for an operator's attention, unless the argument obstacle, the report line that explains why
+// the placement waits, already does.
 func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle api.PlanLine) {
 	pl := &n.planned.Placements[at]
 	phase := describePhase(pl.Progress.Phase)
@@ -147,6 +148,7 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
+		// Tell the operator how to get the placement out of this phase.
 		exit := work.PhaseExit(pl, n.planned.ID, p.moduleState(pl.Module).hasNeverServed())
 		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, "module explain "+pl.ID,
 			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, text, exit.Suffix())

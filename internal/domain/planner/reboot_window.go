@@ -7,8 +7,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// drainNeedsWindow reports whether a node is draining for its turn, and that drain is canceled when
-// the maintenance window closes.
+// drainNeedsWindow reports whether the rollout is draining the given node before rebooting it, and must
+// cancel that drain when the maintenance window closes.
 func (rr *rebootRollout) drainNeedsWindow(entry api.RolloutNode) bool {
 	return entry.Step == api.RebootDraining && !entry.Repair && rr.rollout.FollowsWindows()
 }

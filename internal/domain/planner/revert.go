@@ -12,8 +12,9 @@ import (
 // a time. The agent then keeps that change out of later declarations by itself. This file has the
 // planner's response to such reverts, and to the rollback of a version.
 
-// revertAllowance is how long a node may take, besides its confirmation period, to apply a change
-// that disconnects it, to revert it and to reconnect.
+// revertAllowance is how long a node may take to apply a change that disconnects it, to revert the
+// change and to reconnect. It is in addition to the confirmation period, for which the agent tries to
+// reach the control plane before it reverts.
 const revertAllowance = 5 * time.Minute
 
 // revertOf returns the agent's revert of the latest change to a placement, or nil.
@@ -31,7 +32,7 @@ func (n *node) revertOf(pl *api.BlueprintPlacement) *resource.Revert {
 }
 
 // wasReverted reports whether the agent has reverted a placement's latest change, and has found that
-// change to be at fault.
+// change to be what cut the node off, so that it does not try the change again.
 func (n *node) wasReverted(pl *api.BlueprintPlacement) bool {
 	r := n.revertOf(pl)
 	return r != nil && !r.Retrying
@@ -51,8 +52,9 @@ func describeRevert(r *resource.Revert) string {
 }
 
 // revertTimeout returns how long after a change node n should have reverted it and reconnected, or
-// zero if the node reverts no changes. It uses the longest confirmation period on the node, because
-// any of its changes may be the one that cut it off.
+// zero if the node reverts no changes. Each placement may set how long the agent tries to reach the
+// control plane before it reverts. The longest such period counts, because any placement's change may
+// be the one that cut the node off.
 func (p *plan) revertTimeout(n *node) time.Duration {
 	var period time.Duration
 	for i := range n.planned.Placements {
@@ -70,7 +72,8 @@ func (p *plan) revertTimeout(n *node) time.Duration {
 	return max(period, resource.NetworkConfirm) + revertAllowance
 }
 
-// mayChangeNetwork reports whether an unfinished change of pl adds, changes or drops the node's network.
+// mayChangeNetwork reports whether an unfinished change of pl adds, changes or drops the node's network
+// configuration.
 func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 	if pl.Unverified == nil {
 		return p.isRemovingNetwork(n, pl)
@@ -83,9 +86,10 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 	return p.hasNetwork(pl)
 }
 
-// restoreReverted updates the blueprint for the placements whose node has reverted the module's
-// rollout, once that rollout is paused or halted. Such a placement returns to the previous revision.
-// If there is none, it is removed, but only if it has never worked and is not a replica.
+// restoreReverted handles the placements whose agent has reverted the change that the module's rollout
+// made, once that rollout is paused or halted. In the blueprint, each returns to the module version and
+// secrets that it had before the rollout. If there is nothing to return to, the placement is removed,
+// but only if it has never worked and is not a replica.
 func (p *plan) restoreReverted(mod *moduleState) {
 	if !mod.isRollingOut() || !mod.isOnHold() {
 		return
@@ -109,8 +113,8 @@ func (p *plan) restoreReverted(mod *moduleState) {
 	}
 }
 
-// isUpdateReverted reports whether pl was started with the desired revision, its node n has reverted
-// that, and this pass may change the node's placements.
+// isUpdateReverted reports whether pl was started with the module's desired version and secrets, its
+// node n has reverted that change, and the planner may change the node's placements now.
 func (mod *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
 	if pl.Unverified == nil || !pl.Declared() || !mod.isUpdated(pl) {
 		return false
@@ -118,9 +122,10 @@ func (mod *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bo
 	return n.wasReverted(pl) && !n.mustKeepPlacements()
 }
 
-// retryReverted handles the placements that got the desired revision after its rollout had
-// completed, and whose node reverted it. An unrelated outage can cause such a revert, but only a
-// person can tell. So it asks for a person, and tries again once the rollout is resumed.
+// retryReverted handles the placements that got the module's desired version after the rollout had
+// completed, and whose agent reverted that change. An unrelated outage can cause such a revert, but
+// only a person can tell whether it did. So retryReverted asks for an operator's attention, and
+// applies the change again once the rollout is resumed.
 func (p *plan) retryReverted(mod *moduleState) {
 	if mod.rollout == nil || mod.rollout.State != api.RolloutCompleted {
 		return
@@ -167,9 +172,9 @@ func (p *plan) retryRequested(mod *moduleState) {
 	}
 }
 
-// undoneAfter returns api.Rollout.Undone for the rollout that is about to follow the module's latest
-// one. If the new rollout goes back to an older version, the result records the SSH keys that must
-// stay revoked. It is nil if no version was ever undone.
+// undoneAfter returns the value of api.Rollout.Undone for the module's next rollout. If that rollout
+// goes back to an older version, the result records the SSH keys that the newer version removed, so
+// that going back does not restore them. It is nil if no rollout of the module has ever gone back.
 func (p *plan) undoneAfter(mod *moduleState) *api.UndoneVersion {
 	last := mod.rollout
 	if last == nil {
@@ -191,7 +196,8 @@ func (p *plan) undoneAfter(mod *moduleState) *api.UndoneVersion {
 }
 
 // redeclareRevoked gives a new declaration to each node whose SSH keys change because the module's
-// undone version changes from before to after. That restarts nothing, so it needs no budget.
+// record of keys that must stay revoked (api.Rollout.Undone) changes. The arguments before and after
+// are the old and the new record. Nothing is restarted, so the disruption budget does not apply.
 func (p *plan) redeclareRevoked(mod *moduleState, before, after *api.UndoneVersion) {
 	if before == after {
 		return

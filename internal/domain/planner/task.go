@@ -9,8 +9,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A task is one run of a module's command by an agent, through which the planner asks the
-// application: evacuate and cancel (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go).
+// A task is one run of a module's command by an agent, at the planner's request. The commands are
+// evacuate and cancel (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go).
 // The steps of a pass only record which tasks they need, and read the results of the tasks in the
 // parent blueprint. updateTasks then writes the new requests, once it is known what this pass has
 // stopped.
@@ -20,8 +20,8 @@ type moduleTasks struct {
 	active         bool                           // a placement has a task, or needs one
 	leaving        map[placementRef]bool          // placements that a step wants to remove, and that must be evacuated
 	stopping       map[placementRef]api.StopCheck // placements that a step wants to stop, with the question to ask
-	stopGroups     int                            // number of the groups in stopping that have not stalled
-	headStart      bool                           // only the first group is asked for now; see stopCheckHeadStart
+	stopGroups     int                            // how many groups of placements in the map stopping have a check that has not stalled
+	headStart      bool                           // for now, only the first of those groups runs ok_to_stop; see stopCheckHeadStart
 	placementEnded bool                           // a placement has ended in this pass
 	disrupted      bool                           // a placement was stopped or restarted in this pass
 }
@@ -122,8 +122,9 @@ func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID)
 	return n.taskState(pl, id)
 }
 
-// confirmAnswers returns "" if the node's agent has just answered a probe, so that its task results
-// are current. Otherwise it requests a probe, and returns the wait.
+// confirmAnswers returns "" if the node's agent has just answered a health probe, which shows that its
+// task results are current. Otherwise it requests a probe, and returns a message that says what the
+// planner is waiting for.
 func (p *plan) confirmAnswers(n *node) string {
 	if n.hasFreshProbe() {
 		return ""

@@ -14,7 +14,7 @@ import (
 // poll sends pending reports, long-polls the control plane, handles the response and schedules the
 // next poll. It returns only the errors that end Run.
 func (n *node) poll() error {
-	began := n.link.Moment().Up
+	began := n.link.Moment().Up // times here are measured as uptime
 	response, err := n.exchange()
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
@@ -32,11 +32,12 @@ func (n *node) poll() error {
 	n.failures = 0
 	n.reconcileOnConnect = false
 	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(response.NextSeconds, nil, 0, n.link.Rand()).After
-	if n.loadError != "" {
+	if n.loadError != "" { // the saved state is unreadable, so ignore the response and poll rarely
 		n.pollAt = n.link.Moment().Up + maxBackoff
 		return nil
 	}
 
+	// Save the updates to the DNS zone and the overlay's peer list.
 	for _, u := range response.Shared {
 		n.receiveShared(u)
 	}
@@ -52,16 +53,17 @@ func (n *node) poll() error {
 		n.handleCommand(command)
 	}
 	// The control plane repeats an operator's request for an apply until it gets that apply's report.
-	// A retry would replace the trigger by which it recognizes the report, so the retry waits.
+	// It recognizes the report by its trigger. Retrying a reverted change would overwrite n.trigger, so
+	// the retry waits until the requested apply is done.
 	if n.trigger != resource.TriggerRequested {
 		n.retryRevert()
 	}
 	return nil
 }
 
-// exchange performs the requests of one poll. It renews the certificate, recovers a lost ledger,
-// uploads whatever the control plane lacks, and finally long-polls for news. The response is empty if
-// it skips the long poll.
+// exchange performs the requests of one poll. It renews the certificate, recovers the ledger (the list
+// of resources that the agent manages) if that is lost, uploads whatever the control plane lacks, and
+// finally long-polls for news. If exchange skips the long poll, it returns an empty response.
 func (n *node) exchange() (response api.LinkResponse, err error) {
 	if err := n.link.Certify(n.recertify, n.rekey); err != nil {
 		return response, err
@@ -77,6 +79,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 		n.reconcile() // do not wait for the next long poll to return
 		n.loadShared()
 	}
+	// Start the placements that may run only once the control plane has accepted the node's credential.
 	n.startExclusive()
 
 	// Send health first: the control plane must learn that the earlier health results
@@ -86,7 +89,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	}
 	reported := n.report != nil
 	if reported {
-		n.report.AgentRollback, _ = n.rollback()
+		n.report.AgentRollback, _ = n.rollback() // says whether an update of the agent was rolled back
 		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
 			return response, err
 		}
@@ -94,6 +97,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 		n.markConnected()
 	}
 	if n.loadError == "" {
+		// Upload the control plane's copy of the ledger.
 		if err := n.ignoreRejection(n.link.Mirror()); err != nil {
 			return response, err
 		}
@@ -101,6 +105,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	if n.state.Retiring && n.clean {
 		return response, n.finishRetirement()
 	}
+	// Upload the profile of the machine's operating system.
 	if err := n.ignoreRejection(n.link.Describe()); err != nil {
 		return response, err
 	}
@@ -124,7 +129,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	return response, nil
 }
 
-// answerProbe probes the placements' health and uploads the results, if the control plane has asked
+// answerProbe runs the placements' health checks and uploads the results, if the control plane has asked
 // for that. It sets p.Probed only if the control plane has accepted the results.
 func (n *node) answerProbe(p *api.LinkPoll) error {
 	if !n.probeWanted {
@@ -139,20 +144,20 @@ func (n *node) answerProbe(p *api.LinkPoll) error {
 	return nil
 }
 
-// dropForeignState discards state that was sent to another node. This happens when the
-// machine has been given a different node's credential.
+// dropForeignState discards the agent's saved declaration and state if they belong to another node
+// than its credential does. That happens when the machine has been given a different node's credential.
 func (n *node) dropForeignState() {
-	h, nodeID := n.state, n.link.Node()
-	if h.Node == nodeID || nodeID == "" || n.loadError != "" {
+	saved, nodeID := n.state, n.link.Node()
+	if saved.Node == nodeID || nodeID == "" || n.loadError != "" {
 		return
 	}
-	if h.Node != "" {
+	if saved.Node != "" {
 		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; "+
-			"discarding it and requesting a new one", h.Node, nodeID))
-		h, n.report = PersistedState{}, nil
+			"discarding it and requesting a new one", saved.Node, nodeID))
+		saved, n.report = PersistedState{}, nil
 	}
-	h.Node = nodeID
-	n.saveBestEffort(h)
+	saved.Node = nodeID
+	n.saveBestEffort(saved)
 }
 
 // ignoreRejection logs and drops errors in which the control plane rejects the content
@@ -185,8 +190,8 @@ func isTimeout(err error) bool {
 }
 
 // markConnected records that the control plane has accepted a request. That confirms an applied
-// declaration that would otherwise be reverted, and makes this agent version the rollback target. It
-// also shows that a machine which was expunged earlier is a node again.
+// declaration that would otherwise be reverted, and makes this version of the agent the one to return
+// to if an update fails. If the machine was expunged earlier, it also shows that it is a node again.
 func (n *node) markConnected() {
 	n.markCredentialAccepted()
 	if n.state.CutOff != "" {
@@ -221,8 +226,8 @@ func (n *node) handleFailure(err error, elapsed time.Duration) error {
 	busy := problem != nil && problem.Type == api.TypeBusy
 	rateLimited := problem != nil && problem.Code == api.CodeTooMany
 	if !busy && !rateLimited {
-		// A single timeout may mean that the control plane is overloaded. If every node then applied
-		// and reported, the load would grow.
+		// Apply the declaration again after reconnecting, except after a single timeout. That may mean that
+		// the control plane is overloaded, and if every node then applied and reported, the load would grow.
 		n.reconcileOnConnect = n.failures > 0 || !isTimeout(err)
 		n.failures++
 	}
@@ -237,6 +242,7 @@ func (n *node) handleFailure(err error, elapsed time.Duration) error {
 	if recertify && !n.recertify {
 		retry.After = commandDelay
 	}
+	// If the last change is reverted unless the control plane answers by a deadline, fit the retry to it.
 	if pending := n.state.PendingConfirm; pending != nil {
 		retry.After = pending.retryDelay(n.link.Moment(), retry.After, elapsed)
 	}
@@ -244,7 +250,7 @@ func (n *node) handleFailure(err error, elapsed time.Duration) error {
 	n.recertify = recertify
 	n.pollAt = n.link.Moment().Up + retry.After
 	if expunged {
-		n.cutOff(err)
+		n.cutOff(err) // record the expunge, and stop the node's workloads
 	} else if retry.Message != "" {
 		n.link.Log(retry.Message)
 	}

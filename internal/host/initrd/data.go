@@ -18,27 +18,29 @@ import (
 )
 
 const (
-	// dataName is the directory in zones/var that every root mounts at /var/lib.
+	// dataName is the directory in the pool's zones/var that is mounted at /var/lib, whichever image's
+	// root file system the node boots into.
 	dataName = "lib"
-	// lastRootName is the file in zones/var that names the root entered last.
+	// lastRootName is the file in zones/var that names the root file system that was booted last.
 	lastRootName = "last-root"
-	// rootIDFile holds a value that changes whenever the node changes to another root.
+	// rootIDFile holds a value that changes whenever the node boots another root file system.
 	rootIDFile = "etc/muster-root-id"
 )
 
 // imageState lists the directories of /var/lib that describe the software installed in
-// one root. They stay with that root.
+// one root file system. Each root file system keeps its own, unlike the rest of /var/lib.
 var imageState = []string{"apt", "dkms", "dpkg", "initramfs-tools", "pam", "sgml-base", "systemd", "ucf", "xml-core"}
 
 // RootID returns a value that changes whenever the node changes to another root file
-// system. It is empty on a machine that does not boot from an image. root is normally "/".
+// system. It is empty on a machine that does not boot from an image. The argument root is
+// normally "/".
 func RootID(root string) string {
 	b, _ := os.ReadFile(filepath.Join(root, "/", rootIDFile))
 	return strings.TrimSpace(string(b))
 }
 
-// previousRoot mounts the root that the node entered last, and returns its directory. It
-// returns "" if there is none.
+// previousRoot mounts the root file system that the node last booted into, and returns its
+// directory. It returns "" if there is none.
 func (r *Roots) previousRoot() (string, error) {
 	names, err := r.Pool.RootNames()
 	if err != nil {
@@ -54,9 +56,10 @@ func (r *Roots) previousRoot() (string, error) {
 	return "", nil
 }
 
-// prepareData makes the shared /var/lib ready for the root in dir, and records that root
-// as the last one entered. previous is the result of previousRoot. The call can safely be
-// repeated after a power loss.
+// prepareData prepares the /var/lib that all root file systems share for booting the one in dir, and
+// records that one as the last booted. The argument previous is the result of previousRoot; if it
+// differs from dir, a new value is written to rootIDFile. The call can safely be repeated after a
+// power loss.
 func (r *Roots) prepareData(dir, previous string) error {
 	data := filepath.Join(r.VarDir, dataName)
 	if err := os.MkdirAll(data, 0o755); err != nil {
@@ -76,8 +79,8 @@ func (r *Roots) prepareData(dir, previous string) error {
 	return atomicfile.Ensure(filepath.Join(r.VarDir, lastRootName), filepath.Base(dir)+"\n", 0o644)
 }
 
-// seedData copies the entries of an image's /var/lib that the shared directory lacks.
-// Existing data always wins.
+// seedData copies the entries of an image's /var/lib (the argument image) to the /var/lib on the pool
+// (the argument data). It skips the entries in imageState, and those that the pool already has.
 func seedData(image, data string) error {
 	entries, err := os.ReadDir(image)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -156,8 +159,8 @@ func copyContents(from, to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// MountData mounts the shared /var/lib in the root that is mounted at root, and the
-// image's own state from dir on top of it.
+// MountData mounts the pool's shared /var/lib at ROOT/var/lib, where ROOT is the argument root. On top
+// of that, it mounts the directories listed in imageState from the image's root file system in dir.
 func (r *Roots) MountData(dir, root string) error {
 	lib := filepath.Join(root, "var/lib")
 	if err := bindMount(filepath.Join(r.VarDir, dataName), lib, 0o755); err != nil {

@@ -24,7 +24,7 @@ type Network interface {
 	Dial(ctx context.Context, address string) (net.Conn, error)
 }
 
-// TCP is the machine's network.
+// TCP implements Network with real TCP connections.
 type TCP struct {
 	// Address is IP:PORT, :PORT, or empty for DefaultPort on all addresses.
 	Address string

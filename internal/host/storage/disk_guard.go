@@ -46,9 +46,9 @@ func (m *DataDisks) GuardEncryptedDisks(d *resource.Declaration) *resource.Decla
 	return &guarded
 }
 
-// neededDisks returns the elements of disks that r depends on. r depends on a disk if it uses a path on that
-// disk, or if it is ordered after or triggered by a resource that depends on the disk. needs holds the results
-// for the earlier resources.
+// neededDisks returns those of the given disks that r depends on. r depends on a disk if it uses a path on that
+// disk, or if it is ordered after or triggered by a resource that depends on the disk. The map needs has the
+// disks that each resource declared before r depends on.
 func neededDisks(r *resource.Resource, disks []*resource.DataDisk, needs map[resource.Ref][]*resource.DataDisk) []*resource.DataDisk {
 	paths := []string{r.Path()}
 	if r.VM != nil {

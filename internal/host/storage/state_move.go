@@ -17,9 +17,9 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// Moving the agent's state directory off a disk is tracked by a marker in the
-// destination directory, which holds a moveSource. The marker's name shows which copy
-// of the state is authoritative, so renaming it commits the move.
+// While the agent's state directory is being moved off a disk, the destination directory has a
+// marker whose content is a moveSource. The marker's name shows which copy of the state is
+// authoritative, so renaming the marker commits the move.
 const (
 	copyMark  = atomicfile.CopyMark // the original on the disk is untouched and authoritative
 	movedMark = "moved"             // the copy is authoritative; the original still has to be erased
@@ -38,8 +38,8 @@ type moveSource struct {
 type stateMove struct {
 	moveSource
 	state string      // path of the state directory, as the agent uses it
-	below int         // the file system beneath the mount point
-	old   int         // the mounted disk
+	below int         // descriptor of the file system beneath the mount point
+	old   int         // descriptor of the disk's file system
 	lock  *flock.Lock // lock on the destination
 }
 
@@ -96,7 +96,7 @@ func (v *stateMove) destination() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
 
-// inMount returns a path that leads to path within the mount that the descriptor fd refers to.
+// inMount turns a path relative to the mount that the descriptor fd refers to into an absolute path.
 func inMount(fd int, path string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", fd, path) }
 
 // planMove checks that the agent's state can be moved off the disk mounted at a path,
@@ -178,8 +178,8 @@ func lockMove(dir string) (*flock.Lock, error) {
 	return l, err
 }
 
-// markDestination reserves the directory that the agent's state moves to. It fails if
-// that contains anything but an earlier partial copy.
+// markDestination creates and locks the directory that the agent's state moves to, and puts the marker
+// copyMark in it. It fails if the directory contains anything but an earlier partial copy.
 func (v *stateMove) markDestination() (err error) {
 	if err := os.MkdirAll(filepath.Dir(v.destination()), 0o755); err != nil {
 		return err
@@ -235,7 +235,7 @@ func (v *stateMove) unmount() error {
 }
 
 // commit makes the copy of the agent's state authoritative, provided that the state
-// directory's path now leads to it.
+// directory's path now leads to the copy.
 func (v *stateMove) commit() error {
 	if !hasMark(v.state, copyMark) {
 		return indirectStateError(v.state)
@@ -244,8 +244,8 @@ func (v *stateMove) commit() error {
 }
 
 // erase deletes the old copy of the agent's state after a move, so that the node's
-// credential does not leave with the disk. mount is a descriptor of the disk's file system, and state is the
-// path of the state directory, which now leads to the new copy.
+// credential does not leave with the disk. The argument mount is a descriptor of the disk's file system.
+// The argument state is the path of the state directory, which now leads to the new copy.
 func (p moveSource) erase(mount int, state string) error {
 	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
 		return err

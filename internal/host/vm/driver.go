@@ -34,8 +34,9 @@ func (h *Host) Read(name string) (resource.State, error) {
 		return nil, err
 	}
 	if r.IsActive() && r.Step != resource.MigrationReleased {
-		// During a migration, answer from the record alone. Otherwise a hung libvirtd would keep the agent
-		// from applying the instruction that cancels the migration.
+		// During a migration, answer from the agent's saved record of the guest, without asking libvirt.
+		// Otherwise a hung libvirtd would keep the agent from applying the instruction that cancels the
+		// migration.
 		s := r.VM.Definition()
 		s[resource.FieldMigration] = r.Instruction.String()
 		s[resource.FieldRunning] = resource.YesNo(r.Holds)
@@ -82,7 +83,8 @@ func describePause(name string, d domain) string {
 	return fmt.Sprintf("the guest is paused; run virsh resume %s", name)
 }
 
-// rebuildRecord restores the lost record of a running guest.
+// rebuildRecord recreates the agent's record of a running guest after the record was lost, from the
+// description that muster stored in the guest's libvirt domain.
 func (h *Host) rebuildRecord(name string, d domain) (record, error) {
 	l, err := parseMarker(d.marker)
 	if err != nil {
@@ -126,8 +128,9 @@ func (h *Host) Put(v *resource.VM, placement string) error {
 	return h.boot(v, &r)
 }
 
-// instruct saves the declaration v and its migration instruction in the guest's record. If a new attempt
-// makes this node the destination, instruct prepares to receive the guest, or records why it cannot.
+// instruct saves the declaration v and its migration instruction in the agent's record of the guest. If
+// the instruction begins a migration to this node, instruct prepares to receive the guest, or records why
+// it cannot.
 func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
 	m := v.Migration
 	if m != nil && h.server == nil {
@@ -146,9 +149,9 @@ func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
 		if r.IsNew(m) {
 			r.CopiedMiB, r.PauseMillis = 0, 0
 		}
-		held := r.Holds
+		hadRightToRun := r.Holds
 		r.Instruct(v, placement)
-		if r.Holds && !held {
+		if r.Holds && !hadRightToRun { // the migration has just handed the guest over to this node
 			r.markStarted()
 		}
 		if prepareErr != nil {
@@ -239,7 +242,8 @@ func checkHypervisor(v *resource.VM) (h *resource.Hypervisor, err error) {
 }
 
 // chooseDirectory returns the directory of the disks that the guest boots with, and creates it if
-// there are none yet. A copy that was given up or has not fully arrived is never chosen.
+// there are none yet. It never chooses a copy of the disks that this node gave up when the guest
+// migrated away, or that an incoming migration has not finished.
 func (h *Host) chooseDirectory(v *resource.VM, r *record) (string, error) {
 	directory := r.Disks
 	if filepath.Dir(directory) != v.Path() { // the record names no copy in the declared directory
@@ -260,7 +264,8 @@ func (h *Host) chooseDirectory(v *resource.VM, r *record) (string, error) {
 	return directory, err
 }
 
-// linkedCopy returns the directory that the guest's currentLink points at, or "" if there is no such link.
+// linkedCopy returns the directory of disks that the symbolic link currentLink in the guest's directory
+// points at, or "" if there is no such link.
 func linkedCopy(v *resource.VM) string {
 	target, err := os.Readlink(filepath.Join(v.Path(), currentLink))
 	if err != nil {
@@ -352,7 +357,7 @@ func (c *conn) destroy(d domain) error {
 	return err
 }
 
-// Halt shuts the guest down until the next Put, and ends its migration.
+// Halt shuts the guest down until the next Put. A migration of the guest that is in progress fails.
 func (h *Host) Halt(name string) error {
 	return h.stop(name, "the guest was stopped", 0, func(*record) {})
 }
@@ -393,8 +398,9 @@ func (h *Host) Remove(name string) error {
 	return nil
 }
 
-// stop fails the guest's migration, if any, with reason, and shuts the guest down. It then lets stopped
-// update the record. A positive limit caps the guest's own shutdown timeout.
+// stop fails the guest's migration, if any, with the given reason, and shuts the guest down. It then calls
+// the function stopped to update the guest's record. If the argument limit is positive, it caps the guest's
+// own shutdown timeout.
 func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*record)) error {
 	g := h.guest(name)
 	r, saveErr := h.update(name, func(r *record) { r.Fail(reason) })
@@ -419,7 +425,8 @@ func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*reco
 	return err
 }
 
-// Probe returns whether a guest counts as running, and what identifies its run.
+// Probe returns the state of a guest for a health check. The result's Problem is empty if the guest counts
+// as running, and its Instance identifies the current run, so that a restart can be noticed.
 func (h *Host) Probe(name string) agent.RunState {
 	r, err := h.load(name)
 	if err != nil {
@@ -474,7 +481,8 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 	return s
 }
 
-// IsForeign reports whether the name was last seen on a domain that muster did not create.
+// IsForeign reports whether, at the last inspection, libvirt had a domain with the given name that muster
+// did not create.
 func (h *Host) IsForeign(name string) bool {
 	g := h.guest(name)
 	g.mu.Lock()

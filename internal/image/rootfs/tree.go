@@ -84,7 +84,8 @@ func openVolume(v ondisk.Volume, options []string) (fileSystem, error) {
 
 // smallExtentCounts works around the XFS library's lack of the feature nrext64, the default since 2023. That
 // feature moves an inode's count of extents to another field, so the library would take every file for empty.
-// ReadAt copies the count back to its old field. It relies on the library reading each inode from its start.
+// ReadAt copies the count back to its old field. It recognizes an inode only at the start of a read, which
+// is how the library reads inodes.
 type smallExtentCounts struct{ io.ReaderAt }
 
 func (r smallExtentCounts) ReadAt(p []byte, offset int64) (int, error) {
@@ -150,7 +151,7 @@ func (t *tree) locate(name string) (fileSystem, string, error) {
 
 var errLink = errors.New("it is a symbolic link")
 
-// check returns nil if the file exists and has the type want. It returns errLink if the path has a symbolic
+// check returns nil if the file exists and has the wanted type. It returns errLink if the path has a symbolic
 // link, and fs.ErrNotExist if the file is missing or of another type.
 func (t *tree) check(name string, want fs.FileMode) error {
 	if name == "/" {
@@ -186,6 +187,7 @@ func (t *tree) list(dir string) (map[string]fs.FileMode, error) {
 		// The directory is known to exist, so do not wrap the error, which could match fs.ErrNotExist.
 		return nil, fmt.Errorf("%v", err)
 	}
+	// Drop the names that would lead out of this directory, or back into it.
 	for name := range entries {
 		if slices.Contains([]string{"", ".", ".."}, name) || strings.Contains(name, "/") {
 			delete(entries, name)
@@ -203,7 +205,7 @@ func (t *tree) has(name string) bool {
 }
 
 func (t *tree) open(name string) (io.Reader, error) {
-	if err := t.check(name, 0); err != nil {
+	if err := t.check(name, 0); err != nil { // type 0 is a regular file
 		return nil, err
 	}
 	f, inner, err := t.locate(name)

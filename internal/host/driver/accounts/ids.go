@@ -23,9 +23,9 @@ const assignedIDsFile = "account-ids.json"
 const noID = -1
 
 // assignedIDs records the ID of every account that the agent has created, changed or removed.
-// Files outlive their account: a new image brings a fresh /etc/passwd, and a removed user's home
-// stays. An account that is created again therefore gets its former ID, and the agent chooses that
-// ID for no other account.
+// Files can outlive the account that owns them: a new image brings a fresh /etc/passwd, and a removed
+// user's home stays. So that those files keep the right owner, an account that is created again gets
+// its former ID, and the agent chooses that ID for no other account.
 type assignedIDs struct {
 	Users  map[string]int `json:"users"`
 	Groups map[string]int `json:"groups"`
@@ -107,9 +107,11 @@ func (s idSpace) isUnassigned(id int) bool {
 // isFree reports whether a new account can have id without becoming the owner of another account's files.
 func (s idSpace) isFree(id int) bool { return s.isUnassigned(id) && !s.homes[id] }
 
-// choose returns the ID for a new account. In order of preference, that is the declared ID unless
-// it is nil, the ID that an account of this name had before, the preferred ID unless it is noID,
-// or a free ID in the range for system accounts or login accounts.
+// choose returns the ID for a new account. It takes the first of these that exists:
+//   - the argument declared, unless it is nil;
+//   - the ID that an account of this name had before;
+//   - the argument preferred, unless it is noID;
+//   - a free ID in the range for system accounts if system is set, or else for login accounts.
 func (s idSpace) choose(name string, declared *int64, preferred int, system bool) (int, error) {
 	id, known := s.assigned[name]
 	if declared != nil {

@@ -73,6 +73,7 @@ func OfferDebs(t *testing.T, root string, controls ...string) {
 			os.WriteFile(filepath.Join(tree, "DEBIAN", "postinst"), []byte("#!"+script), 0o755)
 		}
 		os.MkdirAll(filepath.Join(tree, "etc"), 0o755)
+		// Give each package a configuration file, /etc/NAME.conf, whose content is its control file.
 		_, name, _ := strings.Cut(control, "Package: ")
 		conffile := "/etc/" + strings.Fields(name)[0] + ".conf"
 		os.WriteFile(filepath.Join(tree, conffile), []byte(control), 0o644)
