@@ -53,7 +53,7 @@ func (h *Driver) Pools() ([]agent.Pool, error) {
 	if !h.m.on {
 		return nil, ErrOff
 	}
-	present := map[string]bool{}
+	present := map[string]bool{} // by disk identity
 	for _, d := range h.m.Disks {
 		for _, identity := range d.Identities() {
 			present[identity] = true
@@ -61,11 +61,7 @@ func (h *Driver) Pools() ([]agent.Pool, error) {
 	}
 	var all []agent.Pool
 	for _, p := range h.m.Pools {
-		complete := true
-		for _, id := range p.Members {
-			complete = complete && present[id]
-		}
-		if complete {
+		if !slices.ContainsFunc(p.Members, func(id string) bool { return !present[id] }) {
 			all = append(all, agent.Pool{Kind: p.Kind, Name: p.Name, GUID: p.GUID, Stamp: p.Stamp, Imported: p.imported})
 		}
 	}
@@ -80,9 +76,10 @@ func (h *Driver) DryRun(p api.SetupPlan) error {
 		return ErrOff
 	}
 	for _, d := range p.Members() {
-		for _, q := range h.m.Pools {
-			if slices.ContainsFunc(q.Members, d.AnswersTo) && !(p.Rebuild && q.Stamp == p.ServerUUID) {
-				return fmt.Errorf("%s is part of pool '%s' (guid %s)", d.Path, q.Name, q.GUID)
+		for _, pool := range h.m.Pools {
+			mayReplace := p.Rebuild && pool.Stamp == p.ServerUUID
+			if slices.ContainsFunc(pool.Members, d.AnswersTo) && !mayReplace {
+				return fmt.Errorf("%s is part of pool '%s' (guid %s)", d.Path, pool.Name, pool.GUID)
 			}
 		}
 	}
@@ -113,8 +110,8 @@ func (h *Driver) Wipe(p api.SetupPlan) error {
 	return nil
 }
 
-// Create implements agent.SetupDriver. A power cut can strike before it, or after it,
-// which leaves an empty pool marked with the machine's UUID.
+// Create implements agent.SetupDriver. An injected power cut can strike before or after the pool is
+// created. A cut afterward leaves an empty pool that is marked with the machine's UUID.
 func (h *Driver) Create(p api.SetupPlan) error {
 	if err := h.m.countEffect(); err != nil {
 		return err
@@ -122,34 +119,36 @@ func (h *Driver) Create(p api.SetupPlan) error {
 	if err := h.DryRun(api.SetupPlan{VDevs: p.VDevs, Spares: p.Spares, Logs: p.Logs, Cache: p.Cache}); err != nil {
 		return err
 	}
-	q := Pool{Kind: p.Pool, Name: api.PoolName, GUID: h.m.nextGUID(), Stamp: p.ServerUUID, LocalBoot: p.LocalBoot, imported: true}
+	pool := Pool{Kind: p.Pool, Name: api.PoolName, GUID: h.m.nextGUID(), Stamp: p.ServerUUID, LocalBoot: p.LocalBoot, imported: true}
 	for _, v := range p.VDevs {
-		q.VDevs = append(q.VDevs, api.VDev{Type: v.Type, Disks: slices.Clone(v.Disks)})
+		pool.VDevs = append(pool.VDevs, api.VDev{Type: v.Type, Disks: slices.Clone(v.Disks)})
 	}
-	for _, g := range []api.VDev{{Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}, {Type: "spare", Disks: p.Spares}} {
-		if len(g.Disks) > 0 {
-			q.VDevs = append(q.VDevs, g)
+	auxiliary := []api.VDev{{Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}, {Type: "spare", Disks: p.Spares}}
+	for _, v := range auxiliary {
+		if len(v.Disks) > 0 {
+			pool.VDevs = append(pool.VDevs, v)
 		}
 	}
 	for _, d := range p.Members() {
-		q.Members = append(q.Members, d.Identity())
+		pool.Members = append(pool.Members, d.Identity())
 	}
-	h.m.Pools = append(h.m.Pools, q)
+	h.m.Pools = append(h.m.Pools, pool)
 	return h.m.countEffect()
 }
 
-// nextGUID returns an unused pool GUID for the machine.
+// nextGUID returns an unused pool GUID for the machine: the start of its UUID, followed by a number.
 func (m *Machine) nextGUID() string {
-	n := 1
+	prefix := m.UUID[:8] + "-"
+	next := 1
 	for _, p := range m.Pools {
-		if rest, ok := strings.CutPrefix(p.GUID, m.UUID[:8]+"-"); ok {
-			var k int
-			if _, err := fmt.Sscan(rest, &k); err == nil {
-				n = max(n, k+1)
+		if suffix, ok := strings.CutPrefix(p.GUID, prefix); ok {
+			var used int
+			if _, err := fmt.Sscan(suffix, &used); err == nil {
+				next = max(next, used+1)
 			}
 		}
 	}
-	return fmt.Sprintf("%s-%d", m.UUID[:8], n)
+	return fmt.Sprint(prefix, next)
 }
 
 // Stamp implements agent.SetupDriver.
@@ -235,13 +234,16 @@ func (h *Driver) WriteFile(name string, data []byte) error {
 	if *files == nil {
 		*files = map[string][]byte{}
 	}
-	if (*files)[name] = data; data == nil {
+	if data == nil {
 		delete(*files, name)
+	} else {
+		(*files)[name] = data
 	}
 	return nil
 }
 
-// agentFiles returns the files on the running system or the imported pool, or nil.
+// agentFiles returns a pointer to the agent's files, so that the caller can create the map. The files are on
+// the installed cloud image if that is running, and otherwise on the imported pool. Without either, it returns nil.
 func (h *Driver) agentFiles() *map[string][]byte {
 	if h.m.bootedDisk {
 		return &h.m.System.Files

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/netip"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,8 +30,8 @@ const (
 // up after the last one.
 var defaultTimeouts = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
-// PXETimeouts are the reply timeouts of a PXE ROM, from the PXE specification. OVMF's are
-// a fifth longer.
+// PXETimeouts are the reply timeouts of a PXE ROM, from the PXE specification. The OVMF firmware of
+// QEMU waits a fifth longer.
 var PXETimeouts = []time.Duration{4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second}
 
 // Firmware boots one machine from the network.
@@ -42,7 +43,7 @@ type Firmware struct {
 	Product string
 	// SecureBoot makes UEFI firmware reject every loader but shim.
 	SecureBoot bool
-	Timeouts   []time.Duration // one per DHCP attempt; nil selects those of iPXE
+	Timeouts   []time.Duration // the reply timeout of each DHCP attempt; nil selects iPXE's timeouts
 	// ROMTimeouts, if set, replaces Timeouts until iPXE is loaded.
 	ROMTimeouts []time.Duration
 	// Loader reports whether this firmware can run a file fetched by TFTP. If nil, it
@@ -55,6 +56,7 @@ var ErrNoOffer = errors.New("no boot offer: no DHCP server replied")
 
 // Run boots from the network and returns the loaded kernel.
 func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
+	// UEFI firmware first fetches a loader by TFTP: either iPXE, or shim and GRUB.
 	if f.Kind == UEFI {
 		l, err := f.acquireLease(ctx, w, false)
 		if err != nil {
@@ -75,6 +77,8 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 			return Boot{}, fmt.Errorf("access denied: Secure Boot rejects %s", l.file)
 		}
 	}
+
+	// iPXE is running now. It gets its own lease, whose boot file is the URL of a script.
 	l, err := f.acquireLease(ctx, w, true)
 	if err != nil {
 		return Boot{}, err
@@ -83,8 +87,11 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 		return Boot{}, fmt.Errorf("iPXE was offered %q, which is not a URL", l.file)
 	}
 	w.Print("iPXE: " + l.address.String() + ", " + l.file)
-	p := &ipxe{wire: w, vars: map[string]string{"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "net0/mac": f.MAC.String(), "mac": f.MAC.String()}}
-	if p.vars["platform"] = "pcbios"; f.Kind == UEFI {
+	p := &ipxe{wire: w, vars: map[string]string{
+		"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "platform": "pcbios",
+		"net0/mac": f.MAC.String(), "mac": f.MAC.String(),
+	}}
+	if f.Kind == UEFI {
 		p.vars["platform"] = "efi"
 	}
 	b, err := p.chainScript(ctx, l.file)
@@ -101,17 +108,17 @@ type lease struct {
 }
 
 // acquireLease retries DHCP until it gets a lease with a boot file or runs out of
-// attempts.
-func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, error) {
+// attempts. asIPXE selects whether the requests are those of iPXE or of the PXE ROM.
+func (f *Firmware) acquireLease(ctx context.Context, w Wire, asIPXE bool) (lease, error) {
 	timeouts := f.Timeouts
 	if timeouts == nil {
 		timeouts = defaultTimeouts
 	}
-	if !ipxe && f.ROMTimeouts != nil {
+	if !asIPXE && f.ROMTimeouts != nil {
 		timeouts = f.ROMTimeouts
 	}
-	for try, wait := range timeouts {
-		offer, err := f.exchangeDHCP(ctx, w, f.newRequest(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)
+	for attempt, wait := range timeouts {
+		offer, err := f.exchangeDHCP(ctx, w, f.newRequest(dhcp.Discover, uint32(attempt), asIPXE), dhcp.Offer, wait)
 		if errors.Is(err, ErrNoResponse) {
 			continue
 		}
@@ -122,9 +129,9 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 		if l.file == "" {
 			continue // firmware ignores offers without a boot file
 		}
-		req := f.newRequest(dhcp.Request, uint32(try), ipxe)
-		your, server := offer.YIAddr.As4(), offer.Addr(dhcp.OptServerID).As4()
-		req.Set(dhcp.OptRequestedIP, your[:])
+		req := f.newRequest(dhcp.Request, uint32(attempt), asIPXE)
+		offered, server := offer.YIAddr.As4(), offer.Addr(dhcp.OptServerID).As4()
+		req.Set(dhcp.OptRequestedIP, offered[:])
 		req.Set(dhcp.OptServerID, server[:])
 		ack, err := f.exchangeDHCP(ctx, w, req, dhcp.Ack, wait)
 		if errors.Is(err, ErrNoResponse) {
@@ -140,28 +147,39 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 	return lease{}, ErrNoOffer
 }
 
-// exchangeDHCP sends m and returns the reply, which must have type want.
-func (f *Firmware) exchangeDHCP(ctx context.Context, w Wire, m *dhcp.Packet, want dhcp.MessageType, wait time.Duration) (*dhcp.Packet, error) {
-	b, err := w.DHCP(ctx, m.Append(nil), wait)
+// exchangeDHCP sends request and returns the reply. A reply to another client, or of another type than want,
+// is treated like no reply at all.
+func (f *Firmware) exchangeDHCP(
+	ctx context.Context, w Wire, request *dhcp.Packet, want dhcp.MessageType, wait time.Duration,
+) (*dhcp.Packet, error) {
+	raw, err := w.DHCP(ctx, request.Append(nil), wait)
 	if err != nil {
 		return nil, err
 	}
-	p := new(dhcp.Packet)
-	if err := p.Parse(b); err != nil {
+	reply := new(dhcp.Packet)
+	if err := reply.Parse(raw); err != nil {
 		return nil, fmt.Errorf("invalid DHCP reply: %w", err)
 	}
-	if p.XID != m.XID || p.Op != dhcp.BootReply || p.Type() != want || !p.Addr(dhcp.OptServerID).IsValid() {
-		return nil, ErrNoResponse // a reply to another client, or of the wrong type
+	if reply.XID != request.XID || reply.Op != dhcp.BootReply {
+		return nil, ErrNoResponse
 	}
-	if name := p.Get(dhcp.OptBootFile); len(name) > 0 && !m.IPXE() { // like many ROMs, ignore the option's length
-		if i := bytes.Index(b, append([]byte{dhcp.OptBootFile, byte(len(name))}, name...)); i >= 0 {
-			name, _, _ = bytes.Cut(b[i+2:], []byte{0})
-			p.Set(dhcp.OptBootFile, name)
+	if reply.Type() != want || !reply.Addr(dhcp.OptServerID).IsValid() {
+		return nil, ErrNoResponse
+	}
+
+	// Many PXE ROMs ignore the length of the boot file option, and read the name up to the next NUL byte.
+	if name := reply.Get(dhcp.OptBootFile); len(name) > 0 && !request.IPXE() {
+		header := []byte{dhcp.OptBootFile, byte(len(name))}
+		if i := bytes.Index(raw, append(header, name...)); i >= 0 {
+			name, _, _ = bytes.Cut(raw[i+len(header):], []byte{0})
+			reply.Set(dhcp.OptBootFile, name)
 		}
 	}
-	return p, nil
+	return reply, nil
 }
 
+// parseLease reads the lease from an offer or an acknowledgement. The boot file option overrides the file
+// field, and the DHCP server is also the TFTP server unless the reply names another.
 func parseLease(p *dhcp.Packet) lease {
 	l := lease{address: p.YIAddr, server: p.SIAddr, file: string(p.File)}
 	if b := p.Get(dhcp.OptBootFile); len(b) > 0 {
@@ -175,17 +193,18 @@ func parseLease(p *dhcp.Packet) lease {
 
 // newRequest builds the packet that real firmware of this kind sends. The class,
 // architecture, UUID (in SMBIOS byte order) and iPXE user class match byte for byte.
-func (f *Firmware) newRequest(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.Packet {
+func (f *Firmware) newRequest(t dhcp.MessageType, attempt uint32, asIPXE bool) *dhcp.Packet {
 	p := &dhcp.Packet{Op: dhcp.BootRequest, HType: 1, HLen: 6, Flags: dhcp.BroadcastFlag,
 		CIAddr: netip.IPv4Unspecified(), YIAddr: netip.IPv4Unspecified(), SIAddr: netip.IPv4Unspecified(), GIAddr: netip.IPv4Unspecified()}
 	p.SetMAC(f.MAC)
-	p.XID = binary.BigEndian.Uint32(f.MAC[2:]) + try
-	if ipxe {
+	// The transaction ID differs between machines, between attempts, and between the ROM and iPXE.
+	p.XID = binary.BigEndian.Uint32(f.MAC[2:]) + attempt
+	if asIPXE {
 		p.XID ^= 0x1b << 24
 	}
-	arch := byte(0)
+	arch := byte(0) // x86 BIOS
 	if f.Kind == UEFI {
-		arch = 7
+		arch = 7 // x64 UEFI
 	}
 	p.Set(dhcp.OptMessageType, []byte{byte(t)})
 	p.Set(dhcp.OptMaxSize, []byte{1472 >> 8, 1472 & 0xff})
@@ -194,18 +213,20 @@ func (f *Firmware) newRequest(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.P
 	p.Set(dhcp.OptClassID, fmt.Appendf(nil, "PXEClient:Arch:%05d:UNDI:003016", arch))
 	p.Set(dhcp.OptParameters, []byte{1, 3, 6, 7, 12, 15, 17, 43, 60, 66, 67, 119, 128, 129, 130, 131, 132, 133, 134, 135, 175, 203})
 	if raw, err := hex.DecodeString(strings.ReplaceAll(f.UUID, "-", "")); err == nil && len(raw) == 16 {
-		raw[0], raw[1], raw[2], raw[3] = raw[3], raw[2], raw[1], raw[0]
-		raw[4], raw[5] = raw[5], raw[4]
-		raw[6], raw[7] = raw[7], raw[6]
+		// SMBIOS stores the first three fields of a UUID in little-endian order.
+		slices.Reverse(raw[0:4])
+		slices.Reverse(raw[4:6])
+		slices.Reverse(raw[6:8])
 		p.Set(dhcp.OptMachineID, append([]byte{0}, raw...))
 	}
-	if ipxe {
+	if asIPXE {
 		p.Set(dhcp.OptUserClass, []byte("iPXE"))
 		format := byte(0x18) // bzImage support, on BIOS
 		if arch != 0 {
 			format = 0x24 // EFI image support, on UEFI
 		}
-		p.Set(dhcp.OptIPXE, []byte{0xeb, 3, 1, 0, 0, 0x17, 1, 1, 0x13, 1, 1, format, 1, 1}) // version, DNS and HTTP, as in a stock build
+		// Like a stock build, iPXE announces its version, and support for DNS, HTTP and the image format.
+		p.Set(dhcp.OptIPXE, []byte{0xeb, 3, 1, 0, 0, 0x17, 1, 1, 0x13, 1, 1, format, 1, 1})
 	}
 	return p
 }

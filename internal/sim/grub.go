@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// runShim makes the requests of Debian's shim and GRUB, and runs GRUB's configuration.
+// runShim continues a boot that has loaded shim. It makes the same TFTP requests as Debian's shim and GRUB,
+// and then runs GRUB's configuration file.
 func (f *Firmware) runShim(ctx context.Context, w Wire, l lease) (Boot, error) {
 	dir := path.Dir(l.file)
 	for _, optional := range []string{"revocations_sku.efi", "revocations_sbat.efi", "shim_certificate_0.efi"} {
@@ -43,7 +44,8 @@ func (f *Firmware) runShim(ctx context.Context, w Wire, l lease) (Boot, error) {
 
 var (
 	errGRUBPrompt = errors.New("GRUB waits at its prompt")
-	errBooted     = errors.New("the kernel was started")
+	// errBooted is not a failure: the boot command returns it to end the script.
+	errBooted = errors.New("the kernel was started")
 )
 
 // grub interprets the subset of GRUB's script language that muster generates. An unknown
@@ -52,26 +54,30 @@ type grub struct {
 	wire     Wire
 	firmware *Firmware
 	vars     map[string]string
-	kernel   *Boot
-	steps    int
+	kernel   *Boot // what the boot command would start; nil until something is loaded
+	steps    int   // the number of commands run so far
 }
 
 var (
+	// grubToken matches a comment, a separator between commands, or a word with its quotes.
 	grubToken    = regexp.MustCompile(`#.*|[;\n]|(?:'[^']*'|"[^"]*"|\\.|[^\s;'"\\])+`)
 	grubVariable = regexp.MustCompile(`\$\w+`)
-	grubPart     = regexp.MustCompile(`'[^']*'|"[^"]*"|\\.|[^'"\\]+`)
+	// grubPart matches a part of a word: quoted text, an escaped character, or plain text.
+	grubPart = regexp.MustCompile(`'[^']*'|"[^"]*"|\\.|[^'"\\]+`)
 )
 
 // splitGRUBScript returns the words of each command, still quoted.
 func splitGRUBScript(text string) (commands [][]string) {
 	var words []string
-	for _, t := range grubToken.FindAllString(text+"\n", -1) {
+	for _, token := range grubToken.FindAllString(text+"\n", -1) {
 		switch {
-		case t[0] == '#', len(words) == 0 && (t == "then" || t == "do"):
-		case t != ";" && t != "\n":
-			words = append(words, t)
+		case token[0] == '#': // a comment
+		case len(words) == 0 && (token == "then" || token == "do"): // these keywords only introduce a body
+		case token != ";" && token != "\n":
+			words = append(words, token)
 		case len(words) > 0:
-			commands, words = append(commands, words), nil
+			commands = append(commands, words)
+			words = nil
 		}
 	}
 	return commands
@@ -93,35 +99,51 @@ func (g *grub) expand(words []string) (plain []string) {
 	return plain
 }
 
-// run executes commands and reports whether the last one succeeded. As in GRUB, a failed
-// command does not end the script; an error does.
+// run executes commands and reports whether the last one succeeded. As in GRUB, a command that fails
+// (ok is false) does not end the script. Only an error ends it, and ok then has no meaning.
 func (g *grub) run(ctx context.Context, commands [][]string) (ok bool, err error) {
-	for at := 0; at < len(commands) && err == nil; at++ {
-		head := commands[at]
-		if !opensBlock(head[0]) {
-			ok, err = g.runCommand(ctx, g.expand(head))
-			continue
-		}
-		start := at + 1
-		for depth := 1; depth > 0; {
-			if at++; at == len(commands) {
+	for len(commands) > 0 {
+		head := commands[0]
+		commands = commands[1:]
+		if opensBlock(head[0]) {
+			end := findBlockEnd(commands)
+			if end < 0 {
 				return false, fmt.Errorf("GRUB syntax error: %s has no end", head[0])
 			}
-			if word := commands[at][0]; opensBlock(word) {
-				depth++
-			} else if word == "fi" || word == "done" {
-				depth--
-			}
+			ok, err = true, g.runBlock(ctx, head, commands[:end])
+			commands = commands[end+1:]
+		} else {
+			ok, err = g.runCommand(ctx, g.expand(head))
 		}
-		ok, err = true, g.runBlock(ctx, head, commands[start:at])
+		if err != nil {
+			return ok, err
+		}
 	}
-	return ok, err
+	return ok, nil
+}
+
+// findBlockEnd returns the index of the "fi" or "done" that ends the block whose body starts with
+// commands[0], or -1. It skips nested blocks.
+func findBlockEnd(commands [][]string) int {
+	depth := 1
+	for i, words := range commands {
+		if opensBlock(words[0]) {
+			depth++
+		} else if words[0] == "fi" || words[0] == "done" {
+			depth--
+		}
+		if depth == 0 {
+			return i
+		}
+	}
+	return -1
 }
 
 func opensBlock(word string) bool { return word == "if" || word == "while" || word == "for" }
 
+// runBlock runs an if, while or for block. head holds the words of the block's first line.
 func (g *grub) runBlock(ctx context.Context, head []string, body [][]string) error {
-	if head[0] == "for" {
+	if head[0] == "for" { // for VARIABLE in VALUE...
 		for _, value := range g.expand(head[3:]) {
 			g.vars[head[1]] = value
 			if _, err := g.run(ctx, body); err != nil {
@@ -131,17 +153,26 @@ func (g *grub) runBlock(ctx context.Context, head []string, body [][]string) err
 		return nil
 	}
 	for {
-		if ok, err := g.runCommand(ctx, g.expand(head[1:])); !ok || err != nil {
+		conditionHolds, err := g.runCommand(ctx, g.expand(head[1:]))
+		if err != nil {
 			return err
 		}
-		if _, err := g.run(ctx, body); err != nil || head[0] == "if" {
+		if !conditionHolds {
+			return nil
+		}
+		if _, err := g.run(ctx, body); err != nil {
 			return err
+		}
+		if head[0] == "if" {
+			return nil
 		}
 	}
 }
 
+// runCommand runs one command and reports whether it succeeded. An error ends the whole script.
 func (g *grub) runCommand(ctx context.Context, words []string) (ok bool, err error) {
-	if g.steps++; g.steps > maxSteps {
+	g.steps++
+	if g.steps > maxSteps {
 		return false, errInfiniteLoop
 	}
 	switch name, args := words[0], words[1:]; name {
@@ -151,8 +182,12 @@ func (g *grub) runCommand(ctx context.Context, words []string) (ok bool, err err
 		variable, value, _ := strings.Cut(args[0], "=")
 		g.vars[variable] = value
 	case "smbios":
-		fields := map[string]string{"--type 1 --get-uuid 8 --set": g.firmware.UUID, "--type 1 --get-string 7 --set": g.firmware.Serial}
-		g.vars[args[len(args)-1]] = fields[strings.Join(args[:len(args)-1], " ")]
+		options, variable := strings.Join(args[:len(args)-1], " "), args[len(args)-1]
+		valueByOptions := map[string]string{
+			"--type 1 --get-uuid 8 --set":   g.firmware.UUID,
+			"--type 1 --get-string 7 --set": g.firmware.Serial,
+		}
+		g.vars[variable] = valueByOptions[options]
 	case "regexp":
 		return g.match(args)
 	case "sleep":
@@ -160,7 +195,8 @@ func (g *grub) runCommand(ctx context.Context, words []string) (ok bool, err err
 		err = g.wire.Sleep(ctx, time.Duration(seconds)*time.Second)
 	case "source", "linux", "initrd":
 		return g.load(ctx, name, args)
-	case "search": // the disk is taken to be there; Machine.BootDisk decides
+	case "search":
+		// The search for a disk always succeeds. Machine.BootDisk later fails if no disk is bootable.
 	case "chainloader":
 		g.kernel = &Boot{Disk: true}
 	case "exit":
@@ -178,18 +214,19 @@ func (g *grub) runCommand(ctx context.Context, words []string) (ok bool, err err
 	return true, err
 }
 
-// match runs: regexp [--set GROUP:VARIABLE]... PATTERN TEXT
+// match runs GRUB's command "regexp [--set GROUP:VARIABLE]... PATTERN TEXT". It reports whether the
+// text matches, and stores the requested groups in their variables.
 func (g *grub) match(args []string) (bool, error) {
-	n := len(args) - 2
-	pattern, err := regexp.CompilePOSIX(args[n])
+	options, operands := args[:len(args)-2], args[len(args)-2:]
+	pattern, err := regexp.CompilePOSIX(operands[0])
 	if err != nil {
 		return false, err
 	}
-	groups := pattern.FindStringSubmatch(args[n+1])
+	groups := pattern.FindStringSubmatch(operands[1])
 	if groups == nil {
 		return false, nil
 	}
-	for option := range slices.Chunk(args[:n], 2) {
+	for option := range slices.Chunk(options, 2) {
 		number, variable, _ := strings.Cut(option[1], ":")
 		i, _ := strconv.Atoi(number)
 		g.vars[variable] = groups[i]
@@ -197,18 +234,21 @@ func (g *grub) match(args []string) (bool, error) {
 	return true, nil
 }
 
+// load runs the command source, linux or initrd, whose first argument is a file in the form
+// (http,SERVER)/PATH. It reports whether the command succeeded.
 func (g *grub) load(ctx context.Context, command string, args []string) (bool, error) {
 	server, file, _ := strings.Cut(strings.TrimPrefix(args[0], "(http,"), ")")
 	content, err := g.wire.HTTP(ctx, "http://"+server+file)
-	switch {
-	case err != nil:
+	if err != nil {
 		g.wire.Print("GRUB: error: " + err.Error())
-		return false, ctx.Err()
+		return false, ctx.Err() // a failed download ends the script only if the boot was canceled
+	}
+	switch {
 	case command == "source":
 		return g.run(ctx, splitGRUBScript(string(content)))
 	case command == "linux":
 		g.kernel = &Boot{Kernel: content, Args: append([]string{"BOOT_IMAGE=" + args[0]}, args[1:]...)}
-	case g.kernel == nil:
+	case g.kernel == nil: // an initrd needs a kernel
 		return false, nil
 	default:
 		g.kernel.Initrd = content

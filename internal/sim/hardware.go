@@ -37,14 +37,20 @@ func Hardware(n int) *Machine {
 	return m
 }
 
-// Cable connects each NIC to the same port of another of a rack's switches.
+// Cable connects the machine's first NIC to the given port of the rack's first switch, the second NIC to
+// the same port of the second switch, and so on.
 func (m *Machine) Cable(rack, port int) {
 	m.Neighbors = map[string]api.Neighbor{}
 	for i, mac := range m.MACs {
-		m.Neighbors[mac] = api.Neighbor{Chassis: macAddress(8+i, rack), Name: fmt.Sprintf("r%d-tor-%c", rack, 'a'+i), Port: fmt.Sprint("Ethernet", port)}
+		m.Neighbors[mac] = api.Neighbor{
+			Chassis: macAddress(8+i, rack), // the offset keeps the switches' addresses apart from the NICs'
+			Name:    fmt.Sprintf("r%d-tor-%c", rack, 'a'+i),
+			Port:    fmt.Sprint("Ethernet", port),
+		}
 	}
 }
 
+// macAddress returns the address of the NIC with index nic in machine n.
 func macAddress(nic, n int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", 0x77+nic, n>>8&0xff, n&0xff)
 }

@@ -17,10 +17,11 @@ type System struct {
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	NetworkConfig string            `json:"network_config"`
 	UserData      string            `json:"user_data,omitempty"`
-	Files         map[string][]byte `json:"files,omitempty"` // of the agent, by name
+	Files         map[string][]byte `json:"files,omitempty"` // the agent's files, by name
 }
 
-// seed is what a survey finds on the disk of a System, which is gone once that is.
+// seed is the cloud-init volume on the disk of an installed System. It marks that disk: once no disk
+// has it any more, the System has been erased.
 var seed = api.Content{Kind: "iso9660", Name: "cidata"}
 
 // An ImageDriver is a Driver that also implements agent.ImageDriver.
@@ -43,7 +44,10 @@ func (h ImageDriver) WriteImage(i agent.Installation) error {
 		return err
 	}
 	h.m.diskByPath(i.Target.Path).Contents = append(slices.Clone(i.Disk.Contents), seed)
-	h.m.System = &System{Credential: i.Credential, ModeURL: h.ModeURL, SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData)}
+	h.m.System = &System{
+		Credential: i.Credential, ModeURL: h.ModeURL,
+		SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData),
+	}
 	return h.m.countEffect()
 }
 
@@ -60,8 +64,8 @@ func (m *Machine) BootDisk() (System, error) {
 	return *m.System, nil
 }
 
-// FirstBoot returns what the agent of an installed system reports, or nil. The simulated cloud-init runs
-// nothing, but fails if the user data contains "exit 1".
+// FirstBoot returns the agent's report on the first boot of the installed cloud image, or nil if none is
+// installed. The simulated cloud-init runs nothing, but fails if the user data contains "exit 1".
 func (m *Machine) FirstBoot() *api.FirstBoot {
 	i := slices.IndexFunc(m.Disks, func(d api.Disk) bool { return slices.Contains(d.Contents, seed) })
 	if m.System == nil || i < 0 {
@@ -82,6 +86,7 @@ const NICModule, DiskModule = "ixgbe", "mpt3sas"
 // DiskController is the PCI device to which every simulated disk is attached.
 const DiskController = "1000:0097"
 
+// diskControllers returns, by disk path, the kernel module and the PCI ID of the disk's controller.
 func (m *Machine) diskControllers() map[string]map[string]string {
 	controllers := map[string]map[string]string{}
 	for _, d := range m.Disks {
@@ -90,6 +95,7 @@ func (m *Machine) diskControllers() map[string]map[string]string {
 	return controllers
 }
 
+// deviceModules returns the kernel modules that each device needs, by MAC address or disk path.
 func (m *Machine) deviceModules() map[string][]string {
 	modules := map[string][]string{}
 	for _, mac := range m.MACs {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -15,8 +17,8 @@ import (
 type ipxe struct {
 	wire   Wire
 	vars   map[string]string
-	kernel *Boot
-	steps  int
+	kernel *Boot // what the boot command would start; nil until a kernel is loaded
+	steps  int   // the number of lines run so far
 }
 
 // errReboot is returned by the reboot command.
@@ -44,15 +46,16 @@ func (p *ipxe) chainScript(ctx context.Context, url string) (Boot, error) {
 // run executes a script line by line. A line consists of commands joined by || and &&.
 // A failed command ends the script unless || follows it.
 func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
-	for at := 0; at < len(lines); {
+	for next := 0; next < len(lines); {
 		if err := ctx.Err(); err != nil {
 			return Boot{}, err
 		}
-		if p.steps++; p.steps > maxSteps {
+		p.steps++
+		if p.steps > maxSteps {
 			return Boot{}, errInfiniteLoop
 		}
-		line := strings.TrimSpace(lines[at])
-		at++
+		line := strings.TrimSpace(lines[next])
+		next++
 		if line == "" || line[0] == '#' || line[0] == ':' {
 			continue
 		}
@@ -63,7 +66,8 @@ func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 		case boot != nil:
 			return *boot, nil
 		case label != "":
-			if at = findLabel(lines, label); at < 0 {
+			next = slices.IndexFunc(lines, func(l string) bool { return strings.TrimSpace(l) == ":"+label })
+			if next < 0 {
 				return Boot{}, fmt.Errorf("the boot script has no label %q", label)
 			}
 		}
@@ -71,41 +75,41 @@ func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 	return Boot{}, errors.New("the boot script ended without booting")
 }
 
-func findLabel(lines []string, label string) int {
-	for i, l := range lines {
-		if strings.TrimSpace(l) == ":"+label {
-			return i
-		}
-	}
-	return -1
-}
-
 // runLine executes one line from left to right. A command after || runs if the previous
 // one failed, and one after && if it succeeded. An empty command succeeds. A goto, boot
-// or reboot ends the line.
+// or reboot ends the line. label is the target of a goto, and boot is set if the machine boots.
 func (p *ipxe) runLine(ctx context.Context, line string) (label string, boot *Boot, err error) {
 	words := strings.Fields(line)
-	for join := "&&"; ; {
-		n := 0
-		for n < len(words) && words[n] != "||" && words[n] != "&&" {
-			n++
+	shouldRun := true
+	for {
+		end := slices.IndexFunc(words, func(word string) bool { return word == "||" || word == "&&" })
+		if end < 0 {
+			end = len(words)
 		}
-		if (join == "&&") == (err == nil) {
-			if label, boot, err = "", nil, nil; n > 0 {
-				label, boot, err = p.runCommand(ctx, words[:n])
-			}
-			if label != "" || boot != nil || errors.Is(err, errReboot) || errors.Is(err, errInfiniteLoop) || ctx.Err() != nil {
+		if shouldRun {
+			label, boot, err = p.runCommand(ctx, words[:end])
+			endsScript := errors.Is(err, errReboot) || errors.Is(err, errInfiniteLoop) || ctx.Err() != nil
+			if label != "" || boot != nil || endsScript {
 				return label, boot, err
 			}
 		}
-		if n == len(words) {
+		if end == len(words) {
 			return "", nil, err
 		}
-		join, words = words[n], words[n+1:]
+		if words[end] == "&&" {
+			shouldRun = err == nil
+		} else {
+			shouldRun = err != nil
+		}
+		words = words[end+1:]
 	}
 }
 
+// runCommand runs one command. label is the target of a goto, and boot is set if the machine boots.
 func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, boot *Boot, err error) {
+	if len(words) == 0 {
+		return "", nil, nil
+	}
 	name, args := words[0], words[1:]
 	for i, a := range args {
 		args[i] = p.expandSettings(a)
@@ -132,27 +136,32 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 			err = fmt.Errorf("%q is not %q", arg(0), arg(1))
 		}
 	case "sleep":
-		var s int
-		if s, err = strconv.Atoi(arg(0)); err == nil {
-			err = p.wire.Sleep(ctx, time.Duration(s)*time.Second)
+		seconds, err := strconv.Atoi(arg(0))
+		if err != nil {
+			return "", nil, err
 		}
+		return "", nil, p.wire.Sleep(ctx, time.Duration(seconds)*time.Second)
 	case "goto":
 		label = arg(0)
 	case "sanboot", "exit":
-		// UEFI has no BIOS drives, and after a loader's success it shows its menu.
-		if efi := p.vars["platform"] == "efi"; efi && (name == "sanboot" || arg(0) != "1") {
+		// With UEFI, only "exit 1" makes the firmware go on to the disk. sanboot needs a BIOS drive, and
+		// after a successful exit the firmware shows its menu.
+		exitsWithFailure := name == "exit" && arg(0) == "1"
+		if p.vars["platform"] == "efi" && !exitsWithFailure {
 			return "", nil, fmt.Errorf("%s does not reach the disk with UEFI", strings.Join(words, " "))
 		}
 		boot = &Boot{Disk: true}
 	case "reboot":
 		err = errReboot
 	case "chain":
-		var b Boot
-		if b, err = p.chainScript(ctx, arg(len(leadingOptions(args)))); err == nil {
-			boot = &b
+		args = skipOptions(args)
+		chained, err := p.chainScript(ctx, arg(0))
+		if err != nil {
+			return "", nil, err
 		}
+		boot = &chained
 	case "kernel", "initrd", "module":
-		err = p.loadImage(ctx, name, args[len(leadingOptions(args)):])
+		err = p.loadImage(ctx, name, skipOptions(args))
 	case "boot":
 		if p.kernel == nil {
 			return "", nil, errors.New("no kernel was loaded")
@@ -164,42 +173,45 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 	return label, boot, err
 }
 
-// leadingOptions returns the options at the start of args. Only --name takes a value.
-func leadingOptions(args []string) []string {
+// skipOptions returns args without the options at its start. Only --name takes a value.
+func skipOptions(args []string) []string {
 	for i := 0; i < len(args); i++ {
 		if !strings.HasPrefix(args[i], "--") {
-			return args[:i]
+			return args[i:]
 		}
 		if args[i] == "--name" {
 			i++
 		}
 	}
-	return args
+	return nil
 }
 
-func (p *ipxe) loadImage(ctx context.Context, name string, args []string) error {
+// loadImage runs the command kernel, initrd or module. args holds the URL, and then a kernel's arguments.
+func (p *ipxe) loadImage(ctx context.Context, command string, args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%s: missing URL", name)
+		return fmt.Errorf("%s: missing URL", command)
 	}
-	b, err := p.wire.HTTP(ctx, args[0])
+	url := args[0]
+	content, err := p.wire.HTTP(ctx, url)
 	if err != nil {
 		return err
 	}
-	if name == "kernel" {
-		p.kernel = &Boot{Kernel: b, Args: append([]string(nil), args[1:]...)}
+	if command == "kernel" {
+		p.kernel = &Boot{Kernel: content, Args: append([]string(nil), args[1:]...)}
 		return nil
 	}
 	if p.kernel == nil {
-		return errors.New(name + " loaded before the kernel")
+		return errors.New(command + " loaded before the kernel")
 	}
-	if name == "module" {
+	if command == "module" {
 		if p.kernel.Modules == nil {
 			p.kernel.Modules = map[string][]byte{}
 		}
-		p.kernel.Modules[args[0][strings.LastIndex(args[0], "/")+1:]] = b
+		_, file := path.Split(url)
+		p.kernel.Modules[file] = content
 		return nil
 	}
-	p.kernel.Initrd = b
+	p.kernel.Initrd = content
 	return nil
 }
 
@@ -235,10 +247,10 @@ func (p *ipxe) expandSettings(s string) string {
 
 // uriString escapes all but the unreserved characters of RFC 3986, as iPXE does.
 func uriString(s string) string {
+	const unreserved = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~"
 	var b strings.Builder
-	for i := range len(s) {
-		c := s[i]
-		if c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte("-._~", c) >= 0 {
+	for _, c := range []byte(s) {
+		if strings.IndexByte(unreserved, c) >= 0 {
 			b.WriteByte(c)
 		} else {
 			fmt.Fprintf(&b, "%%%02X", c)

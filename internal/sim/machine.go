@@ -36,7 +36,7 @@ type Machine struct {
 	Volumes map[string]Volume `json:"volumes,omitempty"`
 	// Neighbors holds the switch port of each NIC, by MAC address.
 	Neighbors map[string]api.Neighbor `json:"neighbors,omitempty"`
-	// Foreign lists the workloads that run on it without being declared.
+	// Foreign lists the workloads that run on the machine without being declared.
 	Foreign []api.ForeignName `json:"foreign,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
@@ -49,10 +49,10 @@ type Machine struct {
 
 	assignedUUID    string        // UUID assigned for this boot; empty to use the SMBIOS UUID
 	clockOffset     time.Duration // error of the system clock in this boot
-	private, public []byte        // valid for this boot only
+	private, public []byte        // the key pair of this boot, to which setup bundles are sealed
 	effects         int           // number of changes to a disk or the clock in this boot
 	on              bool
-	bootedDisk      bool // System is running
+	bootedDisk      bool // the machine has booted the installed cloud image in System
 }
 
 // A Pool is a storage pool. It is visible only while all its member disks are present.
@@ -60,15 +60,15 @@ type Pool struct {
 	Kind       api.PoolKind      `json:"kind"`
 	Name       string            `json:"name"`
 	GUID       string            `json:"guid"`
-	Stamp      string            `json:"stamp,omitempty"`
-	Members    []string          `json:"members"` // disk identities
+	Stamp      string            `json:"stamp,omitempty"` // UUID of the machine that created the pool
+	Members    []string          `json:"members"`         // disk identities
 	VDevs      []api.VDev        `json:"vdevs,omitempty"`
 	Offline    []string          `json:"offline,omitempty"`    // identities of the members that are offline
 	Erased     []string          `json:"erased,omitempty"`     // identities of the offline members that were erased
-	LocalBoot  bool              `json:"local_boot,omitempty"` // its disks have EFI partitions
-	BootArgs   []string          `json:"boot_args,omitempty"`  // the kernel arguments on those; nil while they are empty
+	LocalBoot  bool              `json:"local_boot,omitempty"` // the pool's disks have EFI partitions
+	BootArgs   []string          `json:"boot_args,omitempty"`  // the kernel arguments on the EFI partitions; nil if none
 	Credential *setup.Credential `json:"credential,omitempty"`
-	Files      map[string][]byte `json:"files,omitempty"` // of the agent, by name
+	Files      map[string][]byte `json:"files,omitempty"` // the agent's files, by name
 
 	imported bool
 }
@@ -94,7 +94,7 @@ type Faults struct {
 	// WrongClock offsets the clock even after it has been set.
 	WrongClock time.Duration
 	// LossyDisk is the path of a disk that acknowledges writes but drops them. A pool
-	// that includes it is gone after a power cycle.
+	// that includes this disk is gone after a power cycle.
 	LossyDisk string
 	// ErasureHangs keeps each erasure running until it is abandoned.
 	ErasureHangs bool
@@ -111,12 +111,12 @@ type Faults struct {
 type DiskFault string
 
 const (
-	DiskFailing  DiskFault = "failing" // it works, and predicts its failure
+	DiskFailing  DiskFault = "failing" // the disk works, but SMART predicts its failure
 	DiskRemoved  DiskFault = "removed"
-	DiskWorn     DiskFault = "worn"     // it has pending sectors
-	DiskCorrupt  DiskFault = "corrupt"  // its pool has found and repaired wrong data on it
-	DiskUnusable DiskFault = "unusable" // it reports no capacity
-	DiskSlow     DiskFault = "slow"     // only a burn-in notices it
+	DiskWorn     DiskFault = "worn"     // the disk has pending sectors
+	DiskCorrupt  DiskFault = "corrupt"  // the pool has found and repaired checksum errors on the disk
+	DiskUnusable DiskFault = "unusable" // the disk reports no capacity
+	DiskSlow     DiskFault = "slow"     // the disk is slow, which only a burn-in notices
 )
 
 // DiskFaults lists every fault.
@@ -136,13 +136,17 @@ func (m *Machine) PowerOn() error {
 	if m.private, m.public, err = setup.GenerateKey(); err != nil {
 		return err
 	}
-	m.assignedUUID, m.clockOffset, m.effects, m.on = "", m.Drift, 0, true
+	m.assignedUUID = ""
+	m.clockOffset = m.Drift
+	m.effects = 0
+	m.on = true
 	return nil
 }
 
 // PowerOff cuts the power. Disk contents persist, except on Faults.LossyDisk.
 func (m *Machine) PowerOff() {
-	m.on, m.bootedDisk, m.private, m.public = false, false, nil, nil
+	m.on, m.bootedDisk = false, false
+	m.private, m.public = nil, nil
 	for i := range m.Pools {
 		m.Pools[i].imported = false
 	}
@@ -173,8 +177,10 @@ func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 // Sysinfo returns the sysinfo that the machine announces on the boot bus.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
-	f.Version, f.ZFS, f.InstallArch = version, &ZFS, "amd64"
-	if m.SecureBoot { // the modules are unsigned
+	f.Version = version
+	f.InstallArch = "amd64"
+	f.ZFS = &ZFS
+	if m.SecureBoot { // Secure Boot refuses to load the unsigned ZFS kernel modules
 		f.ZFS = &api.ZFSImplementation{Name: api.NoZFS}
 	}
 	f.LocalBoot = m.Firmware == UEFI
@@ -184,6 +190,7 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 // LogicalCPUs returns CPUs, or its default.
 func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
+// inventoryFacts returns the hardware that the agent would detect, including the effects of injected faults.
 func (m *Machine) inventoryFacts() inventory.Facts {
 	if m.Faults.Memory == MemoryRemoved && m.Parts != nil {
 		m = m.withoutLastDIMM()
@@ -218,22 +225,27 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	h.MemoryErrors = m.memoryErrors()
 	pool := m.PoolStatus()
 	for i, d := range disks {
-		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
+		// The inventory reports a disk's health in a separate verdict, and not in the disk itself.
+		verdict := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {
-			v.Condition, v.Reason, d.Failing = api.DiskFailing, d.Failing, ""
+			verdict.Condition, verdict.Reason = api.DiskFailing, d.Failing
+			d.Failing = ""
 		} else if d.Warning != "" {
-			v.Condition, v.Reason, d.Warning = api.DiskWarning, d.Warning, ""
+			verdict.Condition, verdict.Reason = api.DiskWarning, d.Warning
+			d.Warning = ""
 		}
 		if pool != nil {
-			v.FileSystemErrors = pool.ErrorsOn(d).String()
+			verdict.FileSystemErrors = pool.ErrorsOn(d).String()
 		}
-		h.Disks[i].Disk, h.DiskVerdicts = d, append(h.DiskVerdicts, v)
-		h.Disks[i].Slot = fmt.Sprint("bay ", 1+slices.IndexFunc(m.Disks, func(k api.Disk) bool { return k.Path == d.Path }))
+		h.DiskVerdicts = append(h.DiskVerdicts, verdict)
+		h.Disks[i].Disk = d
+		bay := 1 + slices.IndexFunc(m.Disks, func(k api.Disk) bool { return k.Path == d.Path })
+		h.Disks[i].Slot = fmt.Sprint("bay ", bay)
 	}
 	return h, nil
 }
 
-// Survey returns the disks and their contents.
+// Survey returns the disks and their contents. Afterward it replaces the disk in Faults.Swapped, if any.
 func (m *Machine) Survey() ([]api.Disk, error) {
 	if !m.on {
 		return nil, ErrOff
@@ -248,7 +260,8 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 		case DiskWorn:
 			d.Warning = "SMART: 529 pending sectors"
 		case DiskUnusable:
-			d.Size, d.Contents, d.Unusable = 0, nil, "it reports no capacity"
+			d.Size, d.Contents = 0, nil
+			d.Unusable = "it reports no capacity"
 			all = append(all, d)
 			continue
 		}
@@ -264,8 +277,10 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 		}
 		all = append(all, d)
 	}
-	if s := m.diskByPath(m.Faults.Swapped); s != nil {
-		s.Serial, s.WWN, s.Contents = s.Serial+"X", "", nil
+	if swapped := m.diskByPath(m.Faults.Swapped); swapped != nil {
+		swapped.Serial += "X"
+		swapped.WWN = ""
+		swapped.Contents = nil
 		m.Faults.Swapped = ""
 	}
 	return all, nil

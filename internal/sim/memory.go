@@ -14,9 +14,10 @@ const (
 // MemoryFaults lists every fault.
 var MemoryFaults = []MemoryFault{MemoryCorrected, MemoryUncorrected, MemoryRemoved}
 
-// memoryErrors returns what the machine's kernel has counted in this boot.
+// memoryErrors returns the ECC errors that the machine's kernel has counted in this boot.
 func (m *Machine) memoryErrors() *api.MemoryErrors {
-	e, dimm := &api.MemoryErrors{Controllers: 1}, api.MemoryCounter{Location: "mc0/dimm1", Label: "A2"}
+	e := &api.MemoryErrors{Controllers: 1}
+	dimm := api.MemoryCounter{Location: "mc0/dimm1", Label: "A2"}
 	switch m.Faults.Memory {
 	case MemoryCorrected:
 		dimm.Corrected = 412
@@ -25,6 +26,7 @@ func (m *Machine) memoryErrors() *api.MemoryErrors {
 	default:
 		return e
 	}
-	e.BootID, e.Counters = m.PublicKey(), []api.MemoryCounter{dimm} // the key, too, is new in each boot
+	e.BootID = m.PublicKey() // the public key can serve as a boot ID, because it is new in each boot
+	e.Counters = []api.MemoryCounter{dimm}
 	return e
 }

@@ -36,14 +36,16 @@ const (
 type Transport interface {
 	// Call sends a request and waits for the response or a timeout.
 	Call(what string, in, out any) error
-	// Certify ensures that the node has a valid certificate.
-	Certify(anew, rekey bool) error
+	// Certify ensures that the node has a valid certificate. renew asks for a new certificate even if the
+	// current one is fresh, and rekey for a rotation of the agent key.
+	Certify(renew, rekey bool) error
 	// Node returns the node ID in the certificate.
 	Node() string
 	// Expunged reports whether the node's CA signed this tombstone, the notice that the
 	// node was expunged.
 	Expunged(tombstone string) bool
-	// ConfirmStopped reports, with the revoked key, that the node's workloads have stopped.
+	// ConfirmStopped tells the control plane that the workloads of an expunged node have stopped. It
+	// identifies the node by its revoked key.
 	ConfirmStopped() (api.StopReceipt, error)
 	// PowerOff schedules a shutdown and returns.
 	PowerOff() error
@@ -148,10 +150,11 @@ func (l *Session) TakeTrigger() string { return "" }
 func (l *Session) Probe() {
 	found := make([]agent.Probe, len(l.Tracker.Checks()))
 	for i, t := range l.Tracker.Checks() {
-		if found[i] = (agent.Probe{Healthy: true, CaughtUp: true}); l.node.Probe != nil {
-			found[i] = l.node.Probe(t)
+		probe := agent.Probe{Healthy: true, CaughtUp: true}
+		if l.node.Probe != nil {
+			probe = l.node.Probe(t)
 		}
-		found[i] = t.JudgeCommand(found[i], runCommand(t.Command))
+		found[i] = t.JudgeCommand(probe, runCommand(t.Command))
 	}
 	l.Tracker.Record(found, l.Moment().Wall)
 }
@@ -164,16 +167,22 @@ func (l *Session) Health() error {
 		l.Probe()
 		all, _ = l.Tracker.Health()
 	}
-	for i := 0; l.node.Hypervisor != nil && i < len(all); i++ {
-		h := &all[i]
-		if h.Guest = l.node.Hypervisor.Status(h.ID); h.Guest != nil && h.Guest.State == resource.GuestStopped {
-			h.Healthy, h.CaughtUp, h.Reason = false, false, "its guest is not running"
+	if l.node.Hypervisor != nil {
+		for i := range all {
+			h := &all[i]
+			h.Guest = l.node.Hypervisor.Status(h.ID)
+			if h.Guest != nil && h.Guest.State == resource.GuestStopped {
+				h.Healthy, h.CaughtUp = false, false
+				h.Reason = "its guest is not running"
+			}
 		}
 	}
 	l.RunTasks()
 	l.runWarnings()
 	all = l.warnings.Annotate(all)
-	if err := l.upload(CallHealth, append([]api.PlacementHealth{}, l.Tasks.Annotate(all, l.Moment().Up)...)); err != nil {
+	all = l.Tasks.Annotate(all, l.Moment().Up)
+	// The copy turns a nil slice into an empty one, which is encoded as [] and not as null.
+	if err := l.upload(CallHealth, append([]api.PlacementHealth{}, all...)); err != nil {
 		return err
 	}
 	return l.sendServices()
@@ -196,7 +205,9 @@ func (l *Session) Save(h agent.PersistedState) error {
 	if l.node.OnSave != nil {
 		l.node.OnSave(was, h)
 	}
-	if h.Declaration == nil { // the machine is a new node, or another one
+	if h.Declaration == nil {
+		// The machine has just been enrolled, perhaps as a different node than before, so any copies of the
+		// shared sets are not meant for it.
 		l.node.Shared = nil
 	}
 	l.node.SavedState, err = json.Marshal(h)
@@ -209,32 +220,47 @@ func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()
 
 // Apply implements agent.Link.
 func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}, l.node.Resources, l.node.Resources)
-	if h := l.node.Hypervisor; h != nil {
-		guests := resource.Declaration{Workloads: d.Workloads}
-		for i := range d.Resources {
-			vm := &d.Resources[i]
-			applied := func(l resource.Line) bool { return l.Ref == vm.Ref() && l.Outcome == resource.OutcomeOK }
-			// A guest that a power cut halted during its migration must still report on that.
-			if vm.VM != nil && (l.node.Resources.Entries[vm.Ref()].Running() || vm.VM.Migration != nil && slices.ContainsFunc(r.Lines, applied)) {
-				guests.Resources = append(guests.Resources, *vm)
-			}
-		}
-		h.Declare(&guests)
+	work := agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}
+	r, err = agent.Apply(work, l.node.Resources, l.node.Resources)
+	if l.node.Hypervisor != nil {
+		l.node.Hypervisor.Declare(l.activeGuests(d, r))
 	}
-	l.LastReport, l.declaredUnits = r, agent.DeclaredUnits(d)
+	l.LastReport = r
+	l.declaredUnits = agent.DeclaredUnits(d)
 	l.Tracker.Applied(d, r, l.Moment())
 	l.Tasks.Applied(d, trigger, l.Moment().Up)
 	l.warnings.Applied(d)
 	return r, err
 }
 
+// activeGuests returns d with only the virtual machines that the hypervisor must know about after the apply
+// with report r: those that run, and those in a migration. A guest that a power cut halted during its
+// migration does not run, but the hypervisor must still report what became of the migration.
+func (l *Session) activeGuests(d *resource.Declaration, r resource.Report) *resource.Declaration {
+	guests := &resource.Declaration{Workloads: d.Workloads}
+	for _, res := range d.Resources {
+		if res.VM == nil {
+			continue
+		}
+		wasApplied := func(line resource.Line) bool { return line.Ref == res.Ref() && line.Outcome == resource.OutcomeOK }
+		isMigrating := res.VM.Migration != nil && slices.ContainsFunc(r.Lines, wasApplied)
+		if l.node.Resources.Entries[res.Ref()].Running() || isMigrating {
+			guests.Resources = append(guests.Resources, res)
+		}
+	}
+	return guests
+}
+
 // templateValues returns the agent's built-in template values, merged with those in the
 // declaration.
 func (l *Session) templateValues(d *resource.Declaration) map[string]string {
 	p := l.node.Profile
-	names := map[string]string{"address": l.node.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.node.Facts.Hostname, "kernel": p.Kernel,
-		"node_id": l.transport.Node(), "os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion, "server_uuid": l.node.Facts.UUID}
+	names := map[string]string{
+		"address": l.node.Address, "hostname": l.node.Facts.Hostname,
+		"node_id": l.transport.Node(), "server_uuid": l.node.Facts.UUID,
+		"arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel,
+		"os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion,
+	}
 	maps.Copy(names, d.Values)
 	for name, set := range l.node.Shared {
 		if set.Version > 0 {
@@ -268,8 +294,8 @@ func (l *Session) Node() string { return l.transport.Node() }
 // Expunged implements agent.Link.
 func (l *Session) Expunged(tombstone string) bool { return l.transport.Expunged(tombstone) }
 
-// CheckCredential implements agent.Link. It does not ask, because simulated workloads start
-// with their machine, before the agent.
+// CheckCredential implements agent.Link. It accepts the credential without asking the control plane,
+// because simulated workloads start with their machine, before the agent could hold them back.
 func (l *Session) CheckCredential() error { return nil }
 
 // ConfirmStopped implements agent.Link.
@@ -288,21 +314,25 @@ func (l *Session) Recover() ([]resource.Line, error) {
 	return left, err
 }
 
-// upload makes a call unless the control plane has the document.
+// upload sends a document with the named call, unless the control plane has already stored the same document.
 func (l *Session) upload(name string, document any) error {
 	return l.uploads.Send(document, l.askStored, func() error { return l.transport.Call(name, document, nil) })
 }
 
+// askStored asks the control plane which of the node's documents it has stored.
 func (l *Session) askStored(q api.StoredQuery) (stored api.StoredDocuments, err error) {
 	err = l.transport.Call(CallStored, q, &stored)
 	return stored, err
 }
 
-// sendIfChanged is like upload, but does nothing if the machine has not changed since it last succeeded.
+// sendIfChanged uploads a document, unless this session has already sent the same document with this call.
 func (l *Session) sendIfChanged(name string, in any) error {
 	text, err := json.Marshal(in)
-	if err != nil || bytes.Equal(text, l.sent[name]) {
+	if err != nil {
 		return err
+	}
+	if bytes.Equal(text, l.sent[name]) {
+		return nil
 	}
 	if err := l.upload(name, in); err != nil {
 		return err
@@ -326,8 +356,11 @@ func (l *Session) Describe() error {
 	if err := l.upload(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil {
 		return err
 	}
-	if err := l.sendSoftware(); err != nil || l.node.Hardware == nil {
+	if err := l.sendSoftware(); err != nil {
 		return err
+	}
+	if l.node.Hardware == nil {
+		return nil
 	}
 	return l.sendIfChanged(CallHardware, l.node.Hardware())
 }
@@ -341,23 +374,26 @@ func (l *Session) Mirror() error {
 func (l *Session) Report(r resource.Report) error { return l.upload(CallReport, r) }
 
 // Next implements agent.Link.
-func (l *Session) Next(poll api.LinkPoll) (a api.LinkResponse, err error) {
-	poll.Version, poll.Capability, poll.BootID = api.Build, api.Capability, l.Moment().Boot
-	poll.Image, poll.Missed = l.node.Image, !l.answered
-	err = l.transport.Call(CallNext, poll, &a)
+func (l *Session) Next(poll api.LinkPoll) (response api.LinkResponse, err error) {
+	poll.Version, poll.Capability = api.Build, api.Capability
+	poll.BootID = l.Moment().Boot
+	poll.Image = l.node.Image
+	poll.Missed = !l.answered
+	err = l.transport.Call(CallNext, poll, &response)
 	l.answered = err == nil
-	l.uploads.Polled(a, err)
-	l.Tasks.Polled(a, err)
-	if p := new(api.Problem); errors.As(err, &p) && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
+	l.uploads.Polled(response, err)
+	l.Tasks.Polled(response, err)
+	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
 		l.handleRecovery(p)
 	} else if err == nil {
 		l.refused, l.sentDigests = false, nil
 	}
-	return a, err
+	return response, err
 }
 
-// handleRecovery does what the real agent does for a database that went back in time: it offers
-// its inventory again, and describes its declaration.
+// handleRecovery reacts like the real agent to a poll that was refused because the control plane's database
+// was restored. The node will send its inventory again, and now sends the digests of its declaration, so that
+// an operator can compare them with the restored state.
 func (l *Session) handleRecovery(p *api.Problem) {
 	if !l.refused {
 		l.refused = true
@@ -368,9 +404,13 @@ func (l *Session) handleRecovery(p *api.Problem) {
 		return
 	}
 	digests := h.DigestsToSend(p, l.sentDigests, l.SharedCopy(resource.SharedPeers), l.readGuest)
-	if digests != nil && l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil) == nil { // or the next poll tries again
-		l.sentDigests = digests
+	if digests == nil {
+		return
 	}
+	if err := l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil); err != nil {
+		return // the next refused poll tries again
+	}
+	l.sentDigests = digests
 }
 
 func (l *Session) readGuest(_, placement string) *resource.GuestStatus {

@@ -35,8 +35,11 @@ func NewPackages(securityUpdates bool) *Packages {
 		{name: "tzdata", version: "2025b-4", update: "2025b-4+deb13u1"},
 	} {
 		p.Packages = append(p.Packages, api.InstalledPackage{Name: k.name, Arch: "amd64", Version: k.version, Source: k.source})
-		if security := k.name != "tzdata"; k.update != "" && (securityUpdates || !security) {
-			p.Updates = append(p.Updates, api.PackageUpdate{Name: k.name, Arch: "amd64", Installed: k.version, Version: k.update, Security: security})
+		isSecurity := k.name != "tzdata"
+		if k.update != "" && (securityUpdates || !isSecurity) {
+			p.Updates = append(p.Updates, api.PackageUpdate{
+				Name: k.name, Arch: "amd64", Installed: k.version, Version: k.update, Security: isSecurity,
+			})
 		}
 	}
 	return p
@@ -51,14 +54,16 @@ func (p *Packages) Update(name, version string) error {
 	if cause := p.Updates[i].Blocked; cause != "" {
 		return fmt.Errorf("the update of %s is blocked: %s", name, cause)
 	}
+	// Change copies of both lists, because earlier reports and running loops may still refer to the old ones.
 	p.Updates = slices.Concat(p.Updates[:i], p.Updates[i+1:])
 	p.Packages = slices.Clone(p.Packages)
-	p.Packages[slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == name })].Version = version
+	installed := slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == name })
+	p.Packages[installed].Version = version
 	p.needsReboot = true
 	return nil
 }
 
-// Collect returns what the agent of a system reports at a moment.
+// Collect returns the software report that an agent with the given system profile would send at that moment.
 func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Software {
 	s := api.Software{PackageList: p.PackageList, SoftwareSummary: api.SoftwareSummary{
 		OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch, Kernel: system.Kernel, Manager: system.PackageManager,
@@ -71,6 +76,7 @@ func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Softwa
 	return s
 }
 
+// sendSoftware reports the node's packages and pending updates, unless the control plane has them already.
 func (l *Session) sendSoftware() error {
 	if l.node.Packages == nil {
 		return nil

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Parts describes a machine in detail. A machine without them is not compared with others.
+// Parts describes a machine's components and BIOS settings. muster compares only machines that have Parts
+// with the other machines of their model.
 type Parts struct {
 	BIOSVersion  string            `json:"bios_version"`
 	BMCFirmware  string            `json:"bmc_firmware"`
@@ -22,7 +23,8 @@ type Parts struct {
 }
 
 // Equip gives the machine two processors, 16 DIMMs, a network card, a storage controller, some GPUs and about
-// 400 BIOS settings. Like a real one, it has values of its own among them, and GPUs that slow their links while idle.
+// 400 BIOS settings. As on real servers, some differences between machines are harmless: a few settings
+// hold values that are unique to the machine, and some GPUs have slowed their PCIe links because they are idle.
 func (m *Machine) Equip(gpus int) {
 	gen4 := func(width int64) api.PCIeLink { return api.PCIeLink{Width: width, SpeedMTs: 16000} }
 	p := &Parts{BIOSVersion: "2.8.1", BMCFirmware: "7.10", DiskFirmware: "F310", PCI: []api.PCIDevice{
@@ -46,7 +48,10 @@ func (m *Machine) Equip(gpus int) {
 	for i := range gpus {
 		gpu := api.PCIDevice{Kind: api.PCIGPU, Address: fmt.Sprintf("0000:%02x:00.0", 0x81+i), Part: "10de:20b5",
 			Driver: "nvidia"}
-		if gpu.Link, gpu.MaxLink = gen4(16), gen4(16); (int(m.Serial[len(m.Serial)-1])+i)%5 == 0 {
+		gpu.Link, gpu.MaxLink = gen4(16), gen4(16)
+		// Every fifth GPU is idle. The serial number decides which, so that it varies between machines.
+		lastDigit := int(m.Serial[len(m.Serial)-1])
+		if (lastDigit+i)%5 == 0 {
 			gpu.Link.SpeedMTs = 2500
 		}
 		p.PCI = append(p.PCI, gpu)
@@ -67,22 +72,23 @@ func (m *Machine) Equip(gpus int) {
 	m.Parts = p
 }
 
-// RemoveDIMM takes the module out of a slot.
+// RemoveDIMM takes the DIMM out of a slot, which reduces the machine's memory.
 func (m *Machine) RemoveDIMM(slot string) {
 	i := slices.IndexFunc(m.Parts.DIMMs, func(d api.DIMM) bool { return d.Slot == slot })
 	m.MemoryMiB -= m.Parts.DIMMs[i].SizeMiB
 	m.Parts.DIMMs = slices.Delete(m.Parts.DIMMs, i, i+1)
 }
 
-// withoutLastDIMM returns a copy of the machine that lacks a module.
+// withoutLastDIMM returns a copy of the machine that lacks its last DIMM.
 func (m *Machine) withoutLastDIMM() *Machine {
 	machine, parts := *m, *m.Parts
-	machine.Parts, parts.DIMMs = &parts, slices.Clone(parts.DIMMs)
+	parts.DIMMs = slices.Clone(parts.DIMMs)
+	machine.Parts = &parts
 	machine.RemoveDIMM(parts.DIMMs[len(parts.DIMMs)-1].Slot)
 	return &machine
 }
 
-// addParts adds the machine's parts to what it reports, if it has them.
+// addParts adds the machine's Parts, if it has any, to the inventory r.
 func (m *Machine) addParts(r *inventory.Revisions) {
 	p := m.Parts
 	if p == nil {
@@ -90,16 +96,18 @@ func (m *Machine) addParts(r *inventory.Revisions) {
 	}
 	r.BIOS.Version, r.BMCFirmware = p.BIOSVersion, p.BMCFirmware
 	r.CPUs, r.DIMMs, r.PCI = slices.Clone(p.CPUs), slices.Clone(p.DIMMs), slices.Clone(p.PCI)
-	r.NICs, r.Disks = slices.Clone(p.Ports), map[string]string{}
+	r.NICs = slices.Clone(p.Ports)
 	for i, port := range r.NICs {
 		if n, cabled := m.Neighbors[port.MAC]; cabled {
 			r.NICs[i].Neighbor = &n
 		}
 	}
+	r.Disks = map[string]string{}
 	for _, d := range m.Disks {
 		r.Disks[d.Path] = p.DiskFirmware
 	}
-	// Firmware repeats parts of the inventory among its settings.
+	// A real BIOS also lists the memory size and its own version among its settings.
 	r.Settings = maps.Clone(p.Settings)
-	r.Settings["SysMemSize"], r.Settings["SystemBiosVersion"] = fmt.Sprint(m.MemoryMiB>>10, " GB"), p.BIOSVersion
+	r.Settings["SysMemSize"] = fmt.Sprint(m.MemoryMiB>>10, " GB")
+	r.Settings["SystemBiosVersion"] = p.BIOSVersion
 }

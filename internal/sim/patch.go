@@ -12,7 +12,7 @@ import (
 // Patch carries out a patch instruction like the real package driver. d may be nil, and image is the
 // name of the node's image or "".
 func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
-	if p.patch.ID != i.Rollout {
+	if p.patch.ID != i.Rollout { // the updates are selected once per rollout, and all its stages use that list
 		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)
 	}
 	result := p.patch
@@ -20,23 +20,27 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 		return result
 	}
 	for _, u := range p.Updates {
-		switch version := result.Versions[u.Name]; {
-		case version == "", u.Blocked != "":
-		case i.Stage != api.PatchInstall:
-			result.NeedsTurn = true
-		default:
-			if err := p.Update(u.Name, cmp.Or(i.Versions[u.Name], version)); err != nil {
-				return api.PatchResult{Error: err.Error()}
-			}
+		selected := result.Versions[u.Name]
+		if selected == "" || u.Blocked != "" {
+			continue
+		}
+		if i.Stage != api.PatchInstall {
+			result.NeedsTurn = true // the node has something to install, so the rollout must drain it
+			continue
+		}
+		if err := p.Update(u.Name, cmp.Or(i.Versions[u.Name], selected)); err != nil {
+			return api.PatchResult{Error: err.Error()}
 		}
 	}
 	if p.needsReboot {
-		result.NeedsTurn, result.Reboot = result.NeedsTurn || !i.NoReboot, simulatedRebootReason
+		result.Reboot = simulatedRebootReason
+		result.NeedsTurn = result.NeedsTurn || !i.NoReboot
 	}
 	return result
 }
 
-// selectUpdates returns the plan for an instruction, with its rollout as the ID.
+// selectUpdates decides which updates an instruction installs and which it skips. The ID of the result is
+// that of the instruction's rollout.
 func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
 	plan := api.PatchResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
 	skipped := i.Missing(p.PackageList)
@@ -58,6 +62,7 @@ func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration
 		return api.PatchResult{Error: err.Error()}
 	}
 	skipped = append(skipped, notes...)
-	plan.Updates, plan.Skipped = len(plan.Versions), strings.Join(skipped, ", ")
+	plan.Updates = len(plan.Versions)
+	plan.Skipped = strings.Join(skipped, ", ")
 	return plan
 }

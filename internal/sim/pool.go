@@ -19,8 +19,11 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	p := m.Pools[0]
 	status := &inventory.Pool{Kind: p.Kind, GUID: p.GUID, Scrub: m.lastScrub(p.GUID)}
 	for _, v := range p.VDevs {
-		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
-		g.Type = cmp.Or(g.Type, "disk") // a plan gives a single disk no type
+		toleranceByType := map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}
+		g := inventory.PoolGroup{
+			Type:           cmp.Or(v.Type, "disk"), // in a setup plan, a single disk has no type
+			FaultTolerance: toleranceByType[v.Type],
+		}
 		if p.Kind == api.Btrfs {
 			g.FaultTolerance = min(g.FaultTolerance, 1) // btrfs keeps two copies regardless of the number of disks
 		}
@@ -43,7 +46,8 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	return status
 }
 
-// lastScrub describes a pool that has always been scrubbed on time, and instantly.
+// lastScrub returns the scrub state of the pool with this GUID. A simulated pool has always finished its
+// latest scrub at the moment when that was due.
 func (m *Machine) lastScrub(guid string) api.Scrub {
 	if m.TrueTime == nil {
 		return api.Scrub{}
@@ -60,22 +64,24 @@ func (m *Machine) BootArgs() []string {
 	return m.Pools[0].BootArgs
 }
 
-// SetBootArgs writes the EFI partitions, if there are any. nil clears them.
+// SetBootArgs writes kernel arguments to the EFI partitions, if the machine has any. With nil arguments,
+// the disks are no longer bootable.
 func (m *Machine) SetBootArgs(args []string) {
 	if len(m.Pools) > 0 && m.Pools[0].LocalBoot {
 		m.Pools[0].BootArgs = args
 	}
 }
 
-// LocalBoot returns the state of the EFI partitions of a node that has linked with image, or nil
-// if it has none. They are written instantly.
+// LocalBoot returns the state of the machine's EFI partitions, or nil if it has none. image is the running
+// image. Simulated partitions are written instantly, so every online disk counts as having that image.
 func (m *Machine) LocalBoot(image string) *api.LocalBoot {
 	if len(m.Pools) == 0 || !m.Pools[0].LocalBoot {
 		return nil
 	}
 	b := &api.LocalBoot{Image: api.ParseImageRef(image)}
 	for _, member := range m.PoolStatus().Groups[0].Members {
-		if b.Disks++; member.State == inventory.MemberOnline {
+		b.Disks++
+		if member.State == inventory.MemberOnline {
 			b.Ready++
 		}
 	}
@@ -86,7 +92,12 @@ func (m *Machine) LocalBoot(image string) *api.LocalBoot {
 // the pool does not match it.
 func (m *Machine) ReadMembership(ref resource.Ref) resource.State {
 	p := m.PoolStatus()
-	if p == nil || ref.Kind() == resource.KindPoolMember && !p.IsSynced(ref.Key()) || ref.Kind() == resource.KindFormerMember && p.Uses(ref.Key()) {
+	switch {
+	case p == nil:
+		return nil
+	case ref.Kind() == resource.KindPoolMember && !p.IsSynced(ref.Key()):
+		return nil
+	case ref.Kind() == resource.KindFormerMember && p.Uses(ref.Key()):
 		return nil
 	}
 	return resource.State{resource.FieldType: string(ref.Kind())}
@@ -113,6 +124,8 @@ func (m *Machine) ChangeMembership(r *resource.Resource) error {
 	return nil
 }
 
+// replaceMember puts the disk want.Identity into the pool in place of the disk want.Replaces. If the new
+// disk is a member already, it is only brought back online.
 func (m *Machine) replaceMember(status *inventory.Pool, want *resource.PoolMember) error {
 	if _, member := status.Find(want.Identity); member != nil {
 		m.Reattach(want.Identity)
@@ -121,18 +134,18 @@ func (m *Machine) replaceMember(status *inventory.Pool, want *resource.PoolMembe
 	if cause := status.ReplacementBlocker(want.Replaces); cause != "" {
 		return fmt.Errorf("cannot replace %s: %s", want.Replaces, cause)
 	}
-	by := slices.IndexFunc(m.Disks, func(d api.Disk) bool { return d.Identity() == want.Identity })
-	if by < 0 || len(m.Disks[by].Contents) > 0 {
+	newDisk := slices.IndexFunc(m.Disks, func(d api.Disk) bool { return d.Identity() == want.Identity })
+	if newDisk < 0 || len(m.Disks[newDisk].Contents) > 0 {
 		return fmt.Errorf("cannot add disk %s to the pool: it is missing or not blank", want.Identity)
 	}
 	p := &m.Pools[0]
 	p.Members[slices.Index(p.Members, want.Replaces)] = want.Identity
 	for _, v := range p.VDevs {
 		if i := slices.IndexFunc(v.Disks, func(d api.Disk) bool { return d.Identity() == want.Replaces }); i >= 0 {
-			v.Disks[i] = m.Disks[by]
+			v.Disks[i] = m.Disks[newDisk]
 		}
 	}
-	m.Reattach(want.Replaces)
+	m.Reattach(want.Replaces) // the old disk has left the pool, so it is no longer listed as offline or erased
 	return nil
 }
 

@@ -13,15 +13,15 @@ import (
 )
 
 // FakeResources simulates the resources on a machine, other than its pools, and the
-// agent's ledger of the ones it owns. Pass it to agent.Apply. Changes that were not
+// agent's ledger of the resources that it owns. Pass it to agent.Apply. Changes that were not
 // synced may be lost in a power cut.
 type FakeResources struct {
 	// Entries holds the resources that currently exist.
 	Entries map[resource.Ref]Entry
 	// Faults configures injected faults. The zero value injects none.
 	Faults ResourceFaults
-	// Unwritable is a resource whose changes fail, and Unreadable one whose readings fail. Unlike
-	// Faults, they outlast a power cut.
+	// Unwritable names a resource that cannot be changed, and Unreadable a resource that cannot be read.
+	// Unlike Faults, both settings outlast a power cut.
 	Unwritable, Unreadable resource.Ref
 	// Changed, if set, is called with the old and new entry on every change.
 	Changed func(ref resource.Ref, was, is Entry)
@@ -40,7 +40,7 @@ type FakeResources struct {
 	unsynced map[resource.Ref]Entry          // entries changed since the last sync, with their values at that sync
 	records  map[resource.Ref]resource.Owned // the agent's ledger of owned resources, in memory
 	durable  map[resource.Ref]resource.Owned // the agent's ledger of owned resources, on disk
-	effects  int
+	effects  int                             // the number of changes since the last power cut
 }
 
 var (
@@ -48,14 +48,15 @@ var (
 	_ agent.Ledger    = (*FakeResources)(nil)
 )
 
-// PoolMembership reads and changes which disks are in a pool. See Machine for the methods.
+// PoolMembership reads and changes which disks are in a pool. The methods are documented on Machine.
 type PoolMembership interface {
 	ReadMembership(resource.Ref) resource.State
 	ChangeMembership(*resource.Resource) error
 	Reattach(identity string) error
 }
 
-func (g *FakeResources) isInPool(ref resource.Ref) bool {
+// isPoolMembership reports whether ref is a resource whose state is held by g.Pool, and not by g.Entries.
+func (g *FakeResources) isPoolMembership(ref resource.Ref) bool {
 	return g.Pool != nil && (ref.Kind() == resource.KindPoolMember || ref.Kind() == resource.KindFormerMember)
 }
 
@@ -68,7 +69,8 @@ type Entry struct {
 
 // Running reports whether the resource is running.
 func (t Entry) Running() bool {
-	if t.From != nil && t.From.VM != nil { // during a migration, its state does not say
+	if t.From != nil && t.From.VM != nil {
+		// The state of a migrating guest has no running field, so a guest runs unless it is marked as stopped.
 		return t.State != nil && t.State[resource.FieldRunning] != "no"
 	}
 	return t.State != nil && t.State[resource.FieldRunning] == resource.Yes
@@ -108,7 +110,9 @@ func (g *FakeResources) PowerOff(revert func(resource.Ref) bool) {
 			g.setEntry(ref, Entry{})
 		}
 	}
-	g.unsynced, g.records, g.effects = map[resource.Ref]Entry{}, maps.Clone(g.durable), 0
+	g.unsynced = map[resource.Ref]Entry{}
+	g.effects = 0
+	g.records = maps.Clone(g.durable)
 	if g.records == nil {
 		g.records = map[resource.Ref]resource.Owned{}
 	}
@@ -118,10 +122,13 @@ func (g *FakeResources) PowerOff(revert func(resource.Ref) bool) {
 // LoseLedger erases the agent's ledger of owned resources, in memory and on disk. The
 // resources remain.
 func (g *FakeResources) LoseLedger() {
-	g.unsynced, g.records, g.durable = map[resource.Ref]Entry{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
+	clear(g.unsynced)
+	clear(g.records)
+	clear(g.durable)
 }
 
-// RemoveUnmanaged removes the containers and accounts that the ledger lacks, as a person would.
+// RemoveUnmanaged removes the containers and users that are not in the agent's ledger, as an operator would
+// by hand.
 func (g *FakeResources) RemoveUnmanaged() {
 	for _, ref := range slices.Sorted(maps.Keys(g.Entries)) {
 		if _, managed := g.records[ref]; !managed && (ref.Kind() == resource.KindContainer || ref.Kind() == resource.KindUser) {
@@ -130,6 +137,7 @@ func (g *FakeResources) RemoveUnmanaged() {
 	}
 }
 
+// setEntry replaces the entry of ref, or deletes it if t has no state, and calls g.Changed.
 func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
 	was := g.Entries[ref]
 	if t.State == nil {
@@ -142,8 +150,8 @@ func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
 	}
 }
 
-// applyEffect makes one change. An injected power cut strikes either just before or
-// just after it.
+// applyEffect sets the entry of ref, subject to the injected faults. A power cut that is due strikes just
+// before an even-numbered change, and just after an odd-numbered change.
 func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 	if ref == g.Unwritable {
 		return fmt.Errorf("changing %s: input/output error", ref)
@@ -175,15 +183,17 @@ func (g *FakeResources) Read(ref resource.Ref) (resource.State, error) {
 	if ref == g.Unreadable {
 		return nil, fmt.Errorf("reading %s: input/output error", ref)
 	}
-	if g.isInPool(ref) {
+	if g.isPoolMembership(ref) {
 		return g.Pool.ReadMembership(ref), nil
 	}
-	t := g.Entries[ref]
-	is := maps.Clone(t.State)
-	if t.From != nil && t.From.Disk != nil && g.Mount != nil && g.Mount(t.From.Disk) != nil { // the mounted disk is no longer readable
-		is[resource.FieldID], is[resource.FieldIdentity] = resource.Gone, ""
+	entry := g.Entries[ref]
+	state := maps.Clone(entry.State)
+	isDisk := entry.From != nil && entry.From.Disk != nil
+	if isDisk && g.Mount != nil && g.Mount(entry.From.Disk) != nil {
+		// The disk is still mounted but can no longer be read, for example because it was pulled.
+		state[resource.FieldID], state[resource.FieldIdentity] = resource.Gone, ""
 	}
-	return is, nil
+	return state, nil
 }
 
 // Create implements agent.Resources.
@@ -196,7 +206,7 @@ func (g *FakeResources) Create(r *resource.Resource, text string) error {
 
 // Update implements agent.Resources.
 func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.State) error {
-	if g.isInPool(r.Ref()) {
+	if g.isPoolMembership(r.Ref()) {
 		return g.Pool.ChangeMembership(r)
 	}
 	if r.Disk != nil && g.Mount != nil {
@@ -209,13 +219,14 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 			return err
 		}
 	}
-	q := *r
+	// The entry keeps a copy of the resource in which a file has its final text.
+	rendered := *r
 	if r.File != nil {
 		f := *r.File
 		f.Content, f.ContentBase64, f.Template = text, "", ""
-		q.File = &f
+		rendered.File = &f
 	}
-	want, err := q.DesiredState(nil)
+	want, err := rendered.DesiredState(nil)
 	if err != nil {
 		return err
 	}
@@ -225,16 +236,16 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 				return err // a failed replacement leaves the stopped container in place
 			}
 			want[resource.FieldRunning] = "no"
-			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &q}))
+			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &rendered}))
 		}
 	}
 	if r.User != nil {
 		want = g.userWith(r.Ref(), want)
 	}
-	return g.applyEffect(r.Ref(), Entry{want, &q})
+	return g.applyEffect(r.Ref(), Entry{want, &rendered})
 }
 
-// userWith returns the state of a user after the given fields change. The others stay.
+// userWith returns the state of a user after a change to the given fields. All other fields keep their values.
 func (g *FakeResources) userWith(ref resource.Ref, fields resource.State) resource.State {
 	state := resource.State{resource.FieldGroups: resource.EmptyList, resource.FieldSSHKeys: resource.EmptyList}
 	maps.Copy(state, g.Entries[ref].State)
@@ -264,7 +275,7 @@ func (g *FakeResources) Backup(ref resource.Ref) (string, error) {
 
 // Remove implements agent.Resources.
 func (g *FakeResources) Remove(ref resource.Ref) error {
-	if g.isInPool(ref) {
+	if g.isPoolMembership(ref) {
 		return g.Pool.Reattach(ref.Key())
 	}
 	if g.Entries[ref].State == nil {
@@ -279,7 +290,7 @@ func (g *FakeResources) Stop(ref resource.Ref) error {
 		return nil
 	}
 	if ref.Kind() == resource.KindContainer || ref.Kind() == resource.KindVM {
-		return g.Halt(ref) // simulated containers never start on their own
+		return g.Halt(ref) // a halted container or guest never restarts by itself, so nothing must be disabled
 	}
 	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
 }
@@ -306,9 +317,10 @@ func (g *FakeResources) Pause(ref resource.Ref) error {
 // Restore implements agent.Resources.
 func (g *FakeResources) Restore(o resource.Owned) error {
 	if o.Ref.Kind() == resource.KindUser {
-		named := maps.Clone(o.Found)
-		maps.DeleteFunc(named, func(field, _ string) bool { return o.Applied[field] == "" })
-		return g.applyEffect(o.Ref, Entry{State: g.userWith(o.Ref, named)})
+		// Of a user, restore only the fields that the agent had set.
+		fields := maps.Clone(o.Found)
+		maps.DeleteFunc(fields, func(field, _ string) bool { return o.Applied[field] == "" })
+		return g.applyEffect(o.Ref, Entry{State: g.userWith(o.Ref, fields)})
 	}
 	return g.applyEffect(o.Ref, Entry{State: o.Found})
 }
@@ -326,8 +338,8 @@ func (g *FakeResources) Sync() error {
 
 // Get implements agent.Ledger.
 func (g *FakeResources) Get(ref resource.Ref) (resource.Owned, bool) {
-	o, is := g.records[ref]
-	return o, is
+	o, ok := g.records[ref]
+	return o, ok
 }
 
 // All implements agent.Ledger.

@@ -7,7 +7,8 @@ import (
 
 const bootTarget = "multi-user.target"
 
-// sendServices reports the services among the node's resources, unless the control plane has them.
+// sendServices reports the services among the node's resources, unless the control plane has
+// already stored the same report.
 func (l *Session) sendServices() error {
 	if l.node.Profile.ServiceManager != "systemd" {
 		return nil
@@ -25,7 +26,8 @@ func (l *Session) sendServices() error {
 		if entry.State[resource.FieldEnabled] == resource.Yes {
 			u.WantedBy = []string{bootTarget}
 		}
-		units[ref.Key()], installed = u, append(installed, ref.Key())
+		units[ref.Key()] = u
+		installed = append(installed, ref.Key())
 	}
 	s := agent.DescribeServices(units, installed, l.declaredUnits)
 	s.BootID = l.Moment().Boot

@@ -17,7 +17,7 @@ import (
 // A Wire provides firmware with a network, a clock and a console.
 type Wire interface {
 	// DHCP sends a message and returns the reply, or ErrNoResponse after the timeout.
-	DHCP(ctx context.Context, message []byte, patience time.Duration) ([]byte, error)
+	DHCP(ctx context.Context, message []byte, timeout time.Duration) ([]byte, error)
 	// TFTP reads a file from a server.
 	TFTP(ctx context.Context, server netip.Addr, name string) ([]byte, error)
 	// HTTP fetches a URL.
@@ -36,7 +36,8 @@ type Boot struct {
 	Kernel, Initrd []byte
 	Args           []string          // the kernel's command line
 	Modules        map[string][]byte // multiboot modules, by file name
-	// Disk is set instead if the script sent the machine to its disk. Address is its lease.
+	// Disk is set, in place of the fields above, if the boot script told the machine to boot from its disk.
+	// Address is then the machine's address from DHCP.
 	Disk    bool
 	Address netip.Addr
 }

@@ -29,7 +29,8 @@ func (m *Machine) SmartOSSysinfo() (json.RawMessage, error) {
 
 func smartOSDiskName(i int) string { return fmt.Sprintf("c1t%dd0", i) }
 
-// SmartOSSurvey models setup.SmartOSSurveyScript.
+// SmartOSSurvey returns the disks as setup.SmartOSSurveyScript would report them: with illumos device
+// names, and without WWNs.
 func (m *Machine) SmartOSSurvey() ([]api.Disk, error) {
 	disks, err := m.Survey()
 	for i := range disks {
@@ -38,8 +39,8 @@ func (m *Machine) SmartOSSurvey() ([]api.Disk, error) {
 	return disks, err
 }
 
-// SmartOSSetup models setup.SmartOSScript with the given environment, and returns the
-// sentinel. The script itself is tested in package setup.
+// SmartOSSetup does what setup.SmartOSScript would do with the given environment, and returns the sentinel,
+// the line that the script prints on success. The script itself is tested in package setup.
 func (m *Machine) SmartOSSetup(env map[string]string) (sentinel string, err error) {
 	h := m.Driver()
 	var credential setup.Credential
@@ -76,7 +77,8 @@ func (m *Machine) SmartOSSetup(env map[string]string) (sentinel string, err erro
 	return env[setup.EnvSentinel], nil
 }
 
-// smartOSPlan returns the plan that env describes, if its disks are as approved.
+// smartOSPlan returns the setup plan that the script's environment describes. It returns an error if a disk
+// of the plan is missing or differs from the approved disk.
 func (m *Machine) smartOSPlan(env map[string]string) (api.SetupPlan, error) {
 	plan := api.SetupPlan{ServerUUID: env[setup.EnvServerUUID], Pool: api.ZFS, Rebuild: env[setup.EnvRebuild] != ""}
 	found, err := m.SmartOSSurvey()
@@ -84,6 +86,7 @@ func (m *Machine) smartOSPlan(env map[string]string) (api.SetupPlan, error) {
 		return plan, err
 	}
 	approved := strings.Split(env[setup.EnvDisks], "\n")
+	// The words are the arguments of "zpool create": vdev types such as mirror, and disks such as c1t0d0.
 	for word := range strings.FieldsSeq(env[setup.EnvVDevs]) {
 		if !strings.HasSuffix(word, "d0") {
 			plan.VDevs = append(plan.VDevs, api.VDev{Type: word})

@@ -27,7 +27,8 @@ func (l *Session) RunTasks() (ran bool) {
 	return ran
 }
 
-// runWarnings simulates the warnings commands. Only echo prints anything.
+// runWarnings simulates the commands with which modules report warnings. Of all programs, only echo
+// produces output.
 func (l *Session) runWarnings() {
 	for _, c := range l.warnings.Checks() {
 		var lines []string
@@ -40,9 +41,9 @@ func (l *Session) runWarnings() {
 
 // runTask simulates a module command. Only an evacuation takes time.
 func (n *Node) runTask(t *agent.Task, now time.Time) agent.TaskOutcome {
-	o := runCommand(t.Command)
+	outcome := runCommand(t.Command)
 	switch {
-	case !o.OK:
+	case !outcome.OK: // a failed command has no effect
 	case t.Kind == resource.TaskCancel:
 		delete(n.evacuations, t.Placement)
 	case t.Kind == resource.TaskEvacuate:
@@ -52,15 +53,16 @@ func (n *Node) runTask(t *agent.Task, now time.Time) agent.TaskOutcome {
 		if n.evacuations[t.Placement].IsZero() {
 			n.evacuations[t.Placement] = now
 		}
-		done := min(100*now.Sub(n.evacuations[t.Placement])/EvacuationTime, 100)
-		o = agent.TaskOutcome{OK: done == 100, Output: fmt.Sprintf("%d%% of the data has moved", done)}
+		percent := min(100*now.Sub(n.evacuations[t.Placement])/EvacuationTime, 100)
+		outcome = agent.TaskOutcome{OK: percent == 100, Output: fmt.Sprintf("%d%% of the data has moved", percent)}
 	}
 	if n.OnTask != nil {
-		n.OnTask(t, o)
+		n.OnTask(t, outcome)
 	}
-	return o
+	return outcome
 }
 
+// runCommand simulates a command, which succeeds unless its program is false.
 func runCommand(command []string) agent.TaskOutcome {
 	if len(command) > 0 && (command[0] == FailingProgram || command[0] == "false") {
 		return agent.TaskOutcome{Output: "exit status 1"}

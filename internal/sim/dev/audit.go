@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -12,6 +13,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
+// randomHex returns 16 random bytes in hexadecimal.
 func randomHex() (string, error) {
 	b := make([]byte, 16)
 	_, err := rand.Read(b)
@@ -21,26 +23,29 @@ func randomHex() (string, error) {
 // watchAudit emits each new audit entry as an event. If Config.Auto is set, it also
 // approves every pending setup.
 func (d *Dev) watchAudit(ctx context.Context) {
-	f := d.adminSession()
+	fleet := d.adminSession()
+
+	// Start after the newest entry, so that the entries of earlier runs are not shown again.
 	var filter api.AuditFilter
-	newest, _ := f.Audit(ctx, api.AuditFilter{NewestFirst: true, Paging: api.Paging{Limit: 1}})
-	for _, e := range newest.Items { // skip entries from earlier runs
+	newest, _ := fleet.Audit(ctx, api.AuditFilter{NewestFirst: true, Paging: api.Paging{Limit: 1}})
+	for _, e := range newest.Items {
 		filter.Paging = api.AfterSeq(e.Seq)
 	}
+
 	attempts := map[string]int{}
 	for ctx.Err() == nil {
 		if d.cfg.Auto {
-			d.approveSetups(ctx, f, attempts, func(string) bool { return true })
+			d.approveSetups(ctx, fleet, attempts, func(string) bool { return true })
 		}
 		filter.Wait = 25 * time.Second
-		es, err := api.All(ctx, f.Audit, filter)
+		entries, err := api.All(ctx, fleet.Audit, filter)
 		if err != nil {
 			if ctxtime.Sleep(ctx, time.Second) != nil {
 				return
 			}
 			continue
 		}
-		for _, e := range es {
+		for _, e := range entries {
 			filter.Paging = api.AfterSeq(e.Seq)
 			d.emitEvent(d.auditEvent(e))
 		}
@@ -81,10 +86,10 @@ func (d *Dev) auditEvent(e api.AuditEntry) Event {
 func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string) {
 	var detail map[string]any
 	_ = json.Unmarshal(e.Detail, &detail) // the detail is optional
-	pairs := []string{"{actor}", e.Actor}
+	replacements := []string{"{actor}", e.Actor}
 	for k, v := range detail {
 		if s, ok := v.(string); ok {
-			pairs = append(pairs, "{"+k+"}", s)
+			replacements = append(replacements, "{"+k+"}", s)
 		}
 	}
 	_, key, _ := strings.Cut(e.Subject, "/")
@@ -97,7 +102,7 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 	if !known || name == "" {
 		message = e.Subject + " " + e.Action + " by {actor}"
 	}
-	return name, strings.NewReplacer(pairs...).Replace(message)
+	return name, strings.NewReplacer(replacements...).Replace(message)
 }
 
 // maxApprovals limits automatic approvals per machine. A setup that keeps failing needs
@@ -105,26 +110,24 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 const maxApprovals = 3
 
 // approveSetups approves the pending setups of the selected machines as an operator
-// would: it fetches the plan and confirms the serial number.
+// would: it fetches the plan and confirms the serial number. attempts counts the attempts
+// by server UUID across calls, and a machine is skipped once it has reached maxApprovals.
 func (d *Dev) approveSetups(ctx context.Context, f api.Fleet, attempts map[string]int, selected func(name string) bool) {
-	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
+	registrations, err := api.All(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}
-	for _, r := range rs {
+	for _, r := range registrations {
 		name := d.names[r.ServerUUID]
 		if r.SurveyedAt == nil || attempts[r.ServerUUID] >= maxApprovals || !selected(name) {
 			continue
 		}
 		req := api.SetupRequest{Hostname: name, Exclude: d.demo.spareDisks(name)}
-		p, err := f.PlanSetup(ctx, r.ServerUUID, req)
+		plan, err := f.PlanSetup(ctx, r.ServerUUID, req)
 		if err == nil {
-			confirm := p.Serial
-			if confirm == "" {
-				confirm = p.ServerUUID
-			}
 			attempts[r.ServerUUID]++
-			_, err = f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: confirm})
+			approval := api.SetupApproval{SetupRequest: req, Plan: plan.Digest, Confirm: cmp.Or(plan.Serial, plan.ServerUUID)}
+			_, err = f.ApproveSetup(ctx, r.ServerUUID, approval)
 		}
 		if err != nil && ctx.Err() == nil {
 			attempts[r.ServerUUID]++

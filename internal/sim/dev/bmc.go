@@ -30,8 +30,8 @@ func (d *Dev) BMC(n int) (server *redfish.Server, address string) {
 	return m.bmc, m.bmcServer.Listener.Addr().String()
 }
 
-// openBMC serves Redfish for m on loopback. It keeps the port of an earlier run if it is
-// free, so that a confirmed BMC stays valid.
+// openBMC serves Redfish and the IPMI serial console for m on loopback. Redfish gets the port of
+// the previous run if that port is free, so that the BMC address that an operator confirmed stays valid.
 func (d *Dev) openBMC(m *machine) error {
 	password, err := loadOrCreateSecret(d.BMCPasswordFile(), func() (string, error) { return rand.Text()[:maxIPMIPassword], nil })
 	if err != nil {
@@ -41,20 +41,24 @@ func (d *Dev) openBMC(m *machine) error {
 	if err != nil {
 		return err
 	}
-	file := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
-	while := func(suffix string) func() bool {
+
+	// A user turns a fault on by creating a file with the fault's suffix next to the address file.
+	addressFile := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
+	whileFileExists := func(suffix string) func() bool {
 		return func() bool {
-			_, err := os.Stat(file + suffix)
+			_, err := os.Stat(addressFile + suffix)
 			return err == nil
 		}
 	}
 	m.bmc = redfish.New(redfish.Config{
 		UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power, IPMIPort: ipmiPort,
-		IsHot: while(".hot"), DriveFails: while(".drive"), ReportsBoard: while(".board"),
+		IsHot: whileFileExists(".hot"), DriveFails: whileFileExists(".drive"), ReportsBoard: whileFileExists(".board"),
 	})
+
 	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
-	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0) // a probe ends after the handshake
-	if previous, err := os.ReadFile(file); err == nil {
+	// A probe of the certificate disconnects after the TLS handshake, which is not worth logging.
+	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0)
+	if previous, err := os.ReadFile(addressFile); err == nil {
 		if l, err := net.Listen("tcp", strings.TrimSpace(string(previous))); err == nil {
 			m.bmcServer.Listener.Close()
 			m.bmcServer.Listener = l
@@ -62,7 +66,7 @@ func (d *Dev) openBMC(m *machine) error {
 	}
 	m.bmcServer.StartTLS()
 	m.hw.BMCAddress = m.bmcServer.Listener.Addr().String()
-	return os.WriteFile(file, fmt.Appendln(nil, m.hw.BMCAddress), 0o644)
+	return os.WriteFile(addressFile, fmt.Appendln(nil, m.hw.BMCAddress), 0o644)
 }
 
 func (m *machine) closeBMC() {
@@ -78,11 +82,13 @@ type powerSupply struct {
 	mu      sync.Mutex
 	machine *machine
 	ctx     context.Context // nil until the installation runs
-	cut     func()          // nil while the machine is off; waits until it has stopped
-	halted  atomic.Bool     // the machine has stopped, perhaps by itself
+	// cut stops the machine and waits until it has stopped. It is nil before PowerOn and after PowerOff.
+	cut func()
+	// halted is set once the machine has stopped, whether its power was cut or it shut itself down.
+	halted atomic.Bool
 }
 
-// supply powers m on and lets its BMC switch it until ctx is done.
+// supply powers m on, and powers it off when ctx is done. In between, m's BMC can switch the power.
 func (p *powerSupply) supply(ctx context.Context, m *machine) {
 	p.mu.Lock()
 	p.machine, p.ctx = m, ctx
@@ -112,8 +118,15 @@ func (p *powerSupply) PowerOn(string) error {
 	ctx, cancel := context.WithCancel(p.ctx)
 	var running sync.WaitGroup
 	m := p.machine
-	running.Go(func() { m.run(ctx); cancel(); p.halted.Store(true) })
-	p.cut = func() { cancel(); running.Wait() }
+	running.Go(func() {
+		m.run(ctx)
+		cancel()
+		p.halted.Store(true)
+	})
+	p.cut = func() {
+		cancel()
+		running.Wait()
+	}
 	return nil
 }
 
@@ -124,7 +137,8 @@ func (p *powerSupply) PowerOff() error {
 		return nil
 	}
 	p.cut()
-	if p.cut = nil; p.ctx.Err() == nil {
+	p.cut = nil
+	if p.ctx.Err() == nil {
 		p.machine.emitf(StageOff, "powered off by its BMC")
 	}
 	return nil

@@ -16,7 +16,8 @@ const (
 	hddSpeed    = 240e6
 )
 
-// A burningMachine implements burnjob.Machine. Its tests take real time, and follow the faults in diskFaultsFile.
+// A burningMachine implements burnjob.Machine. Its tests take real time, and the results of the disk
+// tests reflect the faults that diskFaultsFile lists.
 type burningMachine struct{ m *machine }
 
 func (b burningMachine) Prepare(context.Context) ([]api.Disk, func(), error) {
@@ -25,7 +26,7 @@ func (b burningMachine) Prepare(context.Context) ([]api.Disk, func(), error) {
 }
 
 func (b burningMachine) TestMemory(ctx context.Context, duration time.Duration) api.BurnInCheck {
-	ctxtime.Sleep(ctx, duration) // the job notices an interruption
+	ctxtime.Sleep(ctx, duration) // the burn-in job checks for itself whether ctx was canceled
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	size := int64(b.m.hw.MemoryMiB) << 20

@@ -6,7 +6,8 @@ import (
 	"net"
 )
 
-// preferredConsoleAddress keeps open browser tabs working across restarts.
+// preferredConsoleAddress is where the console listens if the port is free. A fixed address keeps
+// open browser tabs working across restarts.
 const preferredConsoleAddress = "127.0.0.1:8480"
 
 // OpenConsole serves the web console on loopback without TLS, and returns a URL that signs

@@ -16,7 +16,8 @@ type Delays struct {
 	Packages time.Duration // installing packages, for a declaration or a patch
 }
 
-// RealisticDelays makes every eighth machine as slow as a real server.
+// RealisticDelays returns the delays of machine n. Every eighth machine is as slow as a real server,
+// and the other machines have no delays.
 func RealisticDelays(n int) Delays {
 	if n%8 != 0 {
 		return Delays{}
@@ -24,7 +25,8 @@ func RealisticDelays(n int) Delays {
 	return Delays{SelfTest: 2 * time.Minute, Kernel: 45 * time.Second, Survey: 10 * time.Second, Packages: time.Minute}
 }
 
-// installDeclaredPackages takes the time that the new packages of d need. It fails if the node stops meanwhile.
+// installDeclaredPackages sleeps for Delays.Packages if d declares a package that is not installed yet.
+// It returns an error if the node stops during the sleep.
 func (n *nodeTransport) installDeclaredPackages(d *resource.Declaration) error {
 	if n.m.delays.Packages == 0 || d == nil {
 		return nil
@@ -39,14 +41,15 @@ func (n *nodeTransport) installDeclaredPackages(d *resource.Declaration) error {
 	return n.m.wire.Sleep(n.ctx, n.m.delays.Packages)
 }
 
-// A patchJob is a patch instruction that a node works on beside its polls, as the real agent does.
-// The zero value is none.
+// A patchJob is a patch instruction that a node works on while it keeps polling, as the real agent does.
+// The zero value means that no patch is in progress.
 type patchJob struct {
 	api.PatchInstruction
 	doneAt time.Time
 }
 
-// advancePatch begins the instruction that a poll has brought, if any, and carries out the one whose time is over.
+// advancePatch starts a job for the instruction that a poll has received, unless received is nil. It then
+// carries out the current job if the job's simulated delay is over. d is the node's declaration, or nil.
 func (n *nodeTransport) advancePatch(received *api.PatchInstruction, d *resource.Declaration) error {
 	if received != nil {
 		n.installing = patchJob{PatchInstruction: *received}

@@ -51,7 +51,7 @@ func (d *Dev) WaitForDemo(ctx context.Context) error {
 	}
 }
 
-// run builds the fleet.
+// run builds the fleet, and makes the result available to WaitForDemo.
 func (m *demo) run(ctx context.Context) {
 	defer close(m.done)
 	m.err = m.buildOnce(ctx)
@@ -62,7 +62,7 @@ func (m *demo) run(ctx context.Context) {
 func (m *demo) buildOnce(ctx context.Context) error {
 	marker := filepath.Join(m.dev.cfg.Dir, "demo-built")
 	if _, err := os.Stat(marker); !os.IsNotExist(err) {
-		return err
+		return err // nil if the marker exists
 	}
 	m.fleet = m.dev.adminSession()
 	if err := m.enrollNodes(ctx); err != nil {
@@ -85,8 +85,12 @@ func (m *demo) buildOnce(ctx context.Context) error {
 // pollUntil calls check until it returns true or an error.
 func pollUntil(ctx context.Context, check func() (bool, error)) error {
 	for {
-		if done, err := check(); done || err != nil {
+		done, err := check()
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 		if err := ctxtime.Sleep(ctx, demoPollInterval); err != nil {
 			return err
@@ -94,9 +98,9 @@ func pollUntil(ctx context.Context, check func() (bool, error)) error {
 	}
 }
 
-// enrollNodes approves and labels the machines that belong in service. It waits for all
-// of them, because replicas are not spread again once they are placed, and until the
-// other machines can be approved.
+// enrollNodes approves and labels the machines that belong in service. It waits until all of them
+// are connected, because replicas that were placed too early would not be spread over the later nodes.
+// It also waits until the remaining machines have reported their disks, so that the user can approve them.
 func (m *demo) enrollNodes(ctx context.Context) error {
 	labels := map[string]map[string]string{}
 	for _, machine := range m.machines {
@@ -115,10 +119,13 @@ func (m *demo) enrollNodes(ctx context.Context) error {
 			return false, err
 		}
 		for _, n := range nodes {
-			if labels[n.Hostname] == nil || m.nodeIDs[n.Hostname] != "" || n.State != api.NodeInService || n.Link == nil || !n.Link.Linked {
+			needsLabels := labels[n.Hostname] != nil && m.nodeIDs[n.Hostname] == ""
+			isReady := n.State == api.NodeInService && n.Link != nil && n.Link.Linked
+			if !needsLabels || !isReady {
 				continue
 			}
-			if _, err := m.fleet.ChangeMachines(ctx, api.MachineChange{IDs: []string{n.ID}, Labels: api.LabelChange{Set: labels[n.Hostname]}}); err != nil {
+			change := api.MachineChange{IDs: []string{n.ID}, Labels: api.LabelChange{Set: labels[n.Hostname]}}
+			if _, err := m.fleet.ChangeMachines(ctx, change); err != nil {
 				return false, err
 			}
 			m.nodeIDs[n.Hostname] = n.ID
@@ -132,7 +139,8 @@ func (m *demo) enrollNodes(ctx context.Context) error {
 	})
 }
 
-// confirmBMCs confirms the BMCs of the nodes. Those of the new machines are left to the user.
+// confirmBMCs confirms the BMCs of the nodes. The BMCs of the machines that await setup are left for
+// the user to confirm.
 func (m *demo) confirmBMCs(ctx context.Context) error {
 	password, err := os.ReadFile(m.dev.BMCPasswordFile())
 	if err != nil {
@@ -160,9 +168,12 @@ func (m *demo) confirmBMCs(ctx context.Context) error {
 
 // spareDisks returns the serial numbers of the disks that stay out of a machine's pool. m may be nil.
 func (m *demo) spareDisks(name string) []string {
-	for i := 0; m != nil && i < len(m.machines); i++ {
-		if m.machines[i].hw.Name == name {
-			return m.machines[i].spares
+	if m == nil {
+		return nil
+	}
+	for _, machine := range m.machines {
+		if machine.hw.Name == name {
+			return machine.spares
 		}
 	}
 	return nil
@@ -186,7 +197,7 @@ func (m *demo) rollOut(ctx context.Context, files []string) error {
 			return err
 		}
 		if slices.ContainsFunc(stored, func(v api.ModuleVersion) bool { return v.Version > def.Version }) {
-			continue // an interrupted build got further
+			continue // an earlier, interrupted build has already added a later version
 		}
 		if _, err := m.fleet.AddModule(ctx, api.AddModuleRequest{Module: def}); err != nil {
 			return err
@@ -207,8 +218,8 @@ func (m *demo) rollOut(ctx context.Context, files []string) error {
 	})
 }
 
-// misconfigureNode creates the problem of DemoFaultyNode, and waits until it shows. It
-// must follow the rollouts, which would otherwise halt.
+// misconfigureNode gives DemoFaultyNode a declaration that makes its cache container fail, and waits
+// until the fleet's health shows the failure. It must run after the rollouts, which the failure would halt.
 func (m *demo) misconfigureNode(ctx context.Context) error {
 	id := m.nodeIDs[DemoFaultyNode]
 	own := resource.Declaration{Values: map[string]string{"cache_memory_mib": "491520"}, Resources: []resource.Resource{}}
@@ -216,8 +227,8 @@ func (m *demo) misconfigureNode(ctx context.Context) error {
 		return err
 	}
 	return pollUntil(ctx, func() (bool, error) {
-		h, err := m.fleet.FleetHealth(ctx)
-		n := h.Nodes[id]
-		return n.Outcome == resource.OutcomeFailed && n.Healthy == n.Placements-1, err
+		health, err := m.fleet.FleetHealth(ctx)
+		node := health.Nodes[id]
+		return node.Outcome == resource.OutcomeFailed && node.Healthy == node.Placements-1, err
 	})
 }

@@ -6,8 +6,9 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// Hardware returns machine n of "muster dev", with the parts that a comparison needs. Machines with other disks
-// are of another model, so that only SIM00011 and SIM00013 differ from their peers.
+// Hardware returns machine n of "muster dev", with the detailed parts that muster needs to compare
+// machines of the same model. Each disk layout gets its own product name, so that only SIM00011 and
+// SIM00013 differ from the other machines of their model.
 func Hardware(n int) *sim.Machine {
 	m := sim.Hardware(n)
 	m.Equip(0)
@@ -24,16 +25,18 @@ func Hardware(n int) *sim.Machine {
 	return m
 }
 
+// misconfigure turns hyper-threading off in the BIOS, and halves the PCIe link width of the network card.
 func misconfigure(m *sim.Machine) {
-	m.Parts.Settings["LogicalProc"], m.Parts.PCI[1].Link.Width = "Disabled", 4
+	m.Parts.Settings["LogicalProc"] = "Disabled"
+	m.Parts.PCI[1].Link.Width = 4
 }
 
 const demoRacks = 3
 
-// DemoOddNode differs from the others of its model.
+// DemoOddNode is the hostname of the demo node whose hardware differs from the other machines of its model.
 const DemoOddNode = "r3-n02"
 
-// demoWornNode has a DIMM with corrected errors, which is a condition.
+// demoWornNode is the hostname of the demo node that reports corrected memory errors as a hardware fault.
 const demoWornNode = "r1-n03"
 
 // A demoModel is the hardware that the demo fleet uses for one role.
@@ -59,19 +62,23 @@ var demoRack = []demoModel{
 type demoMachine struct {
 	hw     *sim.Machine
 	labels map[string]string // nil for a machine that is left awaiting setup
-	spares []string          // serial numbers of the disks that stay unused, to replace others
+	spares []string          // serial numbers of the disks that stay out of the pool, to replace failed disks
 }
 
-// demoMachines returns the demo fleet. The last slot of each rack has a new machine.
-// These are the first three of sim.Hardware, which the documentation refers to. The second
-// differs by its disks, and the third has old data on one.
+// demoMachines returns the demo fleet. The last slot of each rack holds a machine that awaits setup.
+// Those are machines 1 to 3 of sim.Hardware, which the documentation refers to: machine 2 has a
+// different disk layout, and machine 3 has old data on one disk.
 func demoMachines() (all []demoMachine) {
 	for rack := 1; rack <= demoRacks; rack++ {
 		name := func(slot int) string { return fmt.Sprintf("r%d-n%02d", rack, slot) }
 		for i, model := range demoRack {
 			hw := sim.Hardware(100*rack + i + 1)
-			hw.Name, hw.Product, hw.CPUs, hw.MemoryMiB, hw.Disks = name(i+1), model.product, model.cpus, model.memoryGiB<<10, nil
+			hw.Name = name(i + 1)
+			hw.Product = model.product
+			hw.CPUs = model.cpus
+			hw.MemoryMiB = model.memoryGiB << 10
 			hw.Cable(rack, i+1)
+			hw.Disks = nil
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
 			hw.Equip(0)
 			switch hw.Name {

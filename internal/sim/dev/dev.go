@@ -48,7 +48,8 @@ type Config struct {
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
-	// Speed divides the delays of simulated firmware, and Delays. Values below 1 count as 1.
+	// Speed is the factor by which the firmware's waits and the durations in Delays are shortened.
+	// Values below 1 count as 1.
 	Speed float64
 	// Budget is the initial disruption budget. The default is api.DefaultBudget, with
 	// the minimum healthy time divided by Speed.
@@ -56,7 +57,7 @@ type Config struct {
 	Log    *slog.Logger // receives the control plane's and the booter's logs
 	// BooterMetrics is the HOST:PORT of the booter's metrics. Empty disables them.
 	BooterMetrics string
-	// Now is the control plane's clock. The default is that of control.Config.
+	// Now is the control plane's clock. If it is nil, the control plane uses its default clock.
 	Now func() time.Time
 	// OnEvent receives each event. It is called from many goroutines, but never
 	// concurrently.
@@ -84,8 +85,8 @@ type Dev struct {
 	guests   hypervisor.Network
 	demo     *demo             // nil without Config.Demo
 	names    map[string]string // machine name by UUID or MAC address
-	env      string
-	password string // password of the first operator
+	env      string            // path of dev.env
+	password string            // password of the first operator
 
 	emitMu sync.Mutex
 }
@@ -116,7 +117,8 @@ func Open(ctx context.Context, cfg Config) (*Dev, error) {
 	d := &Dev{names: map[string]string{}}
 	if cfg.Demo {
 		d.demo = &demo{dev: d, machines: demoMachines(), done: make(chan struct{})}
-		cfg.Linked, cfg.Machines = true, len(d.demo.machines)
+		cfg.Linked = true
+		cfg.Machines = len(d.demo.machines)
 		cfg.Hardware = func(n int) *sim.Machine { return d.demo.machines[n-1].hw }
 	}
 	dir, err := filepath.Abs(cfg.Dir)
@@ -144,12 +146,15 @@ func (d *Dev) machineFile(name string) string {
 	return filepath.Join(d.cfg.Dir, "machines", name+".json")
 }
 
-// checkSameFleet refuses to add the configured machines to a directory that has others,
-// whose serial numbers and addresses they may share.
+// checkSameFleet returns ErrOtherFleet if the state directory holds machines, but not the first of the
+// configured ones. Two fleets in one directory could share serial numbers and addresses.
 func (d *Dev) checkSameFleet() error {
 	stored, err := os.ReadDir(filepath.Join(d.cfg.Dir, "machines"))
-	if err != nil || len(stored) == 0 || d.cfg.Machines == 0 {
+	if err != nil {
 		return err
+	}
+	if len(stored) == 0 || d.cfg.Machines == 0 {
+		return nil
 	}
 	if _, err = os.Stat(d.machineFile(d.cfg.Hardware(1).Name)); errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%s %w", d.cfg.Dir, ErrOtherFleet)
@@ -157,6 +162,8 @@ func (d *Dev) checkSameFleet() error {
 	return err
 }
 
+// open starts the control plane, prepares its boot policy, opens the booter's ports, and loads the
+// machines and their BMCs. The machines stay off until Run.
 func (d *Dev) open(ctx context.Context) error {
 	if err := d.checkSameFleet(); err != nil {
 		return err
@@ -164,7 +171,8 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openControl(ctx); err != nil {
 		return fmt.Errorf("control plane: %w", err)
 	}
-	if d.cfg.SecurityUpdates { // PreparePolicy would add these images without their packages
+	if d.cfg.SecurityUpdates {
+		// Add the images with their package lists first. PreparePolicy would add them without the lists.
 		for _, name := range []string{devImage, updatedImage} {
 			if _, err := addSimulatedImage(ctx, d.adminSession(), name, true); err != nil {
 				return err
@@ -177,7 +185,8 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openBooter(ctx); err != nil {
 		return fmt.Errorf("booter: %w", err)
 	}
-	p := d.booter.Ports()
+
+	ports := d.booter.Ports()
 	for n := 1; n <= d.cfg.Machines; n++ {
 		fresh := d.cfg.Hardware(n)
 		m, err := openMachine(d.machineFile(fresh.Name), fresh)
@@ -193,12 +202,19 @@ func (d *Dev) open(ctx context.Context) error {
 			m.delays = d.cfg.Delays(n)
 		}
 		m.peers, m.guests = &d.peers, &d.guests
-		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
+		m.log = d.cfg.Log.With("machine", name)
+		m.emit = d.emitEvent
+		m.linked = d.cfg.Linked
+		m.probe = d.cfg.Probe
 		if m.probe == nil {
 			m.probe = m.probeWorkload
 		}
-		m.wire = newWire(d.cfg.Net, p.DHCP, p.TFTP, name, d.cfg.Speed)
-		m.wire.print = func(line string) { m.log.Debug("screen", "line", line); m.serial.printLine(line) }
+		m.wire = newWire(d.cfg.Net, ports.DHCP, ports.TFTP, name, d.cfg.Speed)
+		m.wire.print = func(line string) {
+			m.log.Debug("screen", "line", line)
+			m.serial.printLine(line)
+		}
+
 		if d.names[m.hw.UUID] == "" {
 			d.names[m.hw.UUID] = name
 		} else {
@@ -218,7 +234,10 @@ func (d *Dev) open(ctx context.Context) error {
 // BooterAddr returns the booter's address in an admin network; see Config.Net.
 func BooterAddr(network netip.Prefix) netip.Addr { return hostAddr(network, 1) }
 
-// hostAddr returns address n of an admin network.
+// relayAddr returns the DHCP relay's address in an admin network.
+func relayAddr(network netip.Prefix) netip.Addr { return hostAddr(network, 2) }
+
+// hostAddr returns the address at offset n from the start of an IPv4 admin network.
 func hostAddr(network netip.Prefix, n int) netip.Addr {
 	a := network.Masked().Addr().As4()
 	a[2], a[3] = a[2]+byte(n>>8), a[3]+byte(n)
@@ -234,12 +253,15 @@ func (d *Dev) adminSession() api.Fleet {
 // as the first operator.
 func (d *Dev) openControl(ctx context.Context) (err error) {
 	addrFile := filepath.Join(d.cfg.Dir, "api")
-	remote, err := apiAddress(addrFile, d.cfg.API)
+	listen, err := apiAddress(addrFile, d.cfg.API)
 	if err != nil {
 		return err
 	}
 	dir := filepath.Join(d.cfg.Dir, "control")
-	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback, BMCAllow: egress.Loopback, ProviderAllow: egress.Loopback})
+	d.control, err = control.Open(ctx, control.Config{
+		Dir: dir, Listen: listen, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget,
+		WebhookAllow: egress.Loopback, BMCAllow: egress.Loopback, ProviderAllow: egress.Loopback,
+	})
 	if err != nil {
 		return err
 	}
@@ -250,16 +272,17 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	password, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "admin.password"), func() (string, error) {
-		l, err := statedir.ReadFirstLogin(dir)
+		login, err := statedir.ReadFirstLogin(dir)
 		if err != nil {
 			return "", fmt.Errorf("admin.password is missing (%w); remove %s and start again", err, d.cfg.Dir)
 		}
-		return l.Password, nil
+		return login.Password, nil
 	})
 	if err != nil {
 		return err
 	}
-	d.env, d.password = filepath.Join(d.cfg.Dir, "dev.env"), password
+	d.password = password
+	d.env = filepath.Join(d.cfg.Dir, "dev.env")
 	if err := os.WriteFile(d.caFile(), d.control.CA(), 0o644); err != nil {
 		return err
 	}
@@ -289,19 +312,25 @@ func (d *Dev) writeEnv(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return writeSecret(d.env, fmt.Sprintf("export MUSTER_URL='%s'\nexport MUSTER_KEY='%s'\nexport MUSTER_CA='%s'\n", d.control.URL(), t.Token, d.caFile())+pathLine())
+	exports := fmt.Sprintf("export MUSTER_URL='%s'\nexport MUSTER_KEY='%s'\nexport MUSTER_CA='%s'\n",
+		d.control.URL(), t.Token, d.caFile())
+	return writeSecret(d.env, exports+pathLine())
 }
 
-// pathLine returns a shell line that puts this executable on PATH, or "" if it cannot.
+// pathLine returns a shell line that puts this executable's directory on PATH. It returns "" if the
+// executable is not named muster, or if its path has characters that would break the line.
 func pathLine() string {
 	self, err := os.Executable()
-	if err != nil || filepath.Base(self) != "muster" || strings.ContainsAny(self, "'\n:") {
+	if err != nil {
+		return ""
+	}
+	if filepath.Base(self) != "muster" || strings.ContainsAny(self, "'\n:") {
 		return ""
 	}
 	return fmt.Sprintf("export PATH='%s':\"$PATH\"\n", filepath.Dir(self))
 }
 
-// renewInterval is shorter than the lifetime of an operator token.
+// renewInterval is how often dev.env gets a new token. It is shorter than the lifetime of an operator token.
 const renewInterval = 4 * time.Hour
 
 // renewEnv periodically rewrites dev.env with a fresh token until ctx is done.
@@ -313,8 +342,9 @@ func (d *Dev) renewEnv(ctx context.Context) {
 	}
 }
 
-// apiAddress returns the address that the control plane must listen on. It cannot
-// change between runs, because nodes store it in their credentials.
+// apiAddress returns the address that the control plane must listen on. file holds the address of the
+// previous run, if any, and requested is Config.API. The address cannot change between runs, because
+// nodes store it in their credentials.
 func apiAddress(file, requested string) (string, error) {
 	b, err := os.ReadFile(file)
 	previous := strings.TrimSpace(string(b))
@@ -328,7 +358,8 @@ func apiAddress(file, requested string) (string, error) {
 	case requested == "" || requested == previous || strings.HasSuffix(requested, ":0"):
 		return previous, nil
 	}
-	return "", fmt.Errorf("the machines in this directory expect the control plane at %s, not %s; use that address or an empty directory", previous, requested)
+	return "", fmt.Errorf("the machines in this directory expect the control plane at %s, not %s; "+
+		"use that address or an empty directory", previous, requested)
 }
 
 func (d *Dev) newClient(token string) (*client.Client, error) {
@@ -351,13 +382,16 @@ func (d *Dev) openBooter(ctx context.Context) error {
 		return err
 	}
 	d.booter, err = booter.Listen(booter.Config{
-		Name: "dev", Control: d.cfg.Intercept(serve), Enroll: d.cfg.Intercept(announce), Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
-		Address: BooterAddr(d.cfg.Net), BusUser: "dev", BusPassword: busPassword, MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
+		Name: "dev", Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
+		Control: d.cfg.Intercept(serve), Enroll: d.cfg.Intercept(announce),
+		Address: BooterAddr(d.cfg.Net), BusUser: "dev", BusPassword: busPassword,
+		MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
 	})
 	return err
 }
 
-// joinBooter returns clients with a booter's two keys. It joins unless dir has them from an earlier run.
+// joinBooter returns a client for each of a booter's two API keys: serve has the booter key, and announce
+// the enroll key. It registers the booter with the control plane, unless dir has the keys from an earlier run.
 func (d *Dev) joinBooter(ctx context.Context, name, dir string) (serve, announce *client.Client, err error) {
 	anonymous, err := d.newClient("")
 	if err != nil {
@@ -399,11 +433,19 @@ func PreparePolicy(ctx context.Context, f api.Fleet, network netip.Prefix) error
 	}
 	changed := false
 	if p.EnrollmentImage == nil {
-		p.EnrollmentImage, changed = ref, true
+		p.EnrollmentImage = ref
+		changed = true
 	}
 	if len(p.Networks) == 0 {
-		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: network.String(), Start: hostAddr(network, 16).String(),
-			End: hostAddr(network, 16+4095).String(), Giaddrs: []string{hostAddr(network, 2).String()}}}, true
+		const firstMachine, maxMachines = 16, 4096
+		p.Networks = []api.AdminNetwork{{
+			Name:    "dev",
+			Prefix:  network.String(),
+			Start:   hostAddr(network, firstMachine).String(),
+			End:     hostAddr(network, firstMachine+maxMachines-1).String(),
+			Giaddrs: []string{relayAddr(network).String()},
+		}}
+		changed = true
 	}
 	if changed {
 		_, err = f.SetBootPolicy(ctx, p)
@@ -420,16 +462,16 @@ func (d *Dev) URL() string { return d.control.URL() }
 // Fleet returns the API, called as the first operator.
 func (d *Dev) Fleet() api.Fleet { return d.adminSession() }
 
-// ArchiveAudit archives as much of the audit log as if a year had passed.
+// ArchiveAudit archives the audit log now, without waiting for its entries to reach the usual age.
 func (d *Dev) ArchiveAudit(ctx context.Context) error {
 	return d.control.Events.ArchiveAuditBefore(ctx, d.control.Core.Now())
 }
 
 // emitEvent passes events to Config.OnEvent one at a time.
-func (d *Dev) emitEvent(h Event) {
+func (d *Dev) emitEvent(e Event) {
 	d.emitMu.Lock()
 	defer d.emitMu.Unlock()
-	d.cfg.OnEvent(h)
+	d.cfg.OnEvent(e)
 }
 
 // Run powers on every machine and runs until ctx is done. It then closes the
@@ -477,7 +519,8 @@ func (d *Dev) Close() error {
 		d.booter.Close()
 	}
 	for _, m := range d.machines {
-		defer m.closeBMC() // after the control plane, which would record the BMCs as failed
+		// The BMCs close last, because a running control plane would record them as failed.
+		defer m.closeBMC()
 	}
 	if d.control != nil {
 		return d.control.Close()

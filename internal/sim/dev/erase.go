@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A simulated erasure takes eraseSteps steps of eraseStep, whatever the size of the disk.
+// A simulated erasure has eraseSteps steps that each take eraseStep, whatever the size of the disk.
 const (
 	eraseSteps = 2
 	eraseStep  = 250 * time.Millisecond
@@ -51,7 +51,10 @@ func (e erasingNode) Pool() (*inventory.Pool, error) {
 func (e erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
 	started := time.Now().UTC()
 	for step := range int64(eraseSteps) {
-		progress(api.ErasureProgress{ID: req.ID, Phase: api.ErasurePhaseErasing, Method: api.ErasureOverwrite, Done: req.Disk.Size / eraseSteps * step, Total: req.Disk.Size})
+		progress(api.ErasureProgress{
+			ID: req.ID, Phase: api.ErasurePhaseErasing, Method: api.ErasureOverwrite,
+			Done: req.Disk.Size / eraseSteps * step, Total: req.Disk.Size,
+		})
 		if err := ctxtime.Sleep(ctx, eraseStep); err != nil {
 			return api.ErasureResult{}, err
 		}
@@ -75,11 +78,9 @@ func (e erasingNode) SendInventory(context.Context) {
 	}
 }
 
-func (m *machine) netboot(args agent.Args) erasejob.Netboot {
-	return erasejob.Netboot{HTTP: m.wire.http, URL: args.ErasureURL(), Interval: eraseStep}
-}
-
-// runUntilRebootIsDue calls run, and interrupts it with a reboot when the booter at modeURL gives a reason.
+// runUntilRebootIsDue calls run. Meanwhile it polls the booter at modeURL for the machine's next boot mode,
+// as described at erasejob.Netboot.AwaitMode. If that mode calls for a reboot, it cancels run and returns
+// busclient.ErrReboot.
 func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEnroll func() string, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
@@ -105,10 +106,12 @@ func (m *machine) runErasure(ctx context.Context, args agent.Args) error {
 	m.mu.Lock()
 	uuid, serial := m.hw.EffectiveUUID(), m.hw.Serial
 	m.mu.Unlock()
-	switch powerOff, err := m.netboot(args).Erase(ctx, erasingMachine{m}, uuid, serial); {
-	case err != nil:
+	booter := erasejob.Netboot{HTTP: m.wire.http, URL: args.ErasureURL(), Interval: eraseStep}
+	powerOff, err := booter.Erase(ctx, erasingMachine{m}, uuid, serial)
+	if err != nil {
 		return err
-	case powerOff:
+	}
+	if powerOff {
 		return fmt.Errorf("%w after its erasure", errPoweredOff)
 	}
 	return busclient.ErrReboot

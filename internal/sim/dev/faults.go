@@ -15,36 +15,45 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Each line of these files has a serial number and a fault.
+// Users inject faults by writing these files in the state directory. Each line has a serial number
+// and a fault.
 const (
-	diskFaultsFile   = "disk-faults"   // that of a disk, and one of sim.DiskFaults
-	memoryFaultsFile = "memory-faults" // that of a machine, and one of sim.MemoryFaults
+	diskFaultsFile   = "disk-faults"   // a disk's serial number, and one of sim.DiskFaults
+	memoryFaultsFile = "memory-faults" // a machine's serial number, and one of sim.MemoryFaults
 )
 
 const faultsInterval = 250 * time.Millisecond
 
-// followFaults gives the machines the faults that a file lists for a kind of part, until ctx is done.
-// take removes those of one machine from the map, with machine.mu held.
+// followFaults watches a file of faults until ctx is done, and applies its contents to the machines
+// whenever it changes. part names what the serial numbers in the file belong to, and known lists the
+// valid faults.
+//
+// take is called for each machine, with machine.mu held and the faults by serial number. It applies that
+// machine's faults and deletes them from the map, so that only unknown serial numbers remain.
 func followFaults[F ~string](
 	ctx context.Context, d *Dev, file, part string, known []F, take func(*machine, map[string]F),
 ) {
 	complain := func(format string, args ...any) {
 		d.emitEvent(Event{At: time.Now(), Stage: StageControl, Text: file + ": " + fmt.Sprintf(format, args...)})
 	}
-	applied, last := "", ""
+	applied, previous := "", ""
 	for ctxtime.Sleep(ctx, faultsInterval) == nil {
-		text, _ := os.ReadFile(filepath.Join(d.cfg.Dir, file))
-		settled := string(text) == last // a file that is being rewritten is empty for a moment
-		if last = string(text); !settled || last == applied {
+		// A file that is being rewritten is empty for a moment, so wait until two readings agree.
+		content, _ := os.ReadFile(filepath.Join(d.cfg.Dir, file))
+		text := string(content)
+		isStable := text == previous
+		previous = text
+		if !isStable || text == applied {
 			continue
 		}
-		applied = last
+		applied = text
+
 		faults := map[string]F{}
 		for line := range strings.Lines(applied) {
-			switch f := strings.Fields(line); {
-			case len(f) == 2 && slices.Contains(known, F(f[1])):
-				faults[f[0]] = F(f[1])
-			case len(f) > 0:
+			switch fields := strings.Fields(line); {
+			case len(fields) == 2 && slices.Contains(known, F(fields[1])):
+				faults[fields[0]] = F(fields[1])
+			case len(fields) > 0:
 				complain("ignoring %q; write a %s's serial number, then one of %s",
 					strings.TrimSpace(line), part, api.JoinList(known))
 			}
@@ -60,6 +69,8 @@ func followFaults[F ~string](
 	}
 }
 
+// takeMemoryFault applies the memory fault that all lists for this machine's serial number, or none, and
+// deletes it from all. The caller holds m.mu.
 func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
 	if fault := all[m.hw.Serial]; fault != m.hw.Faults.Memory {
 		m.hw.Faults.Memory = fault
@@ -68,6 +79,8 @@ func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
 	delete(all, m.hw.Serial)
 }
 
+// takeDiskFaults applies the faults that all lists for the serial numbers of this machine's disks, and
+// deletes them from all. The caller holds m.mu.
 func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
 	own := map[string]sim.DiskFault{}
 	for _, d := range m.hw.Disks {
@@ -84,7 +97,9 @@ func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
 
 // noteNewFaults makes the agent report its hardware at once. The caller holds m.mu.
 func (m *machine) noteNewFaults() {
-	if m.faultsChanged, m.hardwareSentAt = true, (time.Time{}); m.interruptPoll != nil {
+	m.faultsChanged = true
+	m.hardwareSentAt = time.Time{}
+	if m.interruptPoll != nil {
 		m.interruptPoll()
 	}
 }
@@ -94,12 +109,14 @@ func (m *machine) isHardwareDue() bool {
 	return time.Since(m.hardwareSentAt) >= api.DiskVerdictInterval
 }
 
-// untilDiskFault returns a context that also ends when the faults of the machine's disks change.
-func (m *machine) untilDiskFault(ctx context.Context) (context.Context, context.CancelFunc) {
+// untilFaultsChange returns a context for a poll. The context also ends when the machine's injected faults
+// change, or at once if they have changed since the agent last described the machine.
+func (m *machine) untilFaultsChange(ctx context.Context) (context.Context, context.CancelFunc) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
-	if m.interruptPoll = cancel; m.faultsChanged {
+	m.interruptPoll = cancel
+	if m.faultsChanged {
 		cancel()
 	}
 	return ctx, cancel

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// guestStepTime makes a simulated migration last about five seconds.
+// guestStepTime is the duration of one step of a simulated migration, which then lasts about five seconds.
 const guestStepTime = 500 * time.Millisecond
 
 // A guestHost implements sim.Hypervisor for one boot of a node.
@@ -26,15 +26,17 @@ type guestHost struct {
 	nodeID  func() string
 	host    atomic.Pointer[hypervisor.Host] // nil until the first declaration
 
-	declared chan struct{} // wakes run
+	declared chan struct{} // wakes guestHost.run after each declaration
 	changed  chan struct{} // has a value while the agent has a change to report
 	stop     func()
 }
 
-// startGuests advances the node's migrations until stop is called, which ends its guests.
+// startGuests returns the node's hypervisor for this boot, and advances its migrations in the background.
+// Calling stop on the result ends that work and powers the guests off.
 func (m *machine) startGuests(ctx context.Context, nodeID func() string) *guestHost {
 	ctx, cancel := context.WithCancel(ctx)
-	g, done := &guestHost{network: m.guests, nodeID: nodeID, declared: make(chan struct{}, 1), changed: make(chan struct{}, 1)}, make(chan struct{})
+	g := &guestHost{network: m.guests, nodeID: nodeID, declared: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		g.run(ctx)
@@ -49,6 +51,7 @@ func (m *machine) startGuests(ctx context.Context, nodeID func() string) *guestH
 	return g
 }
 
+// run waits for a declaration, steps the node's migrations until none is left, and waits again.
 func (g *guestHost) run(ctx context.Context) {
 	for {
 		select {
@@ -56,7 +59,8 @@ func (g *guestHost) run(ctx context.Context) {
 			return
 		case <-g.declared:
 		}
-		for h := g.host.Load(); h.IsMigrating() && ctxtime.Sleep(ctx, guestStepTime) == nil; {
+		h := g.host.Load()
+		for h.IsMigrating() && ctxtime.Sleep(ctx, guestStepTime) == nil {
 			if h.Step() {
 				notify(g.changed)
 			}
@@ -64,6 +68,7 @@ func (g *guestHost) run(ctx context.Context) {
 	}
 }
 
+// notify sends on c unless c is full.
 func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -74,7 +79,7 @@ func notify(c chan struct{}) {
 // Declare implements sim.Hypervisor.
 func (g *guestHost) Declare(d *resource.Declaration) {
 	h := g.host.Load()
-	if id := g.nodeID(); id != "" { // it is empty until the node has a certificate
+	if id := g.nodeID(); id != "" { // the ID is empty until the node has a certificate
 		h = g.network.Host(id)
 	}
 	if h != nil {
@@ -86,24 +91,29 @@ func (g *guestHost) Declare(d *resource.Declaration) {
 
 // Status implements sim.Hypervisor.
 func (g *guestHost) Status(placementID string) *resource.GuestStatus {
-	if h := g.host.Load(); h != nil {
-		s := h.Status(placementID)
-		if s != nil && s.State == resource.GuestRunning {
-			s.Addresses = []string{fmt.Sprint("192.0.2.", 10+crc32.ChecksumIEEE([]byte(h.NameOf(placementID)))%240)}
-		}
-		return s
+	h := g.host.Load()
+	if h == nil {
+		return nil
 	}
-	return nil
+	status := h.Status(placementID)
+	if status != nil && status.State == resource.GuestRunning {
+		// The address is derived from the guest's name, so that it stays the same across migrations.
+		hash := crc32.ChecksumIEEE([]byte(h.NameOf(placementID)))
+		status.Addresses = []string{fmt.Sprint("192.0.2.", 10+hash%240)}
+	}
+	return status
 }
 
-// console is a logstream.ConsoleFunc. A simulated guest has a login prompt that admits nobody.
+// console implements logstream.ConsoleFunc. It echoes the input and answers each line with a login prompt,
+// until ctx is done or the guest no longer runs on this node.
 func (g *guestHost) console(ctx context.Context, name string, in io.Reader, out io.Writer) error {
-	runs := func() bool { return slices.Contains(g.network.Running(name), g.nodeID()) }
-	if !runs() {
+	isRunning := func() bool { return slices.Contains(g.network.Running(name), g.nodeID()) }
+	if !isRunning() {
 		return errors.New("the guest is not running")
 	}
 	go func() {
-		for keys := bufio.NewReader(in); ; {
+		keys := bufio.NewReader(in)
+		for {
 			switch key, err := keys.ReadByte(); {
 			case err != nil:
 				return
@@ -114,11 +124,15 @@ func (g *guestHost) console(ctx context.Context, name string, in io.Reader, out 
 			}
 		}
 	}()
-	for runs() && ctxtime.Sleep(ctx, guestStepTime) == nil {
+	for isRunning() {
+		if ctxtime.Sleep(ctx, guestStepTime) != nil {
+			break
+		}
 	}
 	return nil
 }
 
+// markReported clears the signal that a guest's status has changed.
 func (g *guestHost) markReported() {
 	select {
 	case <-g.changed:
@@ -126,7 +140,8 @@ func (g *guestHost) markReported() {
 	}
 }
 
-// pollUntilChange ends a poll early when a guest has something to report, as the real agent does.
+// pollUntilChange calls poll, and cancels it when a guest's status changes, so that the change is reported
+// soon, as the real agent does. A poll that was canceled for this reason returns an empty response.
 func (g *guestHost) pollUntilChange(parent context.Context, poll func(context.Context) (api.LinkResponse, error)) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -134,13 +149,13 @@ func (g *guestHost) pollUntilChange(parent context.Context, poll func(context.Co
 		select {
 		case <-g.changed:
 			cancel()
-			notify(g.changed) // in case the poll had already ended
+			notify(g.changed) // keep the signal for the next poll, in case this poll had already ended
 		case <-ctx.Done():
 		}
 	}()
-	a, err := poll(ctx)
+	response, err := poll(ctx)
 	if err != nil && ctx.Err() != nil && parent.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
-	return a, err
+	return response, err
 }

@@ -13,16 +13,16 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A Milestone is a point that a machine passes on its way into the fleet.
+// A Milestone is a stage that a machine reaches between its power-on and its first poll as a node.
 type Milestone int
 
 // The milestones, in order.
 const (
-	Offered      Milestone = iota // its firmware received a DHCP offer
-	Announced                     // it has announced itself on the boot bus, which a node skips
-	BootedAsNode                  // it started its assigned image and opened its pool
-	Polling                       // its agent has reported in and asks for declarations
-	milestones
+	Offered      Milestone = iota // the machine's firmware received a DHCP offer
+	Announced                     // the machine announced itself on the boot bus; an enrolled node skips this
+	BootedAsNode                  // the machine started its assigned image and opened its pool
+	Polling                       // the machine's agent is polling for declarations
+	milestoneCount
 )
 
 // HallConfig describes a Hall and the booter that serves it.
@@ -46,8 +46,12 @@ type Hall struct {
 func NewHall(cfg HallConfig) *Hall {
 	h := &Hall{cut: func() {}}
 	for n := 1; n <= cfg.Machines; n++ {
-		m := &machine{hw: sim.Hardware(n), log: slog.New(slog.DiscardHandler), emit: func(Event) {}, linked: true, peers: &h.peers, romTimeouts: sim.PXETimeouts}
-		m.hw.TrueTime, m.probe = time.Now, m.probeWorkload
+		m := &machine{
+			hw: sim.Hardware(n), log: slog.New(slog.DiscardHandler), emit: func(Event) {},
+			linked: true, peers: &h.peers, romTimeouts: sim.PXETimeouts,
+		}
+		m.hw.TrueTime = time.Now
+		m.probe = m.probeWorkload
 		m.wire = newWire(cfg.Net, cfg.DHCPPort, cfg.TFTPPort, m.hw.Name, cfg.Speed)
 		m.wire.onReply = func() { m.progress.reach(Offered) }
 		h.machines = append(h.machines, m)
@@ -111,7 +115,7 @@ type progress struct {
 	poweredOn time.Time
 
 	mu       sync.Mutex
-	reached  [milestones]time.Time
+	reached  [milestoneCount]time.Time
 	failures []error
 }
 

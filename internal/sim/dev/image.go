@@ -35,9 +35,8 @@ const debianIPXE = "/usr/lib/ipxe"
 // panicArg is the kernel argument that makes a simulated kernel panic, just after its initrd has started.
 const panicArg = "simulate_panic"
 
-// addDevImages uploads the image for simulated machines and returns its reference. It
-// adds two more for trying upgrades: one that works and one that does not boot. A fourth
-// stands for SmartOS, and a fifth for a cloud image.
+// addDevImages uploads the image that simulated machines start with, and returns its reference. It also
+// uploads a working and a broken image for trying upgrades, a SmartOS image and a cloud image.
 func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if _, err := addSimulatedImage(ctx, f, updatedImage, false); err != nil {
 		return nil, err
@@ -54,8 +53,11 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	return addSimulatedImage(ctx, f, devImage, false)
 }
 
+// addSimulatedImage uploads a Linux image with extra kernel arguments, unless an image of that name exists.
+// If listPackages is set, the image records its build and the versions of its packages.
 func addSimulatedImage(ctx context.Context, f api.Fleet, name string, listPackages bool, args ...string) (*api.ImageRef, error) {
-	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, LocalBoot: true, Args: append([]string{"quiet"}, args...)}}}
+	variant := api.ImageVariant{Arch: "amd64", ZFS: &sim.ZFS, LocalBoot: true, Args: append([]string{"quiet"}, args...)}
+	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}}
 	if listPackages {
 		i.Build = &api.ImageBuild{Release: simulatedCodename, OSVersion: simulatedOSVersion, Kernel: "cloud", ZFS: "none", Compress: "zstd"}
 		i.Variants[0].Packages = map[string]string{}
@@ -71,19 +73,21 @@ func simulatedPackages(image string, securityUpdates bool) *sim.Packages {
 	p := sim.NewPackages(securityUpdates)
 	if image == updatedImage {
 		for _, u := range p.Updates {
-			_ = p.Update(u.Name, u.Version) // it is offered, and not held
+			_ = p.Update(u.Name, u.Version) // cannot fail: the mirror offers this update, and nothing blocks it
 		}
 	}
 	return p
 }
 
-// uploadImage uploads an image with a file for each role, unless it exists, and returns
-// its reference.
+// uploadImage uploads the image i with a dummy file for each role, unless an image of that name exists.
+// It returns the image's reference.
 func uploadImage(ctx context.Context, f api.Fleet, i api.Image, roles ...string) (*api.ImageRef, error) {
 	name := i.Name
-	if i, err := f.Image(ctx, name); err == nil {
-		return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
-	} else if !api.IsCode(err, api.CodeNotFound) {
+	existing, err := f.Image(ctx, name)
+	if err == nil {
+		return &api.ImageRef{Name: existing.Name, Digest: existing.Digest}, nil
+	}
+	if !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
 	}
 	i.Comment = "for simulated machines only; not bootable"
@@ -95,7 +99,7 @@ func uploadImage(ctx context.Context, f api.Fleet, i api.Image, roles ...string)
 		}
 		i.Variants[0].Files = append(i.Variants[0].Files, file)
 	}
-	i, err := f.AddImage(ctx, i, false)
+	i, err = f.AddImage(ctx, i, false)
 	if err != nil {
 		return nil, fmt.Errorf("cannot add image %s: %w", name, err)
 	}
@@ -117,6 +121,7 @@ func LoaderDir(dir string) (string, error) {
 	return writePlaceholders(filepath.Join(dir, "ipxe"), boot.Loaders())
 }
 
+// loaderDir returns the booter's directory of boot loaders. With Secure Boot, all loaders are placeholders.
 func (d *Dev) loaderDir() (string, error) {
 	if d.cfg.SecureBoot {
 		return writePlaceholders(filepath.Join(d.cfg.Dir, "signed-loaders"), append(boot.Loaders(), boot.SignedLoaders()...))
@@ -155,6 +160,7 @@ func loadOrCreateSecret(file string, generate func() (string, error)) (string, e
 	return s, writeSecret(file, s+"\n")
 }
 
+// writeSecret atomically replaces file with one that only its owner can read.
 func writeSecret(file, content string) error {
 	tmp := file + ".new"
 	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) {

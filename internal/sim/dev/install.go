@@ -17,6 +17,7 @@ import (
 
 const cloudImage = "simulated-cloud"
 
+// addCloudImage uploads a dummy cloud image whose kernel has drivers for the simulated NICs and disks.
 func addCloudImage(ctx context.Context, f api.Fleet) error {
 	disk := &api.DiskImage{Size: 3 << 30, Digest: image.DigestOf(nil), Firmware: []string{"bios", "uefi"}, EFIVolume: "1A2B-3C4D"}
 	disk.Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4", Name: "cloudimg-rootfs"}}
@@ -29,9 +30,11 @@ func addCloudImage(ctx context.Context, f api.Fleet) error {
 	return err
 }
 
-// fetchImage downloads and verifies a cloud image without keeping it, since it can be a real one.
+// fetchImage downloads a cloud image from the booter and verifies its digest. It discards the content,
+// because the user may have chosen a real image of several gigabytes.
 func (w *wire) fetchImage(ctx context.Context, args agent.Args, f api.ImageFile) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, args.FileURL(strings.TrimPrefix(f.Digest, "sha256:")), nil)
+	url := args.FileURL(strings.TrimPrefix(f.Digest, "sha256:"))
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
@@ -50,7 +53,8 @@ func (w *wire) fetchImage(ctx context.Context, args agent.Args, f api.ImageFile)
 	return nil
 }
 
-// runInstalledSystem runs a machine that the booter sent to its disk.
+// runInstalledSystem boots the cloud image that is installed on the machine's disk, as the boot script
+// has asked, and runs its agent until the machine reboots or stops.
 func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) error {
 	m.mu.Lock()
 	m.address, m.image = address.String(), ""

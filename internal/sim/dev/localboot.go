@@ -16,41 +16,49 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// netbootDownFile keeps the booter's answers from the machines' firmware while it exists.
+// netbootDownFile names a file in the state directory. While the file exists, the machines' firmware gets
+// no answer from the booter.
 const netbootDownFile = "netboot-down"
 
-// load runs the firmware. A request that merely times out does not lead to the disks, because
-// simulated timeouts are short enough for a busy computer to miss them.
+// load runs the firmware and returns the kernel that it has loaded. The machine boots from its EFI
+// partitions only if netbootDownFile exists, or if the previous boot was a failed trial of a new image.
+// A network request that times out does not cause a boot from disk, because simulated timeouts are so
+// short that a busy computer misses them.
 func (m *machine) load(ctx context.Context, f *sim.Firmware) (sim.Boot, error) {
 	m.mu.Lock()
-	onDisk, fallBack := m.hw.BootArgs(), m.isOnTrial
+	diskArgs := m.hw.BootArgs()
+	trialFailed := m.isOnTrial
 	m.isOnTrial = false
 	m.mu.Unlock()
 	_, err := os.Stat(m.netbootDown)
-	switch isDown := err == nil; {
-	case onDisk != nil && (isDown || fallBack):
-		args, err := agent.ParseArgs(strings.Join(onDisk, " "))
+	isNetbootDown := err == nil
+	switch {
+	case diskArgs != nil && (isNetbootDown || trialFailed):
+		args, err := agent.ParseArgs(strings.Join(diskArgs, " "))
 		m.emitf(StageFirmware, "muster: booting %s from disk", api.ParseImageRef(args.Image).Name)
-		return sim.Boot{Args: onDisk}, err
-	case isDown:
+		return sim.Boot{Args: diskArgs}, err
+	case isNetbootDown:
 		return sim.Boot{}, sim.ErrNoOffer
 	}
 	defer m.wire.http.CloseIdleConnections()
 	return f.Run(ctx, m.wire)
 }
 
-// beginTrial makes the next boot fall back if this is the first boot of a new image.
-func (m *machine) beginTrial(words []string) {
+// beginTrial records the kernel arguments of this boot. If a node is booting another image than the one on
+// its EFI partitions, the boot is a trial: unless the agent connects, the next boot falls back to the disk.
+func (m *machine) beginTrial(kernelArgs []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.cmdline = strings.Join(words, " ")
-	args, _ := agent.ParseArgs(m.cmdline) // other kinds of boot have no image
-	good, _ := agent.ParseArgs(strings.Join(m.hw.BootArgs(), " "))
-	m.isOnTrial = args.Mode == string(agent.RoleNode) && args.Image != "" && agent.Trial{Image: args.Image}.IsDue(good.Image, agent.Trial{})
+	m.cmdline = strings.Join(kernelArgs, " ")
+	// A command line that does not parse names no image, so the errors can be ignored.
+	booted, _ := agent.ParseArgs(m.cmdline)
+	onDisk, _ := agent.ParseArgs(strings.Join(m.hw.BootArgs(), " "))
+	isNodeImage := booted.Mode == string(agent.RoleNode) && booted.Image != ""
+	m.isOnTrial = isNodeImage && agent.Trial{Image: booted.Image}.IsDue(onDisk.Image, agent.Trial{})
 }
 
-// updateEFIPartitions writes the running image, with which the agent has linked, to the EFI partitions.
-// The caller holds m.mu.
+// updateEFIPartitions ends the trial of the running image and writes that image to the EFI partitions, if
+// the machine has any. It is called once the agent has connected. The caller holds m.mu.
 func (m *machine) updateEFIPartitions() error {
 	m.isOnTrial = false
 	args := agent.LocalArgs(m.cmdline)
@@ -67,7 +75,9 @@ func (m *machine) disableLocalBoot() {
 	m.hw.SetBootArgs(nil)
 }
 
-// checkLocalBoot returns an error if a machine that has booted from its disks must not go on.
+// checkLocalBoot returns an error if a machine that has booted from its EFI partitions must not run as a
+// node, because it has no credential or the control plane rejects the credential. An unreachable control
+// plane is not an error.
 func (m *machine) checkLocalBoot(ctx context.Context, start agent.Boot, cred setup.Credential) error {
 	if start.Role != agent.RoleNode {
 		return fmt.Errorf("refusing to boot from disk: %s", start.Reason)

@@ -17,17 +17,18 @@ import (
 )
 
 const (
-	journalSize = 1000 // entries
+	// journalSize is the number of entries that a journal keeps.
+	journalSize = 1000
 	// activityInterval is how often a simulated workload logs a line.
 	activityInterval = 2 * time.Second
-	// maxActivity limits how many of those lines are created at once.
+	// maxActivity is the most lines that one workload logs when a journal catches up after an idle period.
 	maxActivity = 30
 )
 
 var agentUnit = resource.NewRef(resource.KindService, "muster-host.service")
 
-// A journal holds the logs of one boot of a simulated node. Workloads' lines are created
-// when they are needed, so an idle fleet costs nothing.
+// A journal holds the logs of one boot of a simulated node. The workloads' periodic lines are generated
+// only when the journal is read or written, so an idle fleet costs nothing.
 type journal struct {
 	mu        sync.Mutex
 	entries   []journalEntry
@@ -52,24 +53,31 @@ func newJournal(hostname string) *journal {
 	return j
 }
 
+// add appends a line that belongs to the resource ref, and drops the oldest line if the journal is full.
 func (j *journal) add(at time.Time, ref resource.Ref, source, priority, message string) {
 	if !isInJournal(ref) {
 		priority = ""
 	}
 	j.seq++
-	j.entries = append(j.entries[max(0, len(j.entries)-journalSize+1):], journalEntry{api.LogLine{Time: at.UTC(), Source: source, Priority: priority, Message: message}, j.seq, ref})
+	if len(j.entries) == journalSize {
+		j.entries = j.entries[1:]
+	}
+	line := api.LogLine{Time: at.UTC(), Source: source, Priority: priority, Message: message}
+	j.entries = append(j.entries, journalEntry{line, j.seq, ref})
 }
 
+// isInJournal reports whether a real node would log for ref in systemd's journal. Containers and guests
+// have their own logs, whose lines have no priority.
 func isInJournal(ref resource.Ref) bool {
 	return ref.Kind() != resource.KindContainer && ref.Kind() != resource.KindVM
 }
 
-// message returns what a workload logs: the second text if it is a guest, and otherwise the first.
-func message(ref resource.Ref, service, guest string) string {
+// addTransition logs that a workload starts or stops: guestText for a virtual machine, and otherwise text.
+func (j *journal) addTransition(at time.Time, ref resource.Ref, text, guestText string) {
 	if ref.Kind() == resource.KindVM {
-		return guest
+		text = guestText
 	}
-	return service
+	j.add(at, ref, programOf(ref), "info", text)
 }
 
 func programOf(ref resource.Ref) string { return strings.TrimSuffix(ref.Key(), ".service") }
@@ -80,7 +88,8 @@ func (j *journal) update(f func(now time.Time)) {
 	defer j.mu.Unlock()
 	now := time.Now()
 	due := int(now.Sub(j.createdTo) / activityInterval)
-	j.createdTo = j.createdTo.Add(time.Duration(max(0, due-maxActivity)) * activityInterval)
+	skipped := max(0, due-maxActivity)
+	j.createdTo = j.createdTo.Add(time.Duration(skipped) * activityInterval)
 	for range min(due, maxActivity) {
 		j.createdTo = j.createdTo.Add(activityInterval)
 		for _, ref := range j.running {
@@ -90,6 +99,7 @@ func (j *journal) update(f func(now time.Time)) {
 	f(now)
 }
 
+// addActivity logs a workload's periodic line: its problem if it is unhealthy, and otherwise made-up statistics.
 func (j *journal) addActivity(at time.Time, ref resource.Ref) {
 	if ref.Kind() == resource.KindVM { // a guest is silent once it has booted
 		return
@@ -98,8 +108,9 @@ func (j *journal) addActivity(at time.Time, ref resource.Ref) {
 		j.add(at, ref, programOf(ref), "err", fmt.Sprintf("level=error msg=\"not ready\" error=%q", problem))
 		return
 	}
-	n := crc32.ChecksumIEEE(fmt.Append(nil, ref, at.UnixNano()))
-	j.add(at, ref, programOf(ref), "info", fmt.Sprintf(`level=info msg="served requests" count=%d p99=%dms`, 20+n%180, 2+n>>8%40))
+	hash := crc32.ChecksumIEEE(fmt.Append(nil, ref, at.UnixNano()))
+	count, latency := 20+hash%180, 2+(hash>>8)%40
+	j.add(at, ref, programOf(ref), "info", fmt.Sprintf(`level=info msg="served requests" count=%d p99=%dms`, count, latency))
 }
 
 // logAgent records a message of the agent.
@@ -118,7 +129,7 @@ func (j *journal) recordApply(d *resource.Declaration, r resource.Report) {
 		}
 		for _, ref := range j.running {
 			if !slices.Contains(running, ref) {
-				j.add(now, ref, programOf(ref), "info", message(ref, `level=info msg="shutting down" signal=SIGTERM`, "reboot: Power down"))
+				j.addTransition(now, ref, `level=info msg="shutting down" signal=SIGTERM`, "reboot: Power down")
 			}
 		}
 		for _, ref := range running {
@@ -129,9 +140,10 @@ func (j *journal) recordApply(d *resource.Declaration, r resource.Report) {
 			if ref.Kind() == resource.KindService {
 				j.add(now, ref, "systemd", "info", "Started "+ref.Key()+".")
 			}
-			j.add(now, ref, programOf(ref), "info", message(ref, `level=info msg="starting"`, "Linux version 6.12.0 (simulated)"))
+			j.addTransition(now, ref, `level=info msg="starting"`, "Linux version 6.12.0 (simulated)")
 		}
-		j.running, j.declared = running, resource.Declaration{Workloads: d.Workloads}
+		j.running = running
+		j.declared = resource.Declaration{Workloads: d.Workloads}
 	})
 }
 
@@ -141,11 +153,12 @@ func (j *journal) recordHealth(all []api.PlacementHealth) {
 		before := j.problems
 		j.problems = map[resource.Ref]string{}
 		for _, h := range all {
+			if h.Healthy {
+				continue
+			}
 			for _, ref := range j.declared.WorkloadOf(h.ID) {
-				if h.Healthy {
-					continue
-				}
-				if j.problems[ref] = h.Reason; before[ref] != h.Reason {
+				j.problems[ref] = h.Reason
+				if before[ref] != h.Reason {
 					j.addActivity(now, ref)
 				}
 			}
@@ -160,15 +173,18 @@ func (j *journal) sources(refs []resource.Ref) []logstream.Source {
 // A journalReader implements logstream.Source.
 type journalReader struct {
 	journal *journal
-	refs    []resource.Ref
-	after   int
+	refs    []resource.Ref // the resources whose lines are wanted; empty for the node's systemd journal
+	after   int            // sequence number up to which the journal has been read
 }
 
 // readNew returns the lines that were added since the last call.
 func (r *journalReader) readNew() (lines []api.LogLine) {
 	r.journal.update(func(time.Time) {
 		for _, e := range r.journal.entries {
-			if e.seq > r.after && (slices.Contains(r.refs, e.ref) || len(r.refs) == 0 && isInJournal(e.ref)) {
+			if e.seq <= r.after {
+				continue
+			}
+			if slices.Contains(r.refs, e.ref) || len(r.refs) == 0 && isInJournal(e.ref) {
 				lines = append(lines, e.LogLine)
 			}
 		}
@@ -200,18 +216,29 @@ func (n *nodeTransport) simulateLoad() *api.Load {
 	const gigabyte = 1e9
 	n.m.mu.Lock()
 	cpus := int(n.m.hw.LogicalCPUs())
-	memory, seed := n.m.hw.MemoryMiB<<20, float64(crc32.ChecksumIEEE([]byte(n.m.hw.EffectiveUUID()))%1000)/1000
+	memory := n.m.hw.MemoryMiB << 20
+	// seed is a fixed number in [0, 1) for each machine.
+	seed := float64(crc32.ChecksumIEEE([]byte(n.m.hw.EffectiveUUID()))%1000) / 1000
 	n.m.mu.Unlock()
 	n.journal.mu.Lock()
 	base := min(0.03+0.1*seed+0.08*float64(len(n.journal.running)), 0.7)
 	n.journal.mu.Unlock()
+
+	// The busy share of the CPUs follows a sine wave around base. swing is the wave's relative amplitude.
 	uptime := time.Since(n.bootedAt)
 	busy := func(swing float64) float64 { return base * (1 + swing*math.Sin(uptime.Minutes()+2*math.Pi*seed)) }
 	average := func(swing float64) float64 { return math.Round(100*float64(cpus)*busy(swing)) / 100 }
 	usage := func(share, total float64) api.Usage {
 		return api.Usage{UsedBytes: int64(share * total), TotalBytes: int64(total)}
 	}
-	return &api.Load{UptimeSeconds: int64(uptime.Seconds()), Load1: average(0.3), Load5: average(0.15), Load15: average(0.05), CPUs: cpus, CPUPercent: int(100 * busy(0.3)),
-		Memory: usage(0.08+base, float64(memory)), Filesystems: []api.FilesystemUsage{
-			{Mount: "/" + api.PoolName, Usage: usage(0.25+0.4*seed, 960*gigabyte)}, {Mount: "/", Usage: usage(0.2, 4*gigabyte)}}}
+	return &api.Load{
+		UptimeSeconds: int64(uptime.Seconds()),
+		Load1:         average(0.3), Load5: average(0.15), Load15: average(0.05),
+		CPUs: cpus, CPUPercent: int(100 * busy(0.3)),
+		Memory: usage(0.08+base, float64(memory)),
+		Filesystems: []api.FilesystemUsage{
+			{Mount: "/" + api.PoolName, Usage: usage(0.25+0.4*seed, 960*gigabyte)},
+			{Mount: "/", Usage: usage(0.2, 4*gigabyte)},
+		},
+	}
 }

@@ -65,14 +65,15 @@ type machine struct {
 	emit func(Event)
 
 	delays          Delays
-	hasStarted      bool            // it has been powered on before, so its next start is a restart
+	hasStarted      bool            // the machine has been powered on before, so its next start is a restart
 	securityUpdates bool            // see Config
 	netbootDown     string          // the path of netbootDownFile; empty in a Hall
-	mirrorDown      string          // the same for mirrorDownFile
+	mirrorDown      string          // the path of mirrorDownFile; empty in a Hall
 	romTimeouts     []time.Duration // see sim.Firmware
 	progress        *progress       // nil outside a Hall
 
-	power     powerSupply // unused in a Hall, like the BMC
+	// These fields simulate the BMC. They are unused in a Hall.
+	power     powerSupply
 	bmc       *redfish.Server
 	bmcServer *httptest.Server
 	serial    serialPort
@@ -80,12 +81,12 @@ type machine struct {
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
-	// These are guarded by mu too. See noteNewFaults.
-	hardwareSentAt time.Time
-	faultsChanged  bool // since the agent last looked
-	interruptPoll  func()
-	cmdline        string // the kernel's, in this boot
-	isOnTrial      bool   // the next boot is from disk
+	// The next five fields are guarded by mu too.
+	hardwareSentAt time.Time // when the agent last sent the inventory; zero if sending is due
+	faultsChanged  bool      // the injected faults have changed since the agent last described the machine
+	interruptPoll  func()    // cancels the agent's current poll
+	cmdline        string    // the kernel command line of this boot
+	isOnTrial      bool      // this boot tries a new image; if the agent never connects, the next boot is from disk
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
@@ -93,14 +94,14 @@ type machine struct {
 	probe     func(agent.Target) agent.Probe // see Config.Probe
 	node      *sim.Node
 	peers     *quorumpeer.Switch  // shared by all machines
-	guests    *hypervisor.Network // likewise
+	guests    *hypervisor.Network // shared by all machines
 	identity  credential.Identity
 	rekeyed   setup.Credential // the new credential, after errRekeyed
 	address   string           // valid for this boot only
 	image     string           // valid for this boot only
-	installer sim.ImageDriver  // likewise, and without its Driver
+	installer sim.ImageDriver  // valid for this boot only; setUp fills in its Driver field
 	boots     int
-	standing  erasejob.Standing // of this boot
+	standing  erasejob.Standing // whether the control plane has accepted the credential in this boot
 }
 
 // openMachine loads the machine stored in file, or uses fresh if the file does not
@@ -147,10 +148,10 @@ func (m *machine) run(ctx context.Context) {
 		err := m.bootOnce(ctx)
 		m.mu.Lock()
 		m.hw.PowerOff()
-		serr := m.save()
+		saveErr := m.save()
 		m.mu.Unlock()
-		if serr != nil {
-			m.emitf(StageOff, "cannot save disk contents: %v", serr)
+		if saveErr != nil {
+			m.emitf(StageOff, "cannot save disk contents: %v", saveErr)
 		}
 		if ctx.Err() != nil {
 			return
@@ -175,7 +176,7 @@ func (m *machine) run(ctx context.Context) {
 func (m *machine) bootOnce(ctx context.Context) error {
 	m.mu.Lock()
 	err := m.hw.PowerOn()
-	hw := *m.hw // the identifying fields never change
+	hw := *m.hw // a copy to read without the lock; only fields that never change are used
 	m.mu.Unlock()
 	if err != nil {
 		return err
@@ -185,14 +186,17 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return err
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
-	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
-	if m.hasStarted { // the first self-test is taken to have ended before the installation started
+	firmware := sim.Firmware{
+		Kind: hw.Firmware, SecureBoot: hw.SecureBoot, Loader: isLoader, ROMTimeouts: m.romTimeouts,
+		MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product,
+	}
+	if m.hasStarted { // the first power-on skips the self-test, so that the fleet appears quickly
 		if err := m.wire.Sleep(ctx, m.delays.SelfTest); err != nil {
 			return err
 		}
 	}
 	m.hasStarted = true
-	loaded, err := m.load(ctx, &f)
+	loaded, err := m.load(ctx, &firmware)
 	if err != nil {
 		return err
 	}
@@ -202,7 +206,8 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if loaded.Disk {
 		return m.runInstalledSystem(ctx, loaded.Address)
 	}
-	if m.beginTrial(loaded.Args); slices.Contains(loaded.Args, panicArg) {
+	m.beginTrial(loaded.Args)
+	if slices.Contains(loaded.Args, panicArg) {
 		return errors.New("kernel panic")
 	}
 	if loaded.Modules["boot_archive"] != nil {
@@ -212,6 +217,11 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	return m.runLinux(ctx, args)
+}
+
+// runLinux runs a muster boot image with the given kernel arguments, until the machine reboots or fails.
+func (m *machine) runLinux(ctx context.Context, args agent.Args) error {
 	m.emitf(StageFirmware, "kernel started with address %s in %s mode", args.Address, args.Mode)
 	m.mu.Lock()
 	m.address, m.image = args.Address.Addr().String(), args.Image
@@ -235,12 +245,13 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		if !errors.Is(err, agent.ErrRefused) {
 			return err
 		}
+		// The control plane has refused the credential on the pool, so the machine enrolls again.
 		m.disableLocalBoot()
 		m.mu.Lock()
-		rerr := m.hw.Driver().Release(start.Pool)
+		releaseErr := m.hw.Driver().Release(start.Pool)
 		m.mu.Unlock()
-		if rerr != nil {
-			return rerr
+		if releaseErr != nil {
+			return releaseErr
 		}
 		start.Reason = err.Error()
 	case agent.RoleErase:
@@ -252,7 +263,16 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return ctx.Err()
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
-	m.installer = sim.ImageDriver{ModeURL: args.ModeURL(), Fetch: func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) }}
+	return m.runEnrollment(ctx, args)
+}
+
+// runEnrollment announces the machine on the boot bus, and runs the disk surveys, burn-ins and setups that
+// the booter asks for.
+func (m *machine) runEnrollment(ctx context.Context, args agent.Args) error {
+	m.installer = sim.ImageDriver{
+		ModeURL: args.ModeURL(),
+		Fetch:   func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) },
+	}
 	burnIn := burnjob.NewRunner(ctx, burningMachine{m}, func(text string) { m.emitf(StageEnroll, "%s", text) })
 	defer burnIn.Stop()
 	execute := func(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
@@ -276,14 +296,22 @@ func isLoader(_ string, content []byte) bool {
 	return strings.HasPrefix(s, "MZ") || s == placeholder
 }
 
-// serveBootBus serves the boot bus until a setup requests a reboot.
-func (m *machine) serveBootBus(ctx context.Context, args agent.Args, sysinfo func() (json.RawMessage, error), execute func(busclient.Message, func(setup.Progress)) busclient.Reply) error {
+// serveBootBus connects to the booter's boot bus, announces the result of sysinfo, and passes each script
+// to execute. It returns when a setup requests a reboot, the power is cut, or ctx is done. sysinfo is
+// called with m.mu held.
+func (m *machine) serveBootBus(
+	ctx context.Context, args agent.Args, sysinfo func() (json.RawMessage, error),
+	execute func(busclient.Message, func(setup.Progress)) busclient.Reply,
+) error {
 	ctx, cancelBoot := context.WithCancelCause(ctx)
 	defer cancelBoot(nil)
-	var agent *busclient.Agent
-	agent = &busclient.Agent{
-		Options: busclient.Options{Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword, UUID: m.hw.EffectiveUUID(), MAC: m.hw.MACs[0],
-			LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(args.Address.Addr(), 0))},
+	var bus *busclient.Agent
+	bus = &busclient.Agent{
+		Options: busclient.Options{
+			Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword,
+			UUID: m.hw.EffectiveUUID(), MAC: m.hw.MACs[0],
+			LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(args.Address.Addr(), 0)),
+		},
 		Log: m.log,
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
 			m.mu.Lock()
@@ -292,7 +320,7 @@ func (m *machine) serveBootBus(ctx context.Context, args agent.Args, sysinfo fun
 			return sysinfo()
 		},
 		Handle: func(ctx context.Context, msg busclient.Message) busclient.Reply {
-			r := execute(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
+			r := execute(msg, func(p setup.Progress) { bus.Progress(msg.ID, p) })
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if !m.hw.On() { // power was lost during the script, so send no reply
@@ -301,9 +329,11 @@ func (m *machine) serveBootBus(ctx context.Context, args agent.Args, sysinfo fun
 			}
 			return r
 		},
-		RetryError: m.wire.scaleDelay(time.Second), RetryClosed: m.wire.scaleDelay(10 * time.Second), AnnounceInterval: m.wire.scaleDelay(time.Minute),
+		RetryError:       m.wire.scaleDelay(time.Second),
+		RetryClosed:      m.wire.scaleDelay(10 * time.Second),
+		AnnounceInterval: m.wire.scaleDelay(time.Minute),
 	}
-	err := agent.Run(ctx)
+	err := bus.Run(ctx)
 	if cause := context.Cause(ctx); errors.Is(cause, sim.ErrPower) {
 		return cause
 	}
@@ -324,6 +354,7 @@ func (m *machine) executeScript(msg busclient.Message, report func(setup.Progres
 	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
 }
 
+// surveyReply converts the result of a disk survey to a reply on the boot bus.
 func (m *machine) surveyReply(disks []api.Disk, err error) busclient.Reply {
 	if err != nil {
 		return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
@@ -352,26 +383,28 @@ func (m *machine) setupReply(r agent.Result) busclient.Reply {
 	return busclient.Reply{ExitStatus: r.Exit, Stdout: r.Line + "\n"}
 }
 
+// setUp runs the real agent's setup on the simulated disks. env is the environment of the setup script,
+// which holds the approved plan. The caller holds m.mu.
 func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agent.Result {
-	o, err := setup.ParseOrder(env)
+	order, err := setup.ParseOrder(env)
 	if err != nil {
 		return agent.Failed(err)
 	}
 	driver := m.installer
 	driver.Driver = m.hw.Driver()
-	r := agent.Setup(o, driver, func(p agent.Progress) {
+	result := agent.Setup(order, driver, func(p agent.Progress) {
 		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
-		report(setup.Progress{Attempt: o.Attempt, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
+		report(setup.Progress{Attempt: order.Attempt, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
-	if r.OK && o.Hostname != "" {
-		m.hw.Hostname = o.Hostname
+	if result.OK && order.Hostname != "" {
+		m.hw.Hostname = order.Hostname
 	}
-	return r
+	return result
 }
 
-// runAgent is runNode, repeated with each new credential.
-func (m *machine) runAgent(ctx context.Context, cred setup.Credential, once bool) error {
-	err := m.runNode(ctx, cred, once)
+// runAgent calls runNode, and calls it again with the new credential whenever the agent key is rotated.
+func (m *machine) runAgent(ctx context.Context, cred setup.Credential, stopIfRefused bool) error {
+	err := m.runNode(ctx, cred, stopIfRefused)
 	for errors.Is(err, errRekeyed) {
 		err = m.runNode(ctx, m.rekeyed, false)
 	}
@@ -379,9 +412,9 @@ func (m *machine) runAgent(ctx context.Context, cred setup.Credential, once bool
 }
 
 // runNode authenticates and then sends heartbeats indefinitely. With Config.Linked, an
-// accepted node also polls for declarations and applies them. If once is set, runNode
-// returns when the credential is rejected.
-func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool) error {
+// accepted node also polls for declarations and applies them. If stopIfRefused is set, runNode
+// returns agent.ErrRefused when the control plane rejects the credential.
+func (m *machine) runNode(ctx context.Context, cred setup.Credential, stopIfRefused bool) error {
 	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {
 		return err
@@ -391,11 +424,11 @@ func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool)
 	var linkDone sync.WaitGroup
 	defer linkDone.Wait()
 	defer cancelBoot(nil)
-	l := &transport{ctx, m, c, cred.Attempt, func() {}}
+	l := &transport{ctx: ctx, m: m, api: c, attempt: cred.Attempt, onAccepted: func() {}}
 	if m.linked {
 		l.onAccepted = sync.OnceFunc(func() { linkDone.Go(func() { m.runLink(ctx, cancelBoot, l, cred) }) })
 	}
-	err = agent.RunHeartbeat(l, once)
+	err = agent.RunHeartbeat(l, stopIfRefused)
 	if cause := stopCause(ctx); cause != nil {
 		return cause
 	}
@@ -422,7 +455,8 @@ func (l *transport) Refresh() error {
 	if err != nil {
 		return err
 	}
-	if _, err = l.api.Refresh(l.ctx, r); err == nil {
+	_, err = l.api.Refresh(l.ctx, r)
+	if err == nil {
 		l.onAccepted()
 	}
 	l.m.standing.Note(err)

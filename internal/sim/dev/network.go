@@ -12,14 +12,15 @@ import (
 // The simulated switches carry the control plane's network only untagged, so that users can watch
 // a change revert itself.
 func (m *machine) checkNetwork() error {
-	r := m.node.Resources.Entries[resource.NetworkRef].From
-	if r == nil {
+	applied := m.node.Resources.Entries[resource.NetworkRef].From
+	if applied == nil {
 		return nil
 	}
-	for _, l := range r.Network.Links() {
-		isVLAN := func(id string) bool { return r.Network.VLANs[id].ID != 0 }
-		hasAddress := slices.ContainsFunc(l.Addresses, func(a string) bool { return strings.HasPrefix(a, m.node.Address+"/") })
-		if hasAddress && (isVLAN(l.ID) || slices.ContainsFunc(l.Lower, isVLAN)) {
+	isVLAN := func(id string) bool { return applied.Network.VLANs[id].ID != 0 }
+	isNodeAddress := func(cidr string) bool { return strings.HasPrefix(cidr, m.node.Address+"/") }
+	for _, l := range applied.Network.Links() {
+		isTagged := isVLAN(l.ID) || slices.ContainsFunc(l.Lower, isVLAN)
+		if isTagged && slices.ContainsFunc(l.Addresses, isNodeAddress) {
 			return fmt.Errorf("no route to host: %s is on %s, but the control plane is on no VLAN", m.node.Address, l.ID)
 		}
 	}

@@ -29,7 +29,7 @@ import (
 )
 
 // A linkedNode is a simulated node that applies declarations to sim.FakeResources using
-// the real agent logic. workload.go decides which of them run and are healthy.
+// the real agent logic. workload.go decides which workloads run and are healthy.
 type linkedNode struct {
 	*sim.Session
 	transport *nodeTransport
@@ -48,40 +48,60 @@ type nodeTransport struct {
 	burnIn     *burnjob.Runner
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
-	patched    bool // an installation awaits its apply
+	patched    bool // a patch has installed updates, and the apply that must follow has not run yet
 	installing patchJob
 	guests     *guestHost
-	declared   *resource.Declaration         // as last applied
-	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
+	declared   *resource.Declaration         // the declaration that was last applied
+	polling    atomic.Pointer[client.Client] // certClient at the last poll, for the goroutines of erasures
 }
 
 var _ sim.Transport = (*nodeTransport)(nil)
+
+// newNode returns a simulated Debian system on which nothing has been declared yet.
+func (m *machine) newNode() *sim.Node {
+	node := &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{
+		Arch: "amd64", Firmware: "bios", Kernel: "6.12.0",
+		OS: "debian", OSVersion: simulatedOSVersion, OSCodename: simulatedCodename,
+		ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile(),
+	}}
+	if m.hw.Firmware == sim.UEFI {
+		node.Profile.Firmware = "uefi"
+	}
+	node.Resources.Start = m.startContainer
+	node.Resources.Pool = savedPool{m}
+
+	// Like a real system, the node has a file that the agent did not create.
+	existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "13.0\n"}}
+	state, _ := existing.DesiredState(nil) // this fails only for a file with a template
+	node.Resources.Entries[existing.Ref()] = sim.Entry{State: state, From: &existing}
+	return node
+}
 
 // runLink runs the agent's main loop, which polls for declarations and applies them,
 // until ctx is done. Resources exist only in memory, so a new process creates them
 // again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: simulatedOSVersion, OSCodename: simulatedCodename, Kernel: "6.12.0",
-			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile()}}
-		// Like a real system, it has a file that the agent did not create.
-		existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "13.0\n"}}
-		state, _ := existing.DesiredState(nil) // only a template can fail
-		m.node.Resources.Entries[existing.Ref()] = sim.Entry{State: state, From: &existing}
-		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
-		if m.hw.Firmware == sim.UEFI {
-			m.node.Profile.Firmware = "uefi"
-		}
+		m.node = m.newNode()
 	}
 	m.mu.Lock()
-	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.EffectiveUUID(), m.hw.Hostname, m.address
-	if m.node.Packages == nil || m.node.Image != m.image { // each image has a root of its own
+	m.node.Facts.UUID = m.hw.EffectiveUUID()
+	m.node.Facts.Hostname = m.hw.Hostname
+	m.node.Address = m.address
+	if m.node.Packages == nil || m.node.Image != m.image {
+		// Each image has its own root file system, so a new image brings its own packages.
 		m.node.Packages = simulatedPackages(api.ParseImageRef(m.image).Name, m.securityUpdates)
 	}
-	m.node.Image, m.hardwareSentAt = m.image, time.Time{}
+	m.node.Image = m.image
+	m.hardwareSentAt = time.Time{}
 	m.mu.Unlock()
 	m.boots++
-	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.attempt, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
+
+	// Start the subsystems that run beside the main loop.
+	n := &nodeTransport{
+		transport: &transport{ctx: ctx, m: m, api: l.api, attempt: l.attempt},
+		cancel:    cancelBoot, cred: cred, bootedAt: time.Now(),
+	}
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
@@ -90,7 +110,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n.guests = m.startGuests(ctx, n.Node)
 	n.logs.Console = n.guests.console
 	m.node.Hypervisor = n.guests
+
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+
 	n.guests.stop()
 	n.quorum.Close()
 	n.burnIn.Stop()
@@ -100,7 +122,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 		n.certClient.Close()
 	}
 	if ctx.Err() == nil {
-		cancelBoot(err) // the node was retired
+		cancelBoot(err) // the main loop has ended by itself, which means that the node was retired
 	}
 }
 
@@ -122,24 +144,31 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 	}
 	r, err := l.Session.Apply(d, trigger)
 	l.transport.journal.recordApply(d, r)
-	if err == nil && r.Summary() != "" {
-		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, api.Count(len(d.Resources), "resource"), r.Outcome))
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if r.Summary() != "" {
+		resources := api.Count(len(d.Resources), "resource")
+		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, resources, r.Outcome))
+	}
+	return r, nil
 }
 
 // Describe implements agent.Link. The reported pool reflects the agent's changes to it.
 func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
-	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
-	m.node.Profile.LocalBoot, m.node.FirstBoot = m.hw.LocalBoot(m.image), m.hw.FirstBoot()
+	m.faultsChanged = false
+	m.node.Profile.Pool = m.hw.PoolStatus()
+	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
+	m.node.FirstBoot = m.hw.FirstBoot()
 	err := m.updateEFIPartitions()
 	m.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node()) // no tunnel uses it
+	// A simulated node opens no WireGuard tunnel, so its overlay key need not be secret.
+	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node())
 	m.node.Profile.OverlayKey, m.node.Profile.OverlayProof = key.Public, key.Proof
 	if err := l.Session.Describe(); err != nil {
 		return err
@@ -175,7 +204,8 @@ func (p savedPool) Reattach(identity string) error {
 	return p.m.save()
 }
 
-// taskPollLimit ends a poll in time for the next run of the modules' commands.
+// taskPollLimit is the longest that a poll may last while modules have commands to repeat. The commands
+// run only between polls.
 const taskPollLimit = 4500 * time.Millisecond
 
 // Next implements agent.Link.
@@ -202,9 +232,10 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		*out.(*api.StoredDocuments), err = n.certClient.LinkStored(n.ctx, v)
 	case api.RefreshRequest:
 	case api.Profile:
-		if err = n.certClient.LinkProfile(n.ctx, v); err == nil {
-			err = n.reportHardware(n.certClient)
+		if err := n.certClient.LinkProfile(n.ctx, v); err != nil {
+			return err
 		}
+		err = n.reportHardware(n.certClient)
 	case api.Software:
 		*out.(*api.SoftwareReceipt), err = n.certClient.LinkSoftware(n.ctx, v)
 	case api.Services:
@@ -219,20 +250,23 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	case resource.Report:
 		err = n.certClient.LinkReport(n.ctx, n.logs.AnnotateReport(v))
 	case api.LinkPoll:
-		a := out.(*api.LinkResponse)
-		v.Load, v.Erasing, v.BurnIn = n.simulateLoad(), n.erasures.Erasing(), n.burnIn.Current()
+		response := out.(*api.LinkResponse)
+		v.Load = n.simulateLoad()
+		v.Erasing = n.erasures.Erasing()
+		v.BurnIn = n.burnIn.Current()
 		v.Patching = n.installing.ID
 		n.m.progress.reach(Polling)
-		*a, err = n.poll(v)
+		*response, err = n.poll(v)
 		n.m.standing.Note(err)
-		n.logs.Start(*a, n.cred, n.certClient)
+		n.logs.Start(*response, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
-		n.burnIn.Follow(a.BurnIn, n.certClient)
-		n.erasures.Start(a.Erasures, n.certClient)
-		if err == nil {
-			err = n.advancePatch(a.Patch, cmp.Or(a.Declaration, n.declared))
+		n.burnIn.Follow(response.BurnIn, n.certClient)
+		n.erasures.Start(response.Erasures, n.certClient)
+		if err != nil {
+			return err
 		}
-	case nil:
+		err = n.advancePatch(response.Patch, cmp.Or(response.Declaration, n.declared))
+	case nil: // sim.CallMirror is the only call without a request
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:
 		err = fmt.Errorf("simulated node does not support call %q", what)
@@ -240,17 +274,21 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	return err
 }
 
-// mirrorDownFile makes the downloads of patches fail while it exists.
+// mirrorDownFile names a file in the state directory. While the file exists, the package mirror is
+// unreachable, so the preparation of a patch fails.
 const mirrorDownFile = "mirror-down"
 
-// patch carries out an instruction at once, and reports the result.
+// patch carries out a patch instruction at once, and sends the result to the control plane.
 func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) error {
 	if _, err := os.Stat(n.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
-		return n.certClient.LinkPatch(n.ctx, api.PatchResult{ID: i.ID, Error: "refreshing the package lists: the mirror is down; delete " + n.m.mirrorDown})
+		problem := "refreshing the package lists: the mirror is down; delete " + n.m.mirrorDown
+		return n.certClient.LinkPatch(n.ctx, api.PatchResult{ID: i.ID, Error: problem})
 	}
 	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
 	result.ID = i.ID
-	n.patched = i.Stage == api.PatchInstall // simulated packages overwrite nothing, so the result need not wait for the apply
+	// The real agent applies its declaration again before it sends the result, because a package may have
+	// overwritten a managed file. Simulated packages overwrite nothing, so here the apply comes afterward.
+	n.patched = i.Stage == api.PatchInstall
 	return n.certClient.LinkPatch(n.ctx, result)
 }
 
@@ -272,7 +310,7 @@ func (n *nodeTransport) reportHardware(c *client.Client) error {
 	}
 	if err != nil {
 		n.m.mu.Lock()
-		n.m.hardwareSentAt = time.Time{}
+		n.m.hardwareSentAt = time.Time{} // makes the next Describe try again
 		n.m.mu.Unlock()
 	}
 	return err
@@ -280,11 +318,14 @@ func (n *nodeTransport) reportHardware(c *client.Client) error {
 
 // Certify implements sim.Transport.
 func (n *nodeTransport) Certify(renew, rekey bool) error {
-	switch id := n.m.identity; {
-	case n.certClient == nil, renew && !rekey, !rekey && !id.Fresh(time.Now()):
+	id := n.m.identity
+	switch {
+	case n.certClient == nil:
 		return n.requestCertificate(id, n.cred.APIKey)
 	case rekey:
 		return n.rekey()
+	case renew || !id.Fresh(time.Now()):
+		return n.requestCertificate(id, n.cred.APIKey)
 	}
 	return nil
 }
@@ -326,9 +367,9 @@ func (n *nodeTransport) rekey() error {
 	defer n.m.mu.Unlock()
 	for i := range n.m.hw.Pools {
 		if c := n.m.hw.Pools[i].Credential; c != nil && c.APIKey == n.cred.APIKey {
-			now := *c
-			now.APIKey = next.APIKey
-			n.m.hw.Pools[i].Credential = &now
+			updated := *c
+			updated.APIKey = next.APIKey
+			n.m.hw.Pools[i].Credential = &updated
 		}
 	}
 	n.cred.APIKey = next.APIKey
@@ -337,9 +378,9 @@ func (n *nodeTransport) rekey() error {
 	return n.m.save()
 }
 
-// requestCertificate obtains a certificate for the key pair in id, generating one if id
-// has none.
-func (n *nodeTransport) requestCertificate(id credential.Identity, key string) (err error) {
+// requestCertificate uses apiKey to obtain a certificate for the key pair in id, and makes the node's
+// later calls use that certificate. If id has no key pair, it generates one first.
+func (n *nodeTransport) requestCertificate(id credential.Identity, apiKey string) (err error) {
 	if id.Key == nil {
 		if id, err = credential.NewIdentity(); err != nil {
 			return err
@@ -350,12 +391,12 @@ func (n *nodeTransport) requestCertificate(id credential.Identity, key string) (
 		return err
 	}
 	trust := client.Trust{CA: []byte(n.cred.CA)}
-	agent, err := client.New(n.cred.URL, key, trust)
+	keyClient, err := client.New(n.cred.URL, apiKey, trust)
 	if err != nil {
 		return err
 	}
-	defer agent.Close()
-	signed, err := agent.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
+	defer keyClient.Close()
+	signed, err := keyClient.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
 	n.m.standing.Note(err)
 	if err != nil {
 		return err
@@ -402,11 +443,14 @@ func (n *nodeTransport) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", n.m.boots), Up: time.Since(n.bootedAt)}
 }
 
-// stopCause returns the cause if the node stopped itself by rebooting, rekeying or
-// retiring, and nil otherwise.
+// stopCause returns the cause of ctx's cancellation if the node stopped itself by rebooting, rekeying,
+// powering off or retiring, and nil otherwise.
 func stopCause(ctx context.Context) error {
-	if cause := context.Cause(ctx); errors.Is(cause, busclient.ErrReboot) || errors.Is(cause, errRekeyed) || errors.Is(cause, errPoweredOff) || errors.Is(cause, agent.ErrRetired) {
-		return cause
+	cause := context.Cause(ctx)
+	for _, deliberate := range []error{busclient.ErrReboot, errRekeyed, errPoweredOff, agent.ErrRetired} {
+		if errors.Is(cause, deliberate) {
+			return cause
+		}
 	}
 	return nil
 }

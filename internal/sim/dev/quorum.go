@@ -22,15 +22,15 @@ import (
 // encrypted disks with its keys. Only the agent's main loop uses it.
 type diskLock struct {
 	*quorumpeer.Peer
-	m        *machine
-	open     map[string]bool  // by disk ID
-	declared bool             // the last declaration has encrypted disks
-	applied  *quorumpeer.Keys // at the start of the last apply
+	m                 *machine
+	open              map[string]bool  // by disk ID
+	hasEncryptedDisks bool             // the last declaration has encrypted disks
+	appliedKeys       *quorumpeer.Keys // the quorum's keys at the start of the last apply
 }
 
-// startQuorum starts the node's member, with every encrypted disk closed.
+// startQuorum starts the node's member of the trust quorum, with every encrypted disk closed.
 func (m *machine) startQuorum(ctx context.Context, log func(string)) *diskLock {
-	ip, _ := netip.ParseAddr(m.node.Address) // the booter's arguments were validated
+	ip, _ := netip.ParseAddr(m.node.Address) // the address was validated with the kernel arguments
 	k := &diskLock{m: m, open: map[string]bool{}}
 	k.Peer = quorumpeer.Start(ctx, quorumpeer.Config{Store: poolFiles{m}, Network: m.peers.Attach(ip), Log: log})
 	m.node.Resources.Mount = k.mount
@@ -38,6 +38,7 @@ func (m *machine) startQuorum(ctx context.Context, log func(string)) *diskLock {
 	return k
 }
 
+// closeDisks locks and unmounts every encrypted disk.
 func (k *diskLock) closeDisks() {
 	clear(k.open)
 	maps.DeleteFunc(k.m.node.Resources.Entries, func(_ resource.Ref, e sim.Entry) bool {
@@ -45,7 +46,8 @@ func (k *diskLock) closeDisks() {
 	})
 }
 
-// mount formats, opens and rekeys an encrypted disk.
+// mount opens an encrypted disk with its key from the trust quorum. It formats a new disk, and rekeys a disk
+// whose key belongs to an older epoch. It does nothing for a disk that is not encrypted.
 func (k *diskLock) mount(d *resource.DataDisk) error {
 	if !d.Encrypted {
 		return nil
@@ -63,14 +65,16 @@ func (k *diskLock) mount(d *resource.DataDisk) error {
 	}
 	old, formatted := k.m.hw.Volumes[d.ID]
 	if formatted && !k.open[d.ID] {
-		if v, err := withKey(old); err != nil {
+		derived, err := withKey(old)
+		if err != nil {
 			return err
-		} else if v != old {
+		}
+		if derived.KeyHash != old.KeyHash {
 			return fmt.Errorf("the key of epoch %d does not open disk %s", old.Epoch, d.ID)
 		}
 		k.open[d.ID] = true
 	}
-	epoch, _ := keys.Epoch() // withKey returns the error
+	epoch, _ := keys.Epoch() // if the keys are missing, a new disk fails in withKey below
 	if formatted && epoch <= old.Epoch {
 		return nil
 	}
@@ -81,21 +85,25 @@ func (k *diskLock) mount(d *resource.DataDisk) error {
 	if k.m.hw.Volumes == nil {
 		k.m.hw.Volumes = map[string]sim.Volume{}
 	}
-	k.m.hw.Volumes[d.ID], k.open[d.ID] = v, true
+	k.m.hw.Volumes[d.ID] = v
+	k.open[d.ID] = true
 	return k.m.save()
 }
 
-// beginApply does what the real agent does before an apply, and returns what it does afterward.
+// beginApply prepares for an apply of d, as the real agent does. The caller must call end after the apply,
+// even if err is set. Normally end passes the state of the encrypted disks to the quorum member. A node that
+// was expunged instead leaves the quorum, and end closes its disks.
 func (k *diskLock) beginApply(d *resource.Declaration, trigger string) (end func(), err error) {
 	if trigger == agent.TriggerCutOff {
-		k.declared = false
+		k.hasEncryptedDisks = false
 		return k.closeDisks, k.Leave()
 	}
-	k.applied = k.Keys()
-	k.declared = slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.Disk != nil && r.Disk.Encrypted })
+	k.appliedKeys = k.Keys()
+	k.hasEncryptedDisks = slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.Disk != nil && r.Disk.Encrypted })
 	return func() { k.SetDisks(k.describeDisks(d)) }, nil
 }
 
+// describeDisks returns the state of the disks in d that have been formatted with encryption.
 func (k *diskLock) describeDisks(d *resource.Declaration) (disks []api.QuorumDisk) {
 	k.m.mu.Lock()
 	defer k.m.mu.Unlock()
@@ -110,11 +118,13 @@ func (k *diskLock) describeDisks(d *resource.Declaration) (disks []api.QuorumDis
 	return disks
 }
 
-func (k *diskLock) needsApply() bool { return k.declared && k.Keys() != k.applied }
+// needsApply reports whether the keys of the encrypted disks have changed since the last apply.
+func (k *diskLock) needsApply() bool { return k.hasEncryptedDisks && k.Keys() != k.appliedKeys }
 
-// interruptible calls wait with a context that ends when new keys call for an apply.
+// interruptible calls wait, and cancels it when the keys of the encrypted disks change, so that the agent
+// can apply the new keys. In that case interrupted is true and err is nil.
 func (k *diskLock) interruptible(parent context.Context, wait func(context.Context) error) (interrupted bool, err error) {
-	if !k.declared {
+	if !k.hasEncryptedDisks {
 		return false, wait(parent)
 	}
 	ctx, cancel := context.WithCancel(parent)
@@ -139,10 +149,12 @@ func (k *diskLock) interruptible(parent context.Context, wait func(context.Conte
 	return false, err
 }
 
-// poll calls LinkNext, and sends the quorum's report if the response asks for it.
-func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
-	q.Quorum = n.quorum.Connect(n.Node(), n.certClient)
-	limited, cancel := n.m.untilDiskFault(n.ctx)
+// poll sends a long poll to the control plane, and then the trust quorum's report if the response asks for
+// it. The poll ends early, with an empty response, when the agent has other work: faults, disk keys or guests
+// have changed, a module's command is due, or a patch has finished.
+func (n *nodeTransport) poll(request api.LinkPoll) (response api.LinkResponse, err error) {
+	request.Quorum = n.quorum.Connect(n.Node(), n.certClient)
+	limited, cancel := n.m.untilFaultsChange(n.ctx)
 	defer cancel()
 	if n.hasTasks {
 		defer time.AfterFunc(taskPollLimit, cancel).Stop()
@@ -150,19 +162,21 @@ func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 	if n.installing.ID != "" {
 		defer time.AfterFunc(time.Until(n.installing.doneAt), cancel).Stop()
 	}
-	interrupted, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
-		a, err = n.guests.pollUntilChange(ctx, func(ctx context.Context) (api.LinkResponse, error) { return n.certClient.LinkNext(ctx, q) })
+	send := func(ctx context.Context) (api.LinkResponse, error) { return n.certClient.LinkNext(ctx, request) }
+	keysChanged, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
+		response, err = n.guests.pollUntilChange(ctx, send)
 		return err
 	})
-	if interrupted || err != nil && limited.Err() != nil && n.ctx.Err() == nil {
+	wasCanceledEarly := err != nil && limited.Err() != nil && n.ctx.Err() == nil
+	if keysChanged || wasCanceledEarly {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
-	if a.Quorum {
+	if response.Quorum {
 		if err := n.quorum.Sync(n.ctx); err != nil {
 			n.Log("cannot report on the trust quorum: " + err.Error())
 		}
 	}
-	return a, err
+	return response, err
 }
 
 // TakeTrigger implements agent.Link.
@@ -175,7 +189,7 @@ func (l *linkedNode) TakeTrigger() string {
 	if !k.needsApply() {
 		return ""
 	}
-	k.applied = k.Keys()
+	k.appliedKeys = k.Keys()
 	return agent.TriggerDisk
 }
 

@@ -22,13 +22,15 @@ type Screen struct {
 	Footer   string // hints shown on the last lines
 
 	mu           sync.Mutex
-	state        map[string]Event
-	order        []string
-	statusHeight int // height of the status area, which the next event erases
+	state        map[string]Event // the latest event, by machine name
+	order        []string         // the machine names, sorted
+	statusHeight int              // height of the status area, which the next event erases
 }
 
+// stageColors holds the ANSI color code of each stage.
 var stageColors = map[Stage]string{
-	StageOff: "2", StageFirmware: "36", StageEnroll: "33", StageSetup: "35", StageNode: "32", StageRescue: "31", StageErase: "31", StageControl: "34",
+	StageOff: "2", StageFirmware: "36", StageEnroll: "33", StageSetup: "35",
+	StageNode: "32", StageRescue: "31", StageErase: "31", StageControl: "34",
 }
 
 func (s *Screen) colorize(code, text string) string {
@@ -38,61 +40,67 @@ func (s *Screen) colorize(code, text string) string {
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
 }
 
+func (s *Screen) stageColumn(stage Stage) string {
+	return s.colorize(stageColors[stage], fmt.Sprintf("%-8s", stage))
+}
+
 // Print shows one event.
-func (s *Screen) Print(h Event) {
-	s.update(h, fmt.Sprintf("%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), display.Clean(cmp.Or(h.Machine, "muster")),
-		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Clean(h.Text)))
+func (s *Screen) Print(e Event) {
+	const dim = "2"
+	at := s.colorize(dim, e.At.Local().Format("15:04:05"))
+	name := display.Clean(cmp.Or(e.Machine, "muster"))
+	s.update(e, fmt.Sprintf("%s  %-6s  %s  %s\n", at, name, s.stageColumn(e.Stage), display.Clean(e.Text)))
 }
 
 // Track shows an event only in the status area.
-func (s *Screen) Track(h Event) { s.update(h, "") }
+func (s *Screen) Track(e Event) { s.update(e, "") }
 
-func (s *Screen) update(h Event, line string) {
+// update erases the status area, prints line, and draws the status area again with the new event.
+func (s *Screen) update(e Event, line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var b strings.Builder
 	if s.statusHeight > 0 {
-		fmt.Fprintf(&b, "\x1b[%dA\x1b[J", s.statusHeight)
+		fmt.Fprintf(&b, "\x1b[%dA\x1b[J", s.statusHeight) // move the cursor up, and erase everything below it
 	}
 	b.WriteString(line)
-	s.recordState(h)
+	s.recordState(e)
 	if s.Terminal {
 		s.drawStatus(&b)
 	}
 	io.WriteString(s.W, b.String())
 }
 
-func (s *Screen) recordState(h Event) {
-	if h.Machine == "" || h.Stage == StageControl {
+func (s *Screen) recordState(e Event) {
+	if e.Machine == "" || e.Stage == StageControl {
 		return
 	}
 	if s.state == nil {
 		s.state = map[string]Event{}
 	}
-	if _, known := s.state[h.Machine]; !known {
-		s.order = append(s.order, h.Machine)
+	if _, known := s.state[e.Machine]; !known {
+		s.order = append(s.order, e.Machine)
 		slices.Sort(s.order)
 	}
-	s.state[h.Machine] = h
+	s.state[e.Machine] = e
 }
 
 // drawStatus appends the status area to b.
 func (s *Screen) drawStatus(b *strings.Builder) {
 	rows := []string{"", s.stageCounts()}
-	width := s.Columns - 20 // 20 columns precede the text
-	if s.Columns == 0 {
-		width = 60
-	}
+	const textColumn = 20 // the width of the machine's name and stage, which precede the text
+	columns := cmp.Or(s.Columns, 80)
 	if len(s.order) <= s.Rows {
 		for _, name := range s.order {
-			h := s.state[name]
-			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", display.Clean(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Truncate(display.Clean(h.Text), width)))
+			e := s.state[name]
+			text := display.Truncate(display.Clean(e.Text), columns-textColumn)
+			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", display.Clean(name), s.stageColumn(e.Stage), text))
 		}
 	}
 	if s.Footer != "" {
 		rows = append(rows, "")
 		for line := range strings.SplitSeq(s.Footer, "\n") {
-			rows = append(rows, display.Truncate(line, width+19))
+			rows = append(rows, display.Truncate(line, columns-1))
 		}
 	}
 	for _, r := range rows {
@@ -104,8 +112,8 @@ func (s *Screen) drawStatus(b *strings.Builder) {
 // stageCounts formats the number of machines in each stage.
 func (s *Screen) stageCounts() string {
 	n := map[Stage]int{}
-	for _, h := range s.state {
-		n[h.Stage]++
+	for _, e := range s.state {
+		n[e.Stage]++
 	}
 	parts := []string{fmt.Sprintf("%d machines", len(s.order))}
 	if len(s.order) == 1 {

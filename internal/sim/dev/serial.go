@@ -17,8 +17,8 @@ import (
 // maxIPMIPassword is the length of the longest password that IPMI allows.
 const maxIPMIPassword = 20
 
-// serveSerialConsole serves m's serial port by IPMI on a loopback port, until m.closeBMC. Only the
-// console works there; power is controlled by Redfish.
+// serveSerialConsole serves m's serial port by IPMI on a new loopback port, until m.closeBMC is called.
+// Only Serial over LAN works on that port; the power is controlled by Redfish.
 func (m *machine) serveSerialConsole(password string) (port int, err error) {
 	hardware := mock.New()
 	hardware.SetConsole(&m.serial)
@@ -40,16 +40,27 @@ func (m *machine) serveSerialConsole(password string) (port int, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() { server.NewServer(b, udp.Wrap(conn)).Serve(ctx) })
-	m.stopIPMI = func() { cancel(); conn.Close(); serving.Wait() }
+	m.stopIPMI = func() {
+		cancel()
+		conn.Close()
+		serving.Wait()
+	}
 	return conn.LocalAddr().(*net.UDPAddr).Port, nil
 }
 
-// productFRU returns an inventory with only a serial number, by which the BMC is identified.
+// productFRU returns an IPMI FRU inventory whose product area has only a serial number. muster uses that
+// number to check which machine a BMC belongs to.
 func productFRU(serial string) []byte {
-	const header, emptyFields, text, end = "\x01\x00\x00\x00\x01\x00\x00\xfe", "\xc0\xc0\xc0\xc0", 0xc0, 0xc1
+	const (
+		header      = "\x01\x00\x00\x00\x01\x00\x00\xfe" // the product area follows immediately
+		emptyFields = "\xc0\xc0\xc0\xc0"                 // manufacturer, product name, part number and version
+		textType    = 0xc0
+		endOfFields = 0xc1
+	)
 	area := make([]byte, 80)
-	field := append([]byte{text | byte(len(serial))}, serial...)
-	copy(area, slices.Concat([]byte{1, byte(len(area) / 8), 0}, []byte(emptyFields), field, []byte{end}))
+	areaHeader := []byte{1, byte(len(area) / 8), 0} // format version, length in units of 8 bytes, language
+	serialField := append([]byte{textType | byte(len(serial))}, serial...)
+	copy(area, slices.Concat(areaHeader, []byte(emptyFields), serialField, []byte{endOfFields}))
 	return append([]byte(header), area...)
 }
 
@@ -64,7 +75,8 @@ type serialPort struct {
 func (p *serialPort) printLine(line string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.last = line; p.open {
+	p.last = line
+	if p.open {
 		p.output.WriteString(line + "\r\n")
 	}
 }

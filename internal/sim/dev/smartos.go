@@ -20,9 +20,10 @@ import (
 // smartOSImage names the image that turns a simulated machine into a stock SmartOS machine.
 const smartOSImage = "simulated-smartos"
 
-// runSmartOS runs a stock SmartOS platform until it reboots. Without muster-host it only
-// serves the boot bus, also after its setup.
+// runSmartOS runs a stock SmartOS platform until it reboots. Such a platform has no muster-host, so it only
+// serves the boot bus, even after its setup.
 func (m *machine) runSmartOS(ctx context.Context, loaded sim.Boot) error {
+	// The last kernel argument holds the boot properties, as NAME=VALUE pairs separated by commas.
 	properties := map[string]string{}
 	for p := range strings.SplitSeq(loaded.Args[len(loaded.Args)-1], ",") {
 		name, value, _ := strings.Cut(p, "=")
@@ -30,24 +31,28 @@ func (m *machine) runSmartOS(ctx context.Context, loaded sim.Boot) error {
 	}
 	type vnic struct{ IP netip.Addr }
 	var networking struct{ VNICs []vnic }
-	bus := strings.Split(properties["rabbitmq"], ":")
+	bus := strings.Split(properties["rabbitmq"], ":") // USER:PASSWORD:HOST:PORT
 	if json.Unmarshal(loaded.Modules["networking.json"], &networking) != nil || len(networking.VNICs) == 0 || len(bus) != 4 {
 		return errors.New("SmartOS got no network configuration or no boot bus")
 	}
 	m.mu.Lock()
 	m.hw.AssignUUID(properties["override_uuid"])
-	installed := properties["noimport"] == "" && slices.ContainsFunc(m.hw.Pools, func(p sim.Pool) bool { return p.Credential != nil })
+	hasCredential := slices.ContainsFunc(m.hw.Pools, func(p sim.Pool) bool { return p.Credential != nil })
 	m.mu.Unlock()
-	if installed {
+	if hasCredential && properties["noimport"] == "" {
 		m.emitf(StageNode, "SmartOS booted from its pool, and has no muster-host")
 	} else {
 		m.emitf(StageEnroll, "SmartOS is announcing to the booter")
 	}
-	args := agent.Args{Address: netip.PrefixFrom(networking.VNICs[0].IP, 32), BusUser: bus[0], BusPassword: bus[1], BusAddr: net.JoinHostPort(bus[2], bus[3])}
+	args := agent.Args{
+		Address: netip.PrefixFrom(networking.VNICs[0].IP, 32),
+		BusUser: bus[0], BusPassword: bus[1], BusAddr: net.JoinHostPort(bus[2], bus[3]),
+	}
 	return m.serveBootBus(ctx, args, m.hw.SmartOSSysinfo, m.executeSmartOSScript)
 }
 
-// executeSmartOSScript is executeScript for SmartOS, whose agent reports no progress.
+// executeSmartOSScript runs a disk survey or setup script that a SmartOS machine has received over the boot
+// bus. Unlike muster-host, SmartOS reports no progress.
 func (m *machine) executeSmartOSScript(msg busclient.Message, _ func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -39,9 +39,13 @@ type wire struct {
 // newWire returns a wire to the booter of an admin network that is laid out as in Config.Net.
 func newWire(network netip.Prefix, dhcpPort, tftpPort int, circuit string, speed float64) *wire {
 	server := BooterAddr(network)
-	return &wire{relay: hostAddr(network, 2), circuit: circuit, speed: speed, print: func(string) {},
-		http: &http.Client{Timeout: time.Minute, Transport: &http.Transport{}}, // machines do not share connections
-		dhcp: netip.AddrPortFrom(server, uint16(dhcpPort)), tftp: netip.AddrPortFrom(server, uint16(tftpPort))}
+	return &wire{
+		relay: relayAddr(network), circuit: circuit, speed: speed, print: func(string) {},
+		dhcp: netip.AddrPortFrom(server, uint16(dhcpPort)),
+		tftp: netip.AddrPortFrom(server, uint16(tftpPort)),
+		// Each wire has its own HTTP transport, because real machines do not share connections.
+		http: &http.Client{Timeout: time.Minute, Transport: &http.Transport{}},
+	}
 }
 
 const maxBootFile = 256 << 20
@@ -89,7 +93,8 @@ func (w *wire) stripRelayInfo(answer []byte) ([]byte, error) {
 	}
 	info := p.Get(dhcp.OptRelayInfo)
 	option := append([]byte{dhcp.OptRelayInfo, byte(len(info))}, info...)
-	if i := bytes.LastIndex(answer, option); i >= 0 { // encoding it again would lose its padding
+	// Cut the option out of the raw bytes, because encoding the packet again would lose its padding.
+	if i := bytes.LastIndex(answer, option); i >= 0 {
 		answer = slices.Delete(answer, i, i+len(option))
 	}
 	return answer, nil
@@ -117,17 +122,19 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	req := tftp.Request{Name: name, Mode: "octet", BlkSize: 1468, Window: 4, TSize: true}
-	r := tftp.NewReceiver(req, maxBootFile)
-	out, to := tftp.AppendRequest(nil, req), w.tftp
+	receiver := tftp.NewReceiver(req, maxBootFile)
+	out := tftp.AppendRequest(nil, req) // the next packet to send, if any
+	server := w.tftp                    // changes to the transfer's own port with the first reply
 	buf := make([]byte, 64<<10)
-	for attempts := 0; ; {
+	timeouts := 0
+	for {
 		if len(out) > 0 {
-			if _, err := c.WriteToUDPAddrPort(out, to); err != nil {
+			if _, err := c.WriteToUDPAddrPort(out, server); err != nil {
 				return nil, err
 			}
 		}
-		if r.Done {
-			return r.Data, nil
+		if receiver.Done {
+			return receiver.Data, nil
 		}
 		c.SetReadDeadline(time.Now().Add(tftp.DefaultTimeout))
 		if ctx.Err() != nil {
@@ -138,25 +145,26 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 		case err != nil && ctx.Err() != nil:
 			return nil, ctx.Err()
 		case err != nil:
-			if attempts++; attempts > tftp.MaxTries {
+			timeouts++
+			if timeouts > tftp.MaxTries {
 				return nil, sim.ErrNoResponse
 			}
-			if out = out[:0]; to == w.tftp {
-				out = tftp.AppendRequest(out, req)
+			if server == w.tftp { // the request itself has had no reply
+				out = tftp.AppendRequest(out[:0], req)
 			} else {
-				out = r.Timeout(out)
+				out = receiver.Timeout(out[:0])
 			}
 			continue
-		case to == w.tftp:
-			to = from // the server's port for this transfer
-		case from != to:
-			continue // not from this transfer
+		case server == w.tftp:
+			server = from
+		case from != server:
+			continue // the packet does not belong to this transfer
 		}
 		p, err := tftp.Parse(buf[:n])
 		if err != nil {
 			return nil, err
 		}
-		if out, err = r.Receive(out[:0], p); err != nil {
+		if out, err = receiver.Receive(out[:0], p); err != nil {
 			return nil, err
 		}
 	}

@@ -14,21 +14,23 @@ const (
 	// missingPath is the health check path for which every service returns 404.
 	missingPath = "/missing"
 	// memoryVariable is the environment variable that sets how much memory a container
-	// allocates when it starts. It exits if the machine has less.
+	// allocates when it starts. The container exits if the machine has less memory.
 	memoryVariable = "MEMORY_MIB"
 )
 
 // startContainer returns why a container exits right after its start, or nil.
 func (m *machine) startContainer(c *resource.Container) error {
 	if want, err := strconv.ParseInt(c.Environment[memoryVariable], 10, 64); err == nil && want > m.hw.MemoryMiB {
-		return fmt.Errorf("container %s stopped (exit 1): cannot allocate %s=%d: the machine has %d MiB", c.Name, memoryVariable, want, m.hw.MemoryMiB)
+		return fmt.Errorf("container %s stopped (exit 1): cannot allocate %s=%d: the machine has %d MiB",
+			c.Name, memoryVariable, want, m.hw.MemoryMiB)
 	}
 	return nil
 }
 
-// probeWorkload probes one placement, and words a failure as the real agent does.
+// probeWorkload simulates the health probe of one placement. A failure has the same text as on a real node.
 func (m *machine) probeWorkload(t agent.Target) agent.Probe {
-	checked, states := agent.Probe{Healthy: true, CaughtUp: true}, map[resource.Ref]agent.RunState{}
+	checked := agent.Probe{Healthy: true, CaughtUp: true}
+	states := map[resource.Ref]agent.RunState{}
 	if t.Path == missingPath {
 		checked = agent.Probe{Reason: fmt.Sprintf("GET %s on port %d returned 404", t.Path, t.Port)}
 	}
@@ -43,7 +45,8 @@ func (m *machine) probeWorkload(t agent.Target) agent.Probe {
 				problem = err.Error()
 			}
 		}
-		checked, states[ref] = agent.Probe{Reason: fmt.Sprintf("connection refused on port %d", t.Port)}, agent.RunState{Problem: problem}
+		checked = agent.Probe{Reason: fmt.Sprintf("connection refused on port %d", t.Port)}
+		states[ref] = agent.RunState{Problem: problem}
 	}
 	return t.Judge(checked, states)
 }

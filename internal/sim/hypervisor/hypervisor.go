@@ -15,15 +15,17 @@ import (
 	"muster.internal/internal/domain/migration"
 )
 
-// CopySteps is how many calls of Host.Step a migration spends copying. For a guest's
-// migration_timeout, each takes a second.
+// CopySteps is how many calls of Host.Step a migration spends copying. Each step counts as one second
+// toward the guest's migration_timeout.
 const CopySteps = 4
 
 // Profile returns what a simulated node reports about its hypervisor.
 func Profile() *resource.Hypervisor {
 	const machine = "pc-q35-10.0"
-	return &resource.Hypervisor{Accelerator: "kvm", QEMU: "10.0.0", CPUVendor: "Intel", CPUModels: []string{"Haswell", "Nehalem", resource.DefaultCPUModel, "qemu64"},
-		Bridges: []string{"br0"}, Machine: machine, Machines: []string{machine}}
+	return &resource.Hypervisor{
+		Accelerator: "kvm", QEMU: "10.0.0", Machine: machine, Machines: []string{machine}, Bridges: []string{"br0"},
+		CPUVendor: "Intel", CPUModels: []string{"Haswell", "Nehalem", resource.DefaultCPUModel, "qemu64"},
+	}
 }
 
 // A Network connects simulated hosts, and watches their guests. It is safe for
@@ -35,8 +37,8 @@ type Network struct {
 	violation string
 }
 
-// Violation returns the first time that a guest ran twice, or booted from empty disks although it
-// had run before. It returns "" if neither has happened.
+// Violation describes the first case in which a guest ran on two nodes at once, or booted from empty disks
+// although it had run before. It returns "" if neither has happened.
 func (n *Network) Violation() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -86,20 +88,21 @@ type Host struct {
 	node    string
 	guests  map[string]*guest // by name
 	off     bool
-	cutOff  bool
+	cutOff  bool // the node cannot reach the other hosts
 }
 
+// A guest is the state of one virtual machine on one host.
 type guest struct {
-	vm        *resource.VM // nil unless it is declared
+	vm        *resource.VM // nil unless the guest is declared on this host
 	placement string
 	record    migration.Record
 	domain    resource.GuestState  // empty if libvirt has no such domain
-	stepped   resource.GuestStatus // as of the last step
-	copied    int                  // steps of the latest attempt
+	stepped   resource.GuestStatus // the guest's status after the last call of Step
+	copied    int                  // how many copy steps the latest migration attempt has taken
 }
 
-// Declare sets the node's guests to those of d. The others are shut down. Like the agent, it knows a
-// guest by its name, so one that changes its placement keeps running.
+// Declare makes the host run the guests that d declares, and shuts all other guests down. As in the real
+// agent, a guest is identified by its name, so it keeps running if only its placement ID changes.
 func (h *Host) Declare(d *resource.Declaration) {
 	all := guestsOf(d)
 	h.network.mu.Lock()
@@ -117,9 +120,10 @@ func (h *Host) Declare(d *resource.Declaration) {
 		if g.record.IsNew(v.Migration) {
 			g.copied = 0
 		}
-		h.guests[v.Name], g.vm, g.placement = g, v, placement
+		h.guests[v.Name] = g
+		g.vm, g.placement = v, placement
 		g.record.Instruct(v, placement)
-		h.tend(g)
+		h.reconcileDomain(g)
 	}
 }
 
@@ -141,7 +145,7 @@ func (h *Host) PowerOff() {
 	}
 }
 
-// Status returns the report on a placement's guest, or nil if it has none.
+// Status returns the status of a placement's guest, or nil if the placement has no guest on this host.
 func (h *Host) Status(placement string) *resource.GuestStatus {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
@@ -154,16 +158,20 @@ func (h *Host) Status(placement string) *resource.GuestStatus {
 }
 
 func (g *guest) status() resource.GuestStatus {
-	s, r := resource.GuestStatus{State: cmp.Or(g.domain, resource.GuestStopped)}, &g.record
-	if g.vm != nil && g.vm.Migration != nil {
-		report := r.Report(g.vm.Migration, g.placement)
-		s.Attempt, s.Step, s.Error = report.Attempt, report.Step, report.Error
-		if r.Started && s.Attempt == r.Migration.Attempt {
-			s.CopiedMiB, s.TotalMiB = g.vm.MemoryMiB*int64(g.copied)/CopySteps, g.vm.MemoryMiB
-		}
+	s := resource.GuestStatus{State: cmp.Or(g.domain, resource.GuestStopped)}
+	if !g.isMigrating() {
+		return s
+	}
+	report := g.record.Report(g.vm.Migration, g.placement)
+	s.Attempt, s.Step, s.Error = report.Attempt, report.Step, report.Error
+	if g.record.Started && s.Attempt == g.record.Migration.Attempt {
+		s.TotalMiB = g.vm.MemoryMiB
+		s.CopiedMiB = s.TotalMiB * int64(g.copied) / CopySteps
 	}
 	return s
 }
+
+func (g *guest) isMigrating() bool { return g.vm != nil && g.vm.Migration != nil }
 
 // NameOf returns the name of a placement's guest, or "".
 func (h *Host) NameOf(placement string) string {
@@ -188,26 +196,33 @@ func (h *Host) Guest(name string) *resource.VM {
 func (h *Host) IsMigrating() bool {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
-	return !h.off && slices.ContainsFunc(slices.Collect(maps.Values(h.guests)), func(g *guest) bool { return g.vm != nil && g.vm.Migration != nil })
+	return !h.off && slices.ContainsFunc(slices.Collect(maps.Values(h.guests)), (*guest).isMigrating)
 }
 
-// Step takes each migration one step further at this node. It reports whether a status has
-// changed since the last step, which the other end may also have caused.
+// Step takes each migration one step further at this node. It reports whether the status of a guest has
+// changed since the last step. Such a change may also come from a step of the migration's other node.
 func (h *Host) Step() (changed bool) {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
+	if h.off {
+		return false
+	}
 	for _, name := range slices.Sorted(maps.Keys(h.guests)) {
-		if g := h.guests[name]; !h.off {
-			h.transfer(name, g)
-			h.tend(g)
-			changed, g.stepped = changed || !reflect.DeepEqual(g.stepped, g.status()), g.status()
+		g := h.guests[name]
+		h.transfer(name, g)
+		h.reconcileDomain(g)
+		status := g.status()
+		if !reflect.DeepEqual(g.stepped, status) {
+			changed = true
 		}
+		g.stepped = status
 	}
 	return changed
 }
 
-// tend does what the record asks of the domain, and boots the guest if it may.
-func (h *Host) tend(g *guest) {
+// reconcileDomain carries out the task that the guest's migration record has for its libvirt domain. It then boots
+// the guest if the guest is declared, has no domain, and no migration forbids the boot.
+func (h *Host) reconcileDomain(g *guest) {
 	r := &g.record
 	switch r.Next(g.domain != "") {
 	case migration.TaskDestroy:
@@ -215,7 +230,8 @@ func (h *Host) tend(g *guest) {
 	case migration.TaskRelease:
 		r.Release()
 	case migration.TaskResume:
-		if r.MustResume = false; g.domain == resource.GuestPaused {
+		r.MustResume = false
+		if g.domain == resource.GuestPaused {
 			h.run(g)
 		}
 	}
@@ -230,25 +246,40 @@ func (h *Host) tend(g *guest) {
 	h.run(g)
 }
 
+// run marks the guest as running, and records a violation if it also runs on another node.
 func (h *Host) run(g *guest) {
 	n := h.network
 	g.domain = resource.GuestRunning
-	if nodes := n.running(g.vm.Name); len(nodes) > 1 && g.vm.ID != "" { // without an ID, each node has its own guest
+	// Guests without an ID are independent of each other, even if they have the same name.
+	if nodes := n.running(g.vm.Name); len(nodes) > 1 && g.vm.ID != "" {
 		n.violation = cmp.Or(n.violation, fmt.Sprintf("%s runs on %v", g.vm.Name, nodes))
 	}
 }
 
-// transfer does the work that needs the other end of a migration.
+// findPeer returns the state of guest g on the other node of its migration. It returns nil if that node is
+// unreachable, or does not take part in the same attempt.
+func (h *Host) findPeer(name string, g *guest) *guest {
+	host := h.network.hosts[g.record.Migration.Peer]
+	if host == nil || host.off {
+		return nil
+	}
+	if host.cutOff || h.cutOff {
+		return nil
+	}
+	other := host.guests[name]
+	if other == nil || other.record.Migration.Attempt != g.record.Migration.Attempt {
+		return nil
+	}
+	return other
+}
+
+// transfer takes the next step of a migration that needs the connection between its two nodes. The source
+// drives the migration; the destination only notices when the connection is lost.
 func (h *Host) transfer(name string, g *guest) {
 	r := &g.record
-	var other *guest
-	if peer := h.network.hosts[r.Migration.Peer]; peer != nil && !peer.off && !peer.cutOff && !h.cutOff {
-		if o := peer.guests[name]; o != nil && o.record.Migration.Attempt == r.Migration.Attempt {
-			other = o
-		}
-	}
+	other := h.findPeer(name, g)
 	if other != nil && other.record.Step == resource.MigrationFailed {
-		if r.Step == resource.MigrationCopying { // an agent tells the other end why it has failed
+		if r.Step == resource.MigrationCopying { // the failed node sends its error over the connection
 			r.Fail(other.record.Error)
 		}
 		return
@@ -263,7 +294,7 @@ func (h *Host) transfer(name string, g *guest) {
 		if other != nil && other.record.Accept() {
 			r.Acknowledge()
 		}
-	case r.Step != resource.MigrationCopying:
+	case r.Step != resource.MigrationCopying: // the remaining cases are those of a source that is copying
 	case other == nil || g.domain == "":
 		r.Interrupt(broken)
 	case !r.Started:
@@ -273,7 +304,8 @@ func (h *Host) transfer(name string, g *guest) {
 	case time.Duration(g.copied)*time.Second > g.vm.MigrationDuration():
 		r.Fail("it did not finish within " + g.vm.MigrationTimeout)
 	case g.copied < CopySteps:
-		if g.copied++; g.copied == CopySteps && other.record.Arrive() {
+		g.copied++
+		if g.copied == CopySteps && other.record.Arrive() {
 			g.domain, other.domain = resource.GuestPaused, resource.GuestPaused
 		}
 	default:
@@ -281,14 +313,15 @@ func (h *Host) transfer(name string, g *guest) {
 	}
 }
 
-// guestsOf returns the virtual machines that must run, by placement ID. One that belongs to
-// no placement is under its name.
+// guestsOf returns the virtual machines that must run, by placement ID. A virtual machine that belongs to
+// no placement has its own name as the key.
 func guestsOf(d *resource.Declaration) map[string]*resource.VM {
 	all := map[string]*resource.VM{}
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.VM != nil && !r.Stopped {
 			id := r.VM.Name
-			if at := slices.IndexFunc(d.Workloads, func(w resource.Workload) bool { return slices.Contains(w.Resources, r.Ref()) }); at >= 0 {
+			containsVM := func(w resource.Workload) bool { return slices.Contains(w.Resources, r.Ref()) }
+			if at := slices.IndexFunc(d.Workloads, containsVM); at >= 0 {
 				id = d.Workloads[at].ID
 			}
 			all[id] = r.VM

@@ -1,10 +1,9 @@
-// Package ipmisim runs OpenIPMI's BMC simulator, ipmi_sim, for tests. It has only cipher
-// suite 3.
+// Package ipmisim runs OpenIPMI's BMC simulator, ipmi_sim, for tests. The simulator supports only
+// IPMI cipher suite 3.
 package ipmisim
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -38,9 +37,9 @@ type BMC struct {
 
 	machine  redfish.Machine
 	mu       sync.Mutex
-	boot     string
-	identify bool
-	ignore   int
+	boot     string // ipmi_sim's name of the next boot device
+	identify bool   // the identify light is on
+	ignore   int    // the number of upcoming actions that are accepted but not carried out
 
 	dir string
 }
@@ -51,7 +50,7 @@ func Start(t testing.TB, c Config) *BMC {
 	if c.SerialPort == "" {
 		c.SerialPort = serve(t, echoUpperCase)
 	}
-	// testbed.Port reserves its number only for TCP, so a UDP socket may have it.
+	// testbed.Port reserves a port only for TCP. Another process may use it for UDP, so try several ports.
 	for range 5 {
 		if b := startAt(t, c, testbed.Port()); b != nil {
 			return b
@@ -61,14 +60,17 @@ func Start(t testing.TB, c Config) *BMC {
 	return nil
 }
 
-// startAt returns nil if ipmi_sim exits, as it does when the port is in use.
+// startAt starts ipmi_sim on a UDP port and waits until it answers. It returns nil if ipmi_sim exits
+// instead, as it does when the port is in use.
 func startAt(t testing.TB, c Config, port int) *BMC {
 	t.Helper()
 	program, dir := testbed.Program(t, "ipmi_sim"), t.TempDir()
 	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none", dir: dir}
 	guid := strings.ReplaceAll(api.SwapUUID(c.UUID), "-", "")
-	for name, text := range map[string]string{
-		"chassis": fmt.Sprintf("exec 3<>/dev/tcp/%s\necho \"$*\" >&3\ncat <&3\n", strings.Replace(serve(t, b.serveChassis), ":", "/", 1)),
+	chassisAddress := serve(t, b.serveChassis)
+	files := map[string]string{
+		// ipmi_sim runs this script for each chassis command. It forwards the command to serveChassis.
+		"chassis": fmt.Sprintf("exec 3<>/dev/tcp/%s\necho \"$*\" >&3\ncat <&3\n", strings.Replace(chassisAddress, ":", "/", 1)),
 		"lan.conf": fmt.Sprintf(`name "bmc"
 set_working_mc 0x20
 startlan 1
@@ -91,13 +93,16 @@ sensor_set_threshold 0x20 0 1 settable 010000 0 %d 0 0 0 0
 sensor_set_event_support 0x20 0 1 enable scanning per-state %[6]s %[6]s %[6]s %[6]s
 mc_enable 0x20
 `, productFRU(c.Serial), LogSize, dir, temperatureRecord(), criticalCelsius, "000001000000000"),
-	} {
+	}
+	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	cmd := exec.Command(program, "-n", "-c", dir+"/lan.conf", "-f", dir+"/commands", "-s", dir)
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = t.Output(), t.Output(), time.Second
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	cmd.WaitDelay = time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -111,7 +116,9 @@ mc_enable 0x20
 		cmd.Process.Kill()
 		<-exited
 	})
-	for deadline := time.After(time.Minute); !answersPing(b.Address); {
+
+	deadline := time.After(time.Minute)
+	for !answersPing(b.Address) {
 		select {
 		case <-exited:
 			return nil
@@ -123,7 +130,7 @@ mc_enable 0x20
 	return b
 }
 
-// answersPing sends an ASF presence ping.
+// answersPing reports whether a BMC at address answers an ASF presence ping.
 func answersPing(address string) bool {
 	conn, err := net.Dial("udp", address)
 	if err != nil {
@@ -132,7 +139,9 @@ func answersPing(address string) bool {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Second))
 	conn.Write([]byte("\x06\x00\xff\x06\x00\x00\x11\xbe\x80\x00\x00\x00"))
-	const pongSize = 28 // a socket that was given the same port reads its own, shorter ping
+	// If nothing listens yet, conn itself may have been given the BMC's port. It then receives its own ping,
+	// which is shorter than a pong.
+	const pongSize = 28
 	n, _ := conn.Read(make([]byte, 64))
 	return n >= pongSize
 }
@@ -150,33 +159,40 @@ func temperatureRecord() string {
 	for offset, value := range map[int]byte{
 		2: 0x51, 3: 1, 4: byte(len(r) - 5), // the version, the type and the length
 		5: 0x20, 7: 1, 8: 3, 9: 1, // sensor 1 of the BMC, on processor 1
-		10: 0x7f, 11: 0x68, 12: 1, 13: 1, // it scans a temperature, and has thresholds
-		15: 0x02, 17: 0x22, 18: 0x10, 19: 0x10, 37: criticalCelsius, // only the upper critical one
-		21: 1, 24: 1, 34: 0xff, // whole degrees Celsius
-		47: 0xc0 | byte(len(name)),
+		10: 0x7f, 11: 0x68, 12: 1, 13: 1, // a temperature sensor with thresholds, which is being scanned
+		15: 0x02, 17: 0x22, 18: 0x10, 19: 0x10, 37: criticalCelsius, // only the upper critical threshold is set
+		21: 1, 24: 1, 34: 0xff, // readings are in whole degrees Celsius
+		47: 0xc0 | byte(len(name)), // the type and length of the name
 	} {
 		r[offset] = value
 	}
 	return fmt.Sprintf("% #x", r)
 }
 
-// SetTemperature changes what the sensor "CPU Temp" will soon read. From 90 it is critical, which ipmi_sim logs.
+// SetTemperature changes the value of the sensor "CPU Temp", which ipmi_sim picks up at its next poll.
+// A value of 90 or more is critical, and makes ipmi_sim add an entry to the event log.
 func (b *BMC) SetTemperature(t testing.TB, celsius int) {
 	t.Helper()
 	file := filepath.Join(b.dir, "temperature")
-	err := os.WriteFile(file+".new", fmt.Appendln(nil, celsius), 0o600)
-	if err := cmp.Or(err, os.Rename(file+".new", file)); err != nil {
+	if err := os.WriteFile(file+".new", fmt.Appendln(nil, celsius), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(file+".new", file); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // productFRU returns the bytes of a FRU inventory that has only a product area.
 func productFRU(serial string) string {
-	area := []byte{1, 0, 0}
+	const textType, endOfFields = 0xc0, 0xc1
+	area := []byte{1, 0, 0} // format version, length (set below), language
 	for _, field := range []string{"muster", "simulated server", "", "", serial} {
-		area = append(append(area, 0xc0|byte(len(field))), field...)
+		area = append(area, textType|byte(len(field)))
+		area = append(area, field...)
 	}
-	area = append(area, 0xc1)
+	area = append(area, endOfFields)
+
+	// The area is padded to a multiple of 8 bytes. Its last byte is a checksum that makes the sum zero.
 	area = append(area, make([]byte, 8-len(area)%8)...)
 	area[1] = byte(len(area) / 8)
 	var sum byte
@@ -184,7 +200,8 @@ func productFRU(serial string) string {
 		sum += b
 	}
 	area[len(area)-1] = -sum
-	return fmt.Sprintf("% #x", append([]byte{1, 0, 0, 0, 1, 0, 0, 0xfe}, area...))
+	header := []byte{1, 0, 0, 0, 1, 0, 0, 0xfe} // the product area follows immediately
+	return fmt.Sprintf("% #x", append(header, area...))
 }
 
 // serve handles the connections to a new loopback port, and returns its address.
@@ -210,7 +227,8 @@ func serve(t testing.TB, handle func(net.Conn)) string {
 }
 
 func echoUpperCase(conn net.Conn) {
-	for key := make([]byte, 1); ; {
+	key := make([]byte, 1)
+	for {
 		if _, err := io.ReadFull(conn, key); err != nil {
 			return
 		}
@@ -239,11 +257,13 @@ func (b *BMC) serveChassis(conn net.Conn) {
 	case call == "set power 0", call == "set shutdown 1":
 		b.machine.PowerOff()
 	case call == "set power 1":
-		b.machine.PowerOn(map[string]string{"pxe": "Pxe", "default": "Hdd", "bios": "BiosSetup"}[b.boot])
+		redfishTargets := map[string]string{"pxe": "Pxe", "default": "Hdd", "bios": "BiosSetup"}
+		b.machine.PowerOn(redfishTargets[b.boot])
 		b.boot = "none"
 	case strings.HasPrefix(call, "set boot "):
 		b.boot = strings.TrimPrefix(call, "set boot ")
 	case strings.HasPrefix(call, "set identify "):
+		// The light is on unless all arguments are zero.
 		b.identify = strings.Trim(strings.TrimPrefix(call, "set identify "), "0 ") != ""
 	}
 }
@@ -266,17 +286,27 @@ func (b *BMC) IgnoreActions(n int) {
 // it. Its serial port echoes in upper case. AddMachine returns the machine's ID.
 func AddMachine(t testing.TB, f api.Fleet, hostname string) string {
 	t.Helper()
-	c := Config{UUID: "3b9e41d7-12c4-4a6f-8e55-0cc47a000001", Serial: "SN-" + hostname, Username: "admin", Password: "ipmi-password", Machine: &redfish.Switch{}}
+	c := Config{
+		UUID: "3b9e41d7-12c4-4a6f-8e55-0cc47a000001", Serial: "SN-" + hostname,
+		Username: "admin", Password: "ipmi-password", Machine: &redfish.Switch{},
+	}
 	b := Start(t, c)
-	if _, err := f.ImportMachines(t.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: c.Serial, Hostname: hostname}}}); err != nil {
+	rows := []api.ExpectedRow{{Serial: c.Serial, Hostname: hostname}}
+	if _, err := f.ImportMachines(t.Context(), api.MachineImport{Rows: rows}); err != nil {
 		t.Fatal(err)
 	}
 	page, err := f.ExpectedMachines(t.Context(), api.ExpectedMachineFilter{Search: c.Serial})
-	if err != nil || len(page.Items) != 1 {
-		t.Fatalf("expected machines: %v, %v", page.Items, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(page.Items) != 1 {
+		t.Fatalf("expected machines: %v, want one", page.Items)
 	}
 	id := page.Items[0].ID
-	if _, err := f.ConfirmBMC(t.Context(), id, api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: b.Address, Username: c.Username, Password: c.Password, AllowCipherSuite3: true}); err != nil {
+	login := api.ConfirmBMCRequest{
+		Protocol: api.BMCIPMI, Address: b.Address, Username: c.Username, Password: c.Password, AllowCipherSuite3: true,
+	}
+	if _, err := f.ConfirmBMC(t.Context(), id, login); err != nil {
 		t.Fatal(err)
 	}
 	return id

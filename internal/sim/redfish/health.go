@@ -31,7 +31,8 @@ func (s *Server) Log(severity, message string) {
 // logPath returns the path of the event log, which each vendor has in another place.
 func (s *Server) logPath() string {
 	owner, name, _ := strings.Cut(cmp.Or(s.config.Traits.Log, "system/SEL"), "/")
-	return map[string]string{"system": systemPath, "manager": managerPath}[owner] + "/LogServices/" + name
+	ownerPaths := map[string]string{"system": systemPath, "manager": managerPath}
+	return ownerPaths[owner] + "/LogServices/" + name
 }
 
 func (s *Server) celsius() int {
@@ -83,6 +84,7 @@ func (s *Server) healthDocument(path string, query url.Values) object {
 	return nil
 }
 
+// logPage returns the page of the event log that starts at the query's $skip, with a link to the next page.
 func (s *Server) logPage(path string, query url.Values) object {
 	const pageSize = 50
 	skip, _ := strconv.Atoi(query.Get("$skip"))

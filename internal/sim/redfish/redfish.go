@@ -23,7 +23,7 @@ import (
 	"time"
 )
 
-// A Machine is what a Server switches. Its methods are never called concurrently.
+// A Machine is the computer whose power a Server controls. Its methods are never called concurrently.
 type Machine interface {
 	PoweredOn() bool
 	// PowerOn starts the machine. bootTarget is the Redfish name of the device for this
@@ -38,48 +38,49 @@ type Config struct {
 	Username, Password string
 	Machine            Machine
 	Traits             Traits
-	IPMIPort           int // the port that it names for IPMI, if any
-	// Now, if set, is the clock by which it forgets wrong passwords after 15 minutes.
+	IPMIPort           int // the port that the BMC advertises for IPMI; 0 for none
+	// Now, if set, is the BMC's clock. The count of wrong passwords then starts again after 15 minutes without one.
 	Now func() time.Time
-	// IsHot, if set, says whether the processor is too hot.
+	// IsHot, if set, reports whether the processor is too hot.
 	IsHot func() bool
-	// DriveFails, if set, says whether the second of the two drives behind a RAID controller predicts its failure.
+	// DriveFails, if set, reports whether the second of the two drives behind a RAID controller predicts its failure.
 	DriveFails func() bool
-	// ReportsBoard, if set, says whether it reports only the serial number of its board.
+	// ReportsBoard, if set, reports whether the BMC shows the board's serial number and no UUID, in place of
+	// the system's identity.
 	ReportsBoard func() bool
-	// Recording, if set, is served in place of the simulator's own resources and identity. Machine is
-	// then the system at the path System.
+	// Recording, if set, is served in place of the simulator's own resources and identity. System is then
+	// the path of the recorded system that stands for Machine.
 	Recording Recording
 	System    string
 }
 
-// Traits are the ways in which working BMCs differ. The zero value is a plain, recent one.
+// Traits are the ways in which working BMCs differ. The zero value is a recent BMC without quirks.
 type Traits struct {
 	ResetTypes     []string // nil for On, ForceOff, GracefulShutdown and PowerCycle
 	ActionInfo     bool     // reset types are listed in a separate resource
-	GPUBoard       bool     // another system comes first
-	SerialInSKU    bool     // SerialNumber is the board's
+	GPUBoard       bool     // the list of systems starts with a GPU baseboard
+	SerialInSKU    bool     // the system's serial number is in SKU, and SerialNumber is the board's
 	SwappedUUID    bool     // the UUID has the other byte order
 	BootTargets    []string // nil for Pxe, Hdd and BiosSetup
 	Settings       bool     // the system has a resource for pending settings
-	BootInSettings bool     // only that resource takes a boot override, and no targets are listed
+	BootInSettings bool     // only the pending settings take a boot override, and no boot targets are listed
 	ETags          bool     // PATCH requires If-Match
 	StrongETags    bool     // If-Match must lack the W/ that the server sends
-	IndicatorLED   string   // the older property replaces LocationIndicatorActive, with this value for on
+	IndicatorLED   string   // if set, the light is the older property IndicatorLED, and this value means on
 	Dell           bool     // the manufacturer is Dell, whose IndicatorLED is Lit when idle
 	ChassisLight   bool     // the light belongs to the chassis
 	SessionsOnly   bool     // no Basic authentication
 	LoginRefusal   int      // the status for a wrong password when opening a session; 0 for 401
 	SessionByName  bool     // a session's Location has the BMC's host name
 	HiddenBasic    bool     // Basic authentication works, but a refusal does not offer it
-	RefusesIfMatch bool     // it sends an ETag, and refuses every PATCH with If-Match
-	BootMode       string   // BootSourceOverrideMode at first; empty if there is no such property
-	FixedBootMode  bool     // a PATCH must not name the mode
-	NeedsBootMode  bool     // a PATCH must name the mode
+	RefusesIfMatch bool     // the BMC sends an ETag, but refuses every PATCH with If-Match
+	BootMode       string   // the initial BootSourceOverrideMode; empty if there is no such property
+	FixedBootMode  bool     // a PATCH of the boot override must not include the boot mode
+	NeedsBootMode  bool     // a PATCH of the boot override must include the boot mode
 	SecondNode     bool     // another system that can be switched has the same serial number and no UUID
 	LockAfter      int      // this many wrong passwords in a row lock the account for good; 0 for never
 	Log            string   // where the event log is, such as manager/Sel; empty for system/SEL
-	NewestFirst    bool     // the order of its entries
+	NewestFirst    bool     // the event log lists its newest entry first
 	// Transition is the number of readings that show PoweringOn or PoweringOff after a change.
 	Transition int
 }
@@ -108,8 +109,8 @@ type Faults struct {
 	DateTime   string // replaces the time of its clock
 	Busy       int    // this many actions are refused with 503
 	NoSystems  int    // this many listings of the systems are empty, and until then no system exists
-	// Intercept, if set, sees each request first. It returns nil, or what to answer without doing anything.
-	// Calls never overlap.
+	// Intercept, if set, is called before each request is handled. If it returns an Answer, the server sends
+	// that and does not handle the request. Calls never overlap.
 	Intercept func(r *http.Request) *Answer
 }
 
@@ -118,7 +119,7 @@ type Answer struct {
 	Status     int
 	MessageID  string // such as Base.1.8.PropertyUnknown
 	RetryAfter int    // in seconds
-	// Hang leaves the request unanswered until its client gives up. Meanwhile the BMC answers no other.
+	// Hang leaves the request unanswered until its client gives up. Meanwhile, all other requests hang too.
 	Hang bool
 }
 
@@ -128,9 +129,9 @@ type State struct {
 	BootMode     string
 	Identify     bool
 	Resets       []string // the reset types that were accepted, oldest first; the last 100
-	Sessions     int      // open now
+	Sessions     int      // the number of open sessions
 	FailedLogins int
-	Locked       bool // the account
+	Locked       bool // the account is locked after too many wrong passwords
 	Requests     int
 	SensorReads  int
 }
@@ -140,14 +141,14 @@ type Server struct {
 	mu         sync.Mutex
 	config     Config
 	faults     Faults
-	hanging    chan struct{} // closed when the request of an Answer with Hang has ended
+	hanging    chan struct{} // non-nil while an Answer with Hang blocks the BMC; closed when its request ends
 	newFaults  chan struct{} // closed by SetFaults
 	state      State
 	sessions   map[string]string // token by path
-	transition int
-	revision   int
+	transition int               // the number of upcoming readings that show PoweringOn or PoweringOff
+	revision   int               // counts changes, for the ETags
 	log        []object
-	failures   int // of logins, in a row
+	failures   int // the number of consecutive failed logins
 	failedAt   time.Time
 }
 
@@ -161,7 +162,7 @@ func New(c Config) *Server {
 	if c.Traits.BootTargets == nil {
 		c.Traits.BootTargets = []string{"Pxe", "Hdd", "BiosSetup"}
 	}
-	c.Recording = maps.Clone(c.Recording) // a change replaces a resource
+	c.Recording = maps.Clone(c.Recording) // a PATCH replaces entries, and the caller's map must stay unchanged
 	return &Server{
 		config: c, state: State{BootMode: c.Traits.BootMode}, sessions: map[string]string{}, newFaults: make(chan struct{}),
 	}
@@ -176,7 +177,8 @@ func (s *Server) State() State {
 	return state
 }
 
-// SetIdentity puts another machine behind the same address.
+// SetIdentity changes the UUID and serial number that the BMC reports, as if its address now belonged to
+// another machine.
 func (s *Server) SetIdentity(uuid, serial string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -212,10 +214,13 @@ func (s *Server) Serve(l net.Listener) (fingerprint string, stop func()) {
 	return startTLS(&httptest.Server{Listener: l, Config: &http.Server{Handler: s}})
 }
 
+// startTLS starts ts with a new certificate, and returns the certificate's hex SHA-256. stop also ends the
+// requests that hang.
 func startTLS(ts *httptest.Server) (fingerprint string, stop func()) {
 	certificate := newCertificate()
 	ts.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
-	ts.Config.ErrorLog = log.New(io.Discard, "", 0) // a client with another pin ends the handshake
+	// A client that has pinned another certificate aborts the handshake, which is not worth logging.
+	ts.Config.ErrorLog = log.New(io.Discard, "", 0)
 	ctx, endHangs := context.WithCancel(context.Background())
 	ts.Config.BaseContext = func(net.Listener) context.Context { return ctx }
 	ts.StartTLS()
@@ -226,7 +231,7 @@ func startTLS(ts *httptest.Server) (fingerprint string, stop func()) {
 	}
 }
 
-// newCertificate returns a new self-signed certificate that has expired, as many BMCs' have.
+// newCertificate returns a new self-signed certificate that has expired, like those of many real BMCs.
 func newCertificate() tls.Certificate {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -11,13 +11,14 @@ import (
 	"strings"
 )
 
-// A Recording holds the bodies with which a real BMC answered GET requests, by their path in
-// lower case and without a trailing slash. HPE's links vary in both.
+// A Recording holds the bodies with which a real BMC answered GET requests. The keys are the paths in lower
+// case and without a trailing slash, because HPE's BMCs link to the same resource in several spellings.
 type Recording map[string]json.RawMessage
 
 func recordingKey(path string) string { return strings.ToLower(strings.TrimSuffix(path, "/")) }
 
-// LoadRecording reads a JSON object from paths to bodies. It is compressed if its name ends in .gz.
+// LoadRecording reads a file with a JSON object that maps paths to bodies. A file whose name ends in .gz is
+// decompressed.
 func LoadRecording(file string) (Recording, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -26,13 +27,12 @@ func LoadRecording(file string) (Recording, error) {
 	defer f.Close()
 	var from io.Reader = f
 	if strings.HasSuffix(file, ".gz") {
-		from, err = gzip.NewReader(f)
+		if from, err = gzip.NewReader(f); err != nil {
+			return nil, fmt.Errorf("cannot read the recording %s: %w", file, err)
+		}
 	}
 	var bodies map[string]json.RawMessage
-	if err == nil {
-		err = json.NewDecoder(from).Decode(&bodies)
-	}
-	if err != nil {
+	if err := json.NewDecoder(from).Decode(&bodies); err != nil {
 		return nil, fmt.Errorf("cannot read the recording %s: %w", file, err)
 	}
 	r := Recording{}
@@ -48,7 +48,8 @@ func (r Recording) get(path string) (doc object) {
 	return doc
 }
 
-// at returns the value below doc that the names lead to, or the zero value.
+// at follows a path of property names through a decoded JSON document, and returns the value at its end.
+// It returns the zero value if a property is missing or the value is not a T.
 func at[T any](doc any, names ...string) T {
 	for _, name := range names {
 		parent, _ := doc.(object)
@@ -58,6 +59,7 @@ func at[T any](doc any, names ...string) T {
 	return value
 }
 
+// texts converts a decoded JSON array to strings. An element of another type becomes "".
 func texts(list []any) (all []string) {
 	for _, value := range list {
 		all = append(all, at[string](value))
@@ -65,17 +67,17 @@ func texts(list []any) (all []string) {
 	return all
 }
 
-// A RecordedSystem is a system of a Recording that can be switched.
+// A RecordedSystem is a computer system in a Recording whose power can be switched.
 type RecordedSystem struct {
 	Path, UUID, Serial string
-	// ResetTypes and BootTargets are what it advertises. If the list of reset types was not recorded, it
-	// is that of a plain BMC.
+	// ResetTypes and BootTargets are the values that the system advertises. If no reset types were
+	// recorded, ResetTypes holds those of a BMC without quirks.
 	ResetTypes, BootTargets []string
 
 	resetPath, settingsPath string
 }
 
-// Systems returns the systems that can be switched.
+// Systems returns the recorded systems that have a reset action.
 func (r Recording) Systems() (all []RecordedSystem) {
 	for _, member := range at[[]any](r.get(systemsPath), "Members") {
 		if s := r.system(at[string](member, "@odata.id")); s.resetPath != "" {
@@ -87,6 +89,8 @@ func (r Recording) Systems() (all []RecordedSystem) {
 
 const allowable = "@Redfish.AllowableValues"
 
+// system describes the recorded system at path. Vendors list the reset types either in the reset action or in
+// its ActionInfo resource, and the boot targets either in the system or in its pending settings.
 func (r Recording) system(path string) RecordedSystem {
 	doc := r.get(path)
 	reset := at[object](doc, "Actions", "#ComputerSystem.Reset")
@@ -109,9 +113,11 @@ func (r Recording) system(path string) RecordedSystem {
 	return s
 }
 
+// replayDocument returns the recorded resource at path with the machine's current power state, or nil.
+// If expand is set, the links in a collection are replaced with the members themselves.
 func (s *Server) replayDocument(path string, expand bool) object {
 	doc := s.config.Recording.get(path)
-	delete(doc, "Members@odata.nextLink") // the pages of a list were recorded as one
+	delete(doc, "Members@odata.nextLink") // the recording has all pages of a collection in one document
 	if members := at[[]any](doc, "Members"); expand {
 		for i, m := range members {
 			if member := s.config.Recording.get(at[string](m, "@odata.id")); member != nil {
@@ -126,8 +132,8 @@ func (s *Server) replayDocument(path string, expand bool) object {
 	return doc
 }
 
-// replayChange simulates a write, since no answers to writes were recorded. It must name
-// properties that the resource has, and values that it allows.
+// replayChange simulates a reset or a PATCH, because a recording has no answers to writes. A PATCH may only
+// set properties that the recorded resource has, to values that the resource allows. The result is nil on success.
 func (s *Server) replayChange(method, path string, body request) *Answer {
 	recording, key := s.config.Recording, recordingKey(path)
 	system := recording.system(s.config.System)
@@ -144,14 +150,16 @@ func (s *Server) replayChange(method, path string, body request) *Answer {
 		return refused
 	}
 	recording[key], _ = json.Marshal(doc)
-	isOwn := key == recordingKey(system.Path) || key == recordingKey(system.settingsPath)
-	if isOwn && at[string](doc, "Boot", "BootSourceOverrideEnabled") == "Once" {
+	changesSystem := key == recordingKey(system.Path) || key == recordingKey(system.settingsPath)
+	if changesSystem && at[string](doc, "Boot", "BootSourceOverrideEnabled") == "Once" {
 		s.state.NextBoot = at[string](doc, "Boot", "BootSourceOverrideTarget")
 		s.state.BootMode = at[string](doc, "Boot", "BootSourceOverrideMode")
 	}
 	return nil
 }
 
+// merge applies the body of a PATCH to a resource, recursively. It returns a refusal for an unknown property or
+// a value that is not allowed, and otherwise nil.
 func merge(into, change object) *Answer {
 	for name, value := range change {
 		old, exists := into[name]

@@ -34,7 +34,7 @@ type object = map[string]any
 
 func link(path string) object { return object{"@odata.id": path} }
 
-// request holds the properties of every request body.
+// A request is a decoded request body. It has the properties of all kinds of request that the server handles.
 type request struct {
 	UserName, Password      string
 	ResetType               string
@@ -51,7 +51,7 @@ func refuse(status int, message string) *Answer {
 }
 
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// net/http notices a client that gave up only after the body was read.
+	// Read the body first, because only then does net/http cancel the context when the client disconnects.
 	data, _ := io.ReadAll(io.LimitReader(r.Body, 1<<16))
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,15 +68,16 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.faults.Intercept != nil {
 		answer = s.faults.Intercept(r)
 	}
-	switch body := (request{raw: data}); {
+	body := request{raw: data}
+	switch {
 	case answer != nil && answer.Hang:
 		s.hanging = make(chan struct{})
 		defer func() {
 			close(s.hanging)
 			s.hanging = nil
 		}()
-		s.await(r, nil)
-	case answer != nil:
+		s.await(r, nil) // never returns; it aborts the request when the client gives up
+	case answer != nil: // the intercepted answer is sent below
 	case len(data) > 0 && json.Unmarshal(data, &body) != nil:
 		answer = refuse(http.StatusBadRequest, "MalformedJSON")
 	default:
@@ -94,7 +95,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}})
 }
 
-// await unlocks s until event happens. It ends the request if its client gives up.
+// await waits, with s.mu released, until the channel event is closed. If the client of r gives up first,
+// await aborts the request by panicking with http.ErrAbortHandler.
 func (s *Server) await(r *http.Request, event <-chan struct{}) {
 	s.mu.Unlock()
 	select {
@@ -107,6 +109,8 @@ func (s *Server) await(r *http.Request, event <-chan struct{}) {
 	}
 }
 
+// route authenticates and handles a request. It either writes a successful response and returns nil, or
+// returns the error to send.
 func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *Answer {
 	path := strings.TrimSuffix(r.URL.Path, "/")
 	if r.Method == http.MethodPost && path == sessionsPath {
@@ -152,23 +156,26 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *An
 	return refused
 }
 
+// checkPassword reports whether a login succeeds. It counts wrong passwords, and locks the account after
+// Traits.LockAfter of them in a row.
 func (s *Server) checkPassword(username, password string) bool {
-	ok := username == s.config.Username && password == s.config.Password
-	if ok {
+	if username == s.config.Username && password == s.config.Password {
 		s.failures = 0
-	} else {
-		if s.config.Now != nil {
-			now := s.config.Now()
-			if now.Sub(s.failedAt) > 15*time.Minute {
-				s.failures = 0
-			}
-			s.failedAt = now
-		}
-		s.state.FailedLogins++
-		s.failures++
-		s.state.Locked = s.state.Locked || s.failures == s.config.Traits.LockAfter
+		return !s.state.Locked
 	}
-	return ok && !s.state.Locked
+	if s.config.Now != nil {
+		now := s.config.Now()
+		if now.Sub(s.failedAt) > 15*time.Minute {
+			s.failures = 0
+		}
+		s.failedAt = now
+	}
+	s.state.FailedLogins++
+	s.failures++
+	if s.failures == s.config.Traits.LockAfter {
+		s.state.Locked = true
+	}
+	return false
 }
 
 func (s *Server) authenticate(r *http.Request) bool {
@@ -193,7 +200,8 @@ func (s *Server) logIn(w http.ResponseWriter, body request) *Answer {
 	}
 	path := fmt.Sprintf("%s/%d", sessionsPath, s.state.Requests)
 	s.sessions[path] = rand.Text()
-	if w.Header().Set("Location", path); s.config.Traits.SessionByName {
+	w.Header().Set("Location", path)
+	if s.config.Traits.SessionByName {
 		w.Header().Set("Location", "https://bmc.invalid"+path)
 	}
 	w.Header().Set("X-Auth-Token", s.sessions[path])
@@ -247,6 +255,7 @@ func (s *Server) document(path string, query url.Values) object {
 	return s.healthDocument(path, query)
 }
 
+// system returns the machine's ComputerSystem resource, without the identify light.
 func (s *Server) system() object {
 	traits := s.config.Traits
 	reset := object{"target": resetPath, "ResetType@Redfish.AllowableValues": traits.ResetTypes}
@@ -282,6 +291,7 @@ func (s *Server) system() object {
 	return doc
 }
 
+// boot returns the Boot property for a one-time override to target, or for no override if target is empty.
 func (s *Server) boot(target string) object {
 	enabled := "Once"
 	if target == "" {
@@ -294,6 +304,7 @@ func (s *Server) boot(target string) object {
 	return boot
 }
 
+// powerState returns the value of PowerState. Each call uses up one reading of a power transition.
 func (s *Server) powerState() any {
 	if s.faults.PowerState != "" {
 		return json.RawMessage(s.faults.PowerState)
@@ -316,6 +327,7 @@ func (s *Server) lightPath() string {
 	return systemPath
 }
 
+// withLight adds the state of the identify light to doc, if the resource at path is the one that has the light.
 func (s *Server) withLight(path string, doc object) object {
 	switch lit := s.config.Traits.IndicatorLED; {
 	case path != s.lightPath():
@@ -331,33 +343,46 @@ func (s *Server) withLight(path string, doc object) object {
 	return doc
 }
 
+// reset carries out a ComputerSystem.Reset action of the given type. It returns nil on success.
 func (s *Server) reset(kind string, allowed []string) *Answer {
 	if !slices.Contains(allowed, kind) {
 		return refuse(http.StatusBadRequest, "ActionParameterValueNotInList")
 	}
 	machine := s.config.Machine
 	wasOn := machine.PoweredOn()
-	wantOn := kind != "ForceOff" && kind != "GracefulShutdown" && (kind != "PushPowerButton" || !wasOn)
+	wantOn := true
+	switch kind {
+	case "ForceOff", "GracefulShutdown":
+		wantOn = false
+	case "PushPowerButton":
+		wantOn = !wasOn
+	}
 	if wasOn == wantOn && kind != "PowerCycle" {
 		return refuse(http.StatusConflict, "NoOperation")
 	}
-	var err error
 	if wasOn {
-		err = machine.PowerOff()
+		if err := machine.PowerOff(); err != nil {
+			return refuse(http.StatusInternalServerError, "InternalError")
+		}
 	}
-	if wantOn && err == nil {
-		err = machine.PowerOn(s.state.NextBoot)
-		s.state.NextBoot = ""
+	if wantOn {
+		target := s.state.NextBoot
+		s.state.NextBoot = "" // the override is valid for one boot
+		if err := machine.PowerOn(target); err != nil {
+			return refuse(http.StatusInternalServerError, "InternalError")
+		}
 	}
-	if err != nil {
-		return refuse(http.StatusInternalServerError, "InternalError")
+	const maxResets = 100
+	if len(s.state.Resets) == maxResets {
+		s.state.Resets = s.state.Resets[1:]
 	}
-	s.state.Resets = append(s.state.Resets[max(0, len(s.state.Resets)-99):], kind)
+	s.state.Resets = append(s.state.Resets, kind)
 	s.transition = s.config.Traits.Transition
 	s.revision++
 	return nil
 }
 
+// patch handles a PATCH that sets the boot override or the identify light. It returns nil on success.
 func (s *Server) patch(path, ifMatch string, body request) *Answer {
 	traits := s.config.Traits
 	etag, bootPath := "W/"+s.etag(path), systemPath
@@ -369,6 +394,9 @@ func (s *Server) patch(path, ifMatch string, body request) *Answer {
 	}
 	isLight := path == s.lightPath()
 	namesMode := body.Boot != nil && body.Boot.BootSourceOverrideMode != ""
+	isValidOverride := body.Boot != nil && body.Boot.BootSourceOverrideEnabled == "Once" &&
+		slices.Contains(traits.BootTargets, body.Boot.BootSourceOverrideTarget)
+	isValidLED := traits.IndicatorLED != "" && (body.IndicatorLED == "Off" || body.IndicatorLED == traits.IndicatorLED)
 	switch {
 	case traits.RefusesIfMatch && ifMatch != "":
 		return refuse(http.StatusPreconditionFailed, "PreconditionFailed")
@@ -380,12 +408,12 @@ func (s *Server) patch(path, ifMatch string, body request) *Answer {
 		return refuse(http.StatusPreconditionRequired, "PreconditionRequired")
 	case traits.ETags && ifMatch != etag:
 		return refuse(http.StatusPreconditionFailed, "PreconditionFailed")
-	case body.Boot != nil && path == bootPath && body.Boot.BootSourceOverrideEnabled == "Once" && slices.Contains(traits.BootTargets, body.Boot.BootSourceOverrideTarget):
+	case path == bootPath && isValidOverride:
 		s.state.NextBoot = body.Boot.BootSourceOverrideTarget
 		s.state.BootMode = cmp.Or(body.Boot.BootSourceOverrideMode, s.state.BootMode)
 	case isLight && traits.IndicatorLED == "" && body.LocationIndicatorActive != nil:
 		s.state.Identify = *body.LocationIndicatorActive
-	case isLight && traits.IndicatorLED != "" && (body.IndicatorLED == "Off" || body.IndicatorLED == traits.IndicatorLED):
+	case isLight && isValidLED:
 		s.state.Identify = body.IndicatorLED != "Off"
 	default:
 		return refuse(http.StatusBadRequest, "PropertyValueNotInList")

@@ -23,7 +23,7 @@ import (
 type Installation struct {
 	Dev       *dev.Dev
 	Dir       string
-	Password  string          // of the operator admin
+	Password  string          // the password of the operator named admin
 	Transport *http.Transport // trusts the installation's CA
 	Admin     *client.Client
 }
@@ -37,9 +37,12 @@ func Start(t testing.TB, network byte, cfg dev.Config) Installation {
 			t.Fatal(err)
 		}
 	}
-	cfg.Dir, cfg.API, cfg.Linked = t.TempDir(), testbed.Address(), true
+	cfg.Dir = t.TempDir()
+	cfg.API = testbed.Address()
+	cfg.Linked = true
 	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, network, 0, 0}), 16)
-	cfg.Speed, cfg.Budget = 20, &api.Budget{}
+	cfg.Speed = 20
+	cfg.Budget = &api.Budget{}
 	check(dbtest.CreateFile(t.Context(), filepath.Join(cfg.Dir, "control", "muster.db")))
 	d, err := dev.Open(t.Context(), cfg)
 	check(err)
