@@ -242,8 +242,9 @@ func (h *Driver) WriteFile(name string, data []byte) error {
 	return nil
 }
 
-// agentFiles returns a pointer to the agent's files, so that the caller can create the map. The files are on
-// the installed cloud image if that is running, and otherwise on the imported pool. Without either, it returns nil.
+// agentFiles returns a pointer to the agent's files, so that the caller can create the map. The files
+// are on the installed cloud image if that is running, and otherwise on the imported pool. Without
+// either, it returns nil.
 func (h *Driver) agentFiles() *map[string][]byte {
 	if h.m.bootedDisk {
 		return &h.m.System.Files

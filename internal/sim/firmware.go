@@ -147,8 +147,8 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, asIPXE bool) (lease
 	return lease{}, ErrNoOffer
 }
 
-// exchangeDHCP sends request and returns the reply. A reply to another client, or of another type than want,
-// is treated like no reply at all.
+// exchangeDHCP sends request and returns the reply. A reply to another client, or of another type
+// than want, is treated like no reply at all.
 func (f *Firmware) exchangeDHCP(
 	ctx context.Context, w Wire, request *dhcp.Packet, want dhcp.MessageType, wait time.Duration,
 ) (*dhcp.Packet, error) {

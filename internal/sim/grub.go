@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// runShim continues a boot that has loaded shim. It makes the same TFTP requests as Debian's shim and GRUB,
-// and then runs GRUB's configuration file.
+// runShim continues a boot that has loaded shim. It makes the same TFTP requests as Debian's shim and
+// GRUB, and then runs GRUB's configuration file.
 func (f *Firmware) runShim(ctx context.Context, w Wire, l lease) (Boot, error) {
 	dir := path.Dir(l.file)
 	for _, optional := range []string{"revocations_sku.efi", "revocations_sbat.efi", "shim_certificate_0.efi"} {

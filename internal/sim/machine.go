@@ -190,7 +190,8 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 // LogicalCPUs returns CPUs, or its default.
 func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
-// inventoryFacts returns the hardware that the agent would detect, including the effects of injected faults.
+// inventoryFacts returns the hardware that the agent would detect, including the effects of injected
+// faults.
 func (m *Machine) inventoryFacts() inventory.Facts {
 	if m.Faults.Memory == MemoryRemoved && m.Parts != nil {
 		m = m.withoutLastDIMM()

@@ -206,8 +206,8 @@ func (l *Session) Save(h agent.PersistedState) error {
 		l.node.OnSave(was, h)
 	}
 	if h.Declaration == nil {
-		// The machine has just been enrolled, perhaps as a different node than before, so any copies of the
-		// shared sets are not meant for it.
+		// The machine has just been enrolled, perhaps as a different node than before, so any copies
+		// of the shared sets are not meant for it.
 		l.node.Shared = nil
 	}
 	l.node.SavedState, err = json.Marshal(h)
@@ -233,9 +233,10 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 	return r, err
 }
 
-// activeGuests returns d with only the virtual machines that the hypervisor must know about after the apply
-// with report r: those that run, and those in a migration. A guest that a power cut halted during its
-// migration does not run, but the hypervisor must still report what became of the migration.
+// activeGuests returns d with only the virtual machines that the hypervisor must know about after the
+// apply with report r: those that run, and those in a migration. A guest that a power cut halted
+// during its migration does not run, but the hypervisor must still report what became of the
+// migration.
 func (l *Session) activeGuests(d *resource.Declaration, r resource.Report) *resource.Declaration {
 	guests := &resource.Declaration{Workloads: d.Workloads}
 	for _, res := range d.Resources {
@@ -314,7 +315,8 @@ func (l *Session) Recover() ([]resource.Line, error) {
 	return left, err
 }
 
-// upload sends a document with the named call, unless the control plane has already stored the same document.
+// upload sends a document with the named call, unless the control plane has already stored the same
+// document.
 func (l *Session) upload(name string, document any) error {
 	return l.uploads.Send(document, l.askStored, func() error { return l.transport.Call(name, document, nil) })
 }
@@ -325,7 +327,8 @@ func (l *Session) askStored(q api.StoredQuery) (stored api.StoredDocuments, err 
 	return stored, err
 }
 
-// sendIfChanged uploads a document, unless this session has already sent the same document with this call.
+// sendIfChanged uploads a document, unless this session has already sent the same document with this
+// call.
 func (l *Session) sendIfChanged(name string, in any) error {
 	text, err := json.Marshal(in)
 	if err != nil {
@@ -391,9 +394,9 @@ func (l *Session) Next(poll api.LinkPoll) (response api.LinkResponse, err error)
 	return response, err
 }
 
-// handleRecovery reacts like the real agent to a poll that was refused because the control plane's database
-// was restored. The node will send its inventory again, and now sends the digests of its declaration, so that
-// an operator can compare them with the restored state.
+// handleRecovery reacts like the real agent to a poll that was refused because the control plane's
+// database was restored. The node will send its inventory again, and now sends the digests of its
+// declaration, so that an operator can compare them with the restored state.
 func (l *Session) handleRecovery(p *api.Problem) {
 	if !l.refused {
 		l.refused = true

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// Packages simulates a node's installed packages, and what its mirror offers. Both lists are sorted by name.
+// Packages simulates a node's installed packages, and what its mirror offers. Both lists are sorted
+// by name.
 type Packages struct {
 	api.PackageList
 	needsReboot bool
@@ -19,8 +20,8 @@ type Packages struct {
 
 const simulatedRebootReason = "updates were installed since the last boot"
 
-// NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for, security
-// updates of OpenSSL and sudo.
+// NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for,
+// security updates of OpenSSL and sudo.
 func NewPackages(securityUpdates bool) *Packages {
 	p := new(Packages)
 	for _, k := range []struct{ name, source, version, update string }{
@@ -54,7 +55,8 @@ func (p *Packages) Update(name, version string) error {
 	if cause := p.Updates[i].Blocked; cause != "" {
 		return fmt.Errorf("the update of %s is blocked: %s", name, cause)
 	}
-	// Change copies of both lists, because earlier reports and running loops may still refer to the old ones.
+	// Change copies of both lists, because earlier reports and running loops may still refer to the
+	// old ones.
 	p.Updates = slices.Concat(p.Updates[:i], p.Updates[i+1:])
 	p.Packages = slices.Clone(p.Packages)
 	installed := slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == name })
@@ -63,7 +65,8 @@ func (p *Packages) Update(name, version string) error {
 	return nil
 }
 
-// Collect returns the software report that an agent with the given system profile would send at that moment.
+// Collect returns the software report that an agent with the given system profile would send at that
+// moment.
 func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Software {
 	s := api.Software{PackageList: p.PackageList, SoftwareSummary: api.SoftwareSummary{
 		OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch, Kernel: system.Kernel, Manager: system.PackageManager,
@@ -76,7 +79,8 @@ func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Softwa
 	return s
 }
 
-// sendSoftware reports the node's packages and pending updates, unless the control plane has them already.
+// sendSoftware reports the node's packages and pending updates, unless the control plane has them
+// already.
 func (l *Session) sendSoftware() error {
 	if l.node.Packages == nil {
 		return nil

@@ -22,9 +22,10 @@ type Parts struct {
 	Settings     map[string]string `json:"settings"`
 }
 
-// Equip gives the machine two processors, 16 DIMMs, a network card, a storage controller, some GPUs and about
-// 400 BIOS settings. As on real servers, some differences between machines are harmless: a few settings
-// hold values that are unique to the machine, and some GPUs have slowed their PCIe links because they are idle.
+// Equip gives the machine two processors, 16 DIMMs, a network card, a storage controller, some GPUs
+// and about 400 BIOS settings. As on real servers, some differences between machines are harmless: a
+// few settings hold values that are unique to the machine, and some GPUs have slowed their PCIe links
+// because they are idle.
 func (m *Machine) Equip(gpus int) {
 	gen4 := func(width int64) api.PCIeLink { return api.PCIeLink{Width: width, SpeedMTs: 16000} }
 	p := &Parts{BIOSVersion: "2.8.1", BMCFirmware: "7.10", DiskFirmware: "F310", PCI: []api.PCIDevice{

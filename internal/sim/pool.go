@@ -72,8 +72,9 @@ func (m *Machine) SetBootArgs(args []string) {
 	}
 }
 
-// LocalBoot returns the state of the machine's EFI partitions, or nil if it has none. image is the running
-// image. Simulated partitions are written instantly, so every online disk counts as having that image.
+// LocalBoot returns the state of the machine's EFI partitions, or nil if it has none. image is the
+// running image. Simulated partitions are written instantly, so every online disk counts as having
+// that image.
 func (m *Machine) LocalBoot(image string) *api.LocalBoot {
 	if len(m.Pools) == 0 || !m.Pools[0].LocalBoot {
 		return nil

@@ -70,7 +70,8 @@ type Entry struct {
 // Running reports whether the resource is running.
 func (t Entry) Running() bool {
 	if t.From != nil && t.From.VM != nil {
-		// The state of a migrating guest has no running field, so a guest runs unless it is marked as stopped.
+		// The state of a migrating guest has no running field, so a guest runs unless it is marked as
+		// stopped.
 		return t.State != nil && t.State[resource.FieldRunning] != "no"
 	}
 	return t.State != nil && t.State[resource.FieldRunning] == resource.Yes
@@ -127,8 +128,8 @@ func (g *FakeResources) LoseLedger() {
 	clear(g.durable)
 }
 
-// RemoveUnmanaged removes the containers and users that are not in the agent's ledger, as an operator would
-// by hand.
+// RemoveUnmanaged removes the containers and users that are not in the agent's ledger, as an operator
+// would by hand.
 func (g *FakeResources) RemoveUnmanaged() {
 	for _, ref := range slices.Sorted(maps.Keys(g.Entries)) {
 		if _, managed := g.records[ref]; !managed && (ref.Kind() == resource.KindContainer || ref.Kind() == resource.KindUser) {
@@ -245,7 +246,8 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	return g.applyEffect(r.Ref(), Entry{want, &rendered})
 }
 
-// userWith returns the state of a user after a change to the given fields. All other fields keep their values.
+// userWith returns the state of a user after a change to the given fields. All other fields keep
+// their values.
 func (g *FakeResources) userWith(ref resource.Ref, fields resource.State) resource.State {
 	state := resource.State{resource.FieldGroups: resource.EmptyList, resource.FieldSSHKeys: resource.EmptyList}
 	maps.Copy(state, g.Entries[ref].State)

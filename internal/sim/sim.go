@@ -36,8 +36,8 @@ type Boot struct {
 	Kernel, Initrd []byte
 	Args           []string          // the kernel's command line
 	Modules        map[string][]byte // multiboot modules, by file name
-	// Disk is set, in place of the fields above, if the boot script told the machine to boot from its disk.
-	// Address is then the machine's address from DHCP.
+	// Disk is set, in place of the fields above, if the boot script told the machine to boot from its
+	// disk. Address is then the machine's address from DHCP.
 	Disk    bool
 	Address netip.Addr
 }

@@ -39,8 +39,8 @@ func (m *Machine) SmartOSSurvey() ([]api.Disk, error) {
 	return disks, err
 }
 
-// SmartOSSetup does what setup.SmartOSScript would do with the given environment, and returns the sentinel,
-// the line that the script prints on success. The script itself is tested in package setup.
+// SmartOSSetup does what setup.SmartOSScript would do with the given environment, and returns the
+// sentinel, the line that the script prints on success. The script itself is tested in package setup.
 func (m *Machine) SmartOSSetup(env map[string]string) (sentinel string, err error) {
 	h := m.Driver()
 	var credential setup.Credential
@@ -77,8 +77,8 @@ func (m *Machine) SmartOSSetup(env map[string]string) (sentinel string, err erro
 	return env[setup.EnvSentinel], nil
 }
 
-// smartOSPlan returns the setup plan that the script's environment describes. It returns an error if a disk
-// of the plan is missing or differs from the approved disk.
+// smartOSPlan returns the setup plan that the script's environment describes. It returns an error if
+// a disk of the plan is missing or differs from the approved disk.
 func (m *Machine) smartOSPlan(env map[string]string) (api.SetupPlan, error) {
 	plan := api.SetupPlan{ServerUUID: env[setup.EnvServerUUID], Pool: api.ZFS, Rebuild: env[setup.EnvRebuild] != ""}
 	found, err := m.SmartOSSurvey()

@@ -98,9 +98,10 @@ func pollUntil(ctx context.Context, check func() (bool, error)) error {
 	}
 }
 
-// enrollNodes approves and labels the machines that belong in service. It waits until all of them
-// are connected, because replicas that were placed too early would not be spread over the later nodes.
-// It also waits until the remaining machines have reported their disks, so that the user can approve them.
+// enrollNodes approves and labels the machines that belong in service. It waits until all of them are
+// connected, because replicas that were placed too early would not be spread over the later nodes. It
+// also waits until the remaining machines have reported their disks, so that the user can approve
+// them.
 func (m *demo) enrollNodes(ctx context.Context) error {
 	labels := map[string]map[string]string{}
 	for _, machine := range m.machines {
@@ -219,7 +220,8 @@ func (m *demo) rollOut(ctx context.Context, files []string) error {
 }
 
 // misconfigureNode gives DemoFaultyNode a declaration that makes its cache container fail, and waits
-// until the fleet's health shows the failure. It must run after the rollouts, which the failure would halt.
+// until the fleet's health shows the failure. It must run after the rollouts, which the failure would
+// halt.
 func (m *demo) misconfigureNode(ctx context.Context) error {
 	id := m.nodeIDs[DemoFaultyNode]
 	own := resource.Declaration{Values: map[string]string{"cache_memory_mib": "491520"}, Resources: []resource.Resource{}}

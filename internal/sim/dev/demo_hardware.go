@@ -33,7 +33,8 @@ func misconfigure(m *sim.Machine) {
 
 const demoRacks = 3
 
-// DemoOddNode is the hostname of the demo node whose hardware differs from the other machines of its model.
+// DemoOddNode is the hostname of the demo node whose hardware differs from the other machines of its
+// model.
 const DemoOddNode = "r3-n02"
 
 // demoWornNode is the hostname of the demo node that reports corrected memory errors as a hardware fault.

@@ -330,7 +330,8 @@ func pathLine() string {
 	return fmt.Sprintf("export PATH='%s':\"$PATH\"\n", filepath.Dir(self))
 }
 
-// renewInterval is how often dev.env gets a new token. It is shorter than the lifetime of an operator token.
+// renewInterval is how often dev.env gets a new token. It is shorter than the lifetime of an operator
+// token.
 const renewInterval = 4 * time.Hour
 
 // renewEnv periodically rewrites dev.env with a fresh token until ctx is done.
@@ -390,8 +391,9 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	return err
 }
 
-// joinBooter returns a client for each of a booter's two API keys: serve has the booter key, and announce
-// the enroll key. It registers the booter with the control plane, unless dir has the keys from an earlier run.
+// joinBooter returns a client for each of a booter's two API keys: serve has the booter key, and
+// announce the enroll key. It registers the booter with the control plane, unless dir has the keys
+// from an earlier run.
 func (d *Dev) joinBooter(ctx context.Context, name, dir string) (serve, announce *client.Client, err error) {
 	anonymous, err := d.newClient("")
 	if err != nil {

@@ -78,9 +78,9 @@ func (e erasingNode) SendInventory(context.Context) {
 	}
 }
 
-// runUntilRebootIsDue calls run. Meanwhile it polls the booter at modeURL for the machine's next boot mode,
-// as described at erasejob.Netboot.AwaitMode. If that mode calls for a reboot, it cancels run and returns
-// busclient.ErrReboot.
+// runUntilRebootIsDue calls run. Meanwhile it polls the booter at modeURL for the machine's next boot
+// mode, as described at erasejob.Netboot.AwaitMode. If that mode calls for a reboot, it cancels run
+// and returns busclient.ErrReboot.
 func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEnroll func() string, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup

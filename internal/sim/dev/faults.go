@@ -109,8 +109,8 @@ func (m *machine) isHardwareDue() bool {
 	return time.Since(m.hardwareSentAt) >= api.DiskVerdictInterval
 }
 
-// untilFaultsChange returns a context for a poll. The context also ends when the machine's injected faults
-// change, or at once if they have changed since the agent last described the machine.
+// untilFaultsChange returns a context for a poll. The context also ends when the machine's injected
+// faults change, or at once if they have changed since the agent last described the machine.
 func (m *machine) untilFaultsChange(ctx context.Context) (context.Context, context.CancelFunc) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// guestStepTime is the duration of one step of a simulated migration, which then lasts about five seconds.
+// guestStepTime is the duration of one step of a simulated migration, which then lasts about five
+// seconds.
 const guestStepTime = 500 * time.Millisecond
 
 // A guestHost implements sim.Hypervisor for one boot of a node.
@@ -104,8 +105,8 @@ func (g *guestHost) Status(placementID string) *resource.GuestStatus {
 	return status
 }
 
-// console implements logstream.ConsoleFunc. It echoes the input and answers each line with a login prompt,
-// until ctx is done or the guest no longer runs on this node.
+// console implements logstream.ConsoleFunc. It echoes the input and answers each line with a login
+// prompt, until ctx is done or the guest no longer runs on this node.
 func (g *guestHost) console(ctx context.Context, name string, in io.Reader, out io.Writer) error {
 	isRunning := func() bool { return slices.Contains(g.network.Running(name), g.nodeID()) }
 	if !isRunning() {
@@ -140,8 +141,9 @@ func (g *guestHost) markReported() {
 	}
 }
 
-// pollUntilChange calls poll, and cancels it when a guest's status changes, so that the change is reported
-// soon, as the real agent does. A poll that was canceled for this reason returns an empty response.
+// pollUntilChange calls poll, and cancels it when a guest's status changes, so that the change is
+// reported soon, as the real agent does. A poll that was canceled for this reason returns an empty
+// response.
 func (g *guestHost) pollUntilChange(parent context.Context, poll func(context.Context) (api.LinkResponse, error)) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()

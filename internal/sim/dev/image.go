@@ -53,8 +53,8 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	return addSimulatedImage(ctx, f, devImage, false)
 }
 
-// addSimulatedImage uploads a Linux image with extra kernel arguments, unless an image of that name exists.
-// If listPackages is set, the image records its build and the versions of its packages.
+// addSimulatedImage uploads a Linux image with extra kernel arguments, unless an image of that name
+// exists. If listPackages is set, the image records its build and the versions of its packages.
 func addSimulatedImage(ctx context.Context, f api.Fleet, name string, listPackages bool, args ...string) (*api.ImageRef, error) {
 	variant := api.ImageVariant{Arch: "amd64", ZFS: &sim.ZFS, LocalBoot: true, Args: append([]string{"quiet"}, args...)}
 	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}}
@@ -121,7 +121,8 @@ func LoaderDir(dir string) (string, error) {
 	return writePlaceholders(filepath.Join(dir, "ipxe"), boot.Loaders())
 }
 
-// loaderDir returns the booter's directory of boot loaders. With Secure Boot, all loaders are placeholders.
+// loaderDir returns the booter's directory of boot loaders. With Secure Boot, all loaders are
+// placeholders.
 func (d *Dev) loaderDir() (string, error) {
 	if d.cfg.SecureBoot {
 		return writePlaceholders(filepath.Join(d.cfg.Dir, "signed-loaders"), append(boot.Loaders(), boot.SignedLoaders()...))

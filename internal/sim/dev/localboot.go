@@ -44,8 +44,9 @@ func (m *machine) load(ctx context.Context, f *sim.Firmware) (sim.Boot, error) {
 	return f.Run(ctx, m.wire)
 }
 
-// beginTrial records the kernel arguments of this boot. If a node is booting another image than the one on
-// its EFI partitions, the boot is a trial: unless the agent connects, the next boot falls back to the disk.
+// beginTrial records the kernel arguments of this boot. If a node is booting another image than the
+// one on its EFI partitions, the boot is a trial: unless the agent connects, the next boot falls back
+// to the disk.
 func (m *machine) beginTrial(kernelArgs []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

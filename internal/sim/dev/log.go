@@ -21,7 +21,8 @@ const (
 	journalSize = 1000
 	// activityInterval is how often a simulated workload logs a line.
 	activityInterval = 2 * time.Second
-	// maxActivity is the most lines that one workload logs when a journal catches up after an idle period.
+	// maxActivity is the most lines that one workload logs when a journal catches up after an idle
+	// period.
 	maxActivity = 30
 )
 
@@ -72,7 +73,8 @@ func isInJournal(ref resource.Ref) bool {
 	return ref.Kind() != resource.KindContainer && ref.Kind() != resource.KindVM
 }
 
-// addTransition logs that a workload starts or stops: guestText for a virtual machine, and otherwise text.
+// addTransition logs that a workload starts or stops: guestText for a virtual machine, and otherwise
+// text.
 func (j *journal) addTransition(at time.Time, ref resource.Ref, text, guestText string) {
 	if ref.Kind() == resource.KindVM {
 		text = guestText
@@ -99,7 +101,8 @@ func (j *journal) update(f func(now time.Time)) {
 	f(now)
 }
 
-// addActivity logs a workload's periodic line: its problem if it is unhealthy, and otherwise made-up statistics.
+// addActivity logs a workload's periodic line: its problem if it is unhealthy, and otherwise made-up
+// statistics.
 func (j *journal) addActivity(at time.Time, ref resource.Ref) {
 	if ref.Kind() == resource.KindVM { // a guest is silent once it has booted
 		return

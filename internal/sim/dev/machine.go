@@ -266,8 +266,8 @@ func (m *machine) runLinux(ctx context.Context, args agent.Args) error {
 	return m.runEnrollment(ctx, args)
 }
 
-// runEnrollment announces the machine on the boot bus, and runs the disk surveys, burn-ins and setups that
-// the booter asks for.
+// runEnrollment announces the machine on the boot bus, and runs the disk surveys, burn-ins and setups
+// that the booter asks for.
 func (m *machine) runEnrollment(ctx context.Context, args agent.Args) error {
 	m.installer = sim.ImageDriver{
 		ModeURL: args.ModeURL(),

@@ -286,8 +286,9 @@ func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) e
 	}
 	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
 	result.ID = i.ID
-	// The real agent applies its declaration again before it sends the result, because a package may have
-	// overwritten a managed file. Simulated packages overwrite nothing, so here the apply comes afterward.
+	// The real agent applies its declaration again before it sends the result, because a package may
+	// have overwritten a managed file. Simulated packages overwrite nothing, so here the apply comes
+	// afterward.
 	n.patched = i.Stage == api.PatchInstall
 	return n.certClient.LinkPatch(n.ctx, result)
 }

@@ -46,8 +46,8 @@ func (k *diskLock) closeDisks() {
 	})
 }
 
-// mount opens an encrypted disk with its key from the trust quorum. It formats a new disk, and rekeys a disk
-// whose key belongs to an older epoch. It does nothing for a disk that is not encrypted.
+// mount opens an encrypted disk with its key from the trust quorum. It formats a new disk, and rekeys
+// a disk whose key belongs to an older epoch. It does nothing for a disk that is not encrypted.
 func (k *diskLock) mount(d *resource.DataDisk) error {
 	if !d.Encrypted {
 		return nil
@@ -90,9 +90,9 @@ func (k *diskLock) mount(d *resource.DataDisk) error {
 	return k.m.save()
 }
 
-// beginApply prepares for an apply of d, as the real agent does. The caller must call end after the apply,
-// even if err is set. Normally end passes the state of the encrypted disks to the quorum member. A node that
-// was expunged instead leaves the quorum, and end closes its disks.
+// beginApply prepares for an apply of d, as the real agent does. The caller must call end after the
+// apply, even if err is set. Normally end passes the state of the encrypted disks to the quorum
+// member. A node that was expunged instead leaves the quorum, and end closes its disks.
 func (k *diskLock) beginApply(d *resource.Declaration, trigger string) (end func(), err error) {
 	if trigger == agent.TriggerCutOff {
 		k.hasEncryptedDisks = false
@@ -149,9 +149,9 @@ func (k *diskLock) interruptible(parent context.Context, wait func(context.Conte
 	return false, err
 }
 
-// poll sends a long poll to the control plane, and then the trust quorum's report if the response asks for
-// it. The poll ends early, with an empty response, when the agent has other work: faults, disk keys or guests
-// have changed, a module's command is due, or a patch has finished.
+// poll sends a long poll to the control plane, and then the trust quorum's report if the response
+// asks for it. The poll ends early, with an empty response, when the agent has other work: faults,
+// disk keys or guests have changed, a module's command is due, or a patch has finished.
 func (n *nodeTransport) poll(request api.LinkPoll) (response api.LinkResponse, err error) {
 	request.Quorum = n.quorum.Connect(n.Node(), n.certClient)
 	limited, cancel := n.m.untilFaultsChange(n.ctx)

@@ -20,8 +20,8 @@ import (
 // smartOSImage names the image that turns a simulated machine into a stock SmartOS machine.
 const smartOSImage = "simulated-smartos"
 
-// runSmartOS runs a stock SmartOS platform until it reboots. Such a platform has no muster-host, so it only
-// serves the boot bus, even after its setup.
+// runSmartOS runs a stock SmartOS platform until it reboots. Such a platform has no muster-host, so
+// it only serves the boot bus, even after its setup.
 func (m *machine) runSmartOS(ctx context.Context, loaded sim.Boot) error {
 	// The last kernel argument holds the boot properties, as NAME=VALUE pairs separated by commas.
 	properties := map[string]string{}
@@ -51,8 +51,8 @@ func (m *machine) runSmartOS(ctx context.Context, loaded sim.Boot) error {
 	return m.serveBootBus(ctx, args, m.hw.SmartOSSysinfo, m.executeSmartOSScript)
 }
 
-// executeSmartOSScript runs a disk survey or setup script that a SmartOS machine has received over the boot
-// bus. Unlike muster-host, SmartOS reports no progress.
+// executeSmartOSScript runs a disk survey or setup script that a SmartOS machine has received over
+// the boot bus. Unlike muster-host, SmartOS reports no progress.
 func (m *machine) executeSmartOSScript(msg busclient.Message, _ func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -27,7 +27,8 @@ func (m *machine) startContainer(c *resource.Container) error {
 	return nil
 }
 
-// probeWorkload simulates the health probe of one placement. A failure has the same text as on a real node.
+// probeWorkload simulates the health probe of one placement. A failure has the same text as on a real
+// node.
 func (m *machine) probeWorkload(t agent.Target) agent.Probe {
 	checked := agent.Probe{Healthy: true, CaughtUp: true}
 	states := map[resource.Ref]agent.RunState{}

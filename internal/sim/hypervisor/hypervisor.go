@@ -37,8 +37,8 @@ type Network struct {
 	violation string
 }
 
-// Violation describes the first case in which a guest ran on two nodes at once, or booted from empty disks
-// although it had run before. It returns "" if neither has happened.
+// Violation describes the first case in which a guest ran on two nodes at once, or booted from empty
+// disks although it had run before. It returns "" if neither has happened.
 func (n *Network) Violation() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -220,8 +220,8 @@ func (h *Host) Step() (changed bool) {
 	return changed
 }
 
-// reconcileDomain carries out the task that the guest's migration record has for its libvirt domain. It then boots
-// the guest if the guest is declared, has no domain, and no migration forbids the boot.
+// reconcileDomain carries out the task that the guest's migration record has for its libvirt domain.
+// It then boots the guest if the guest is declared, has no domain, and no migration forbids the boot.
 func (h *Host) reconcileDomain(g *guest) {
 	r := &g.record
 	switch r.Next(g.domain != "") {
@@ -256,8 +256,8 @@ func (h *Host) run(g *guest) {
 	}
 }
 
-// findPeer returns the state of guest g on the other node of its migration. It returns nil if that node is
-// unreachable, or does not take part in the same attempt.
+// findPeer returns the state of guest g on the other node of its migration. It returns nil if that
+// node is unreachable, or does not take part in the same attempt.
 func (h *Host) findPeer(name string, g *guest) *guest {
 	host := h.network.hosts[g.record.Migration.Peer]
 	if host == nil || host.off {

@@ -50,7 +50,8 @@ func Start(t testing.TB, c Config) *BMC {
 	if c.SerialPort == "" {
 		c.SerialPort = serve(t, echoUpperCase)
 	}
-	// testbed.Port reserves a port only for TCP. Another process may use it for UDP, so try several ports.
+	// testbed.Port reserves a port only for TCP. Another process may use it for UDP, so try several
+	// ports.
 	for range 5 {
 		if b := startAt(t, c, testbed.Port()); b != nil {
 			return b
@@ -139,8 +140,8 @@ func answersPing(address string) bool {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Second))
 	conn.Write([]byte("\x06\x00\xff\x06\x00\x00\x11\xbe\x80\x00\x00\x00"))
-	// If nothing listens yet, conn itself may have been given the BMC's port. It then receives its own ping,
-	// which is shorter than a pong.
+	// If nothing listens yet, conn itself may have been given the BMC's port. It then receives its
+	// own ping, which is shorter than a pong.
 	const pongSize = 28
 	n, _ := conn.Read(make([]byte, 64))
 	return n >= pongSize

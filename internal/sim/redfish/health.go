@@ -84,7 +84,8 @@ func (s *Server) healthDocument(path string, query url.Values) object {
 	return nil
 }
 
-// logPage returns the page of the event log that starts at the query's $skip, with a link to the next page.
+// logPage returns the page of the event log that starts at the query's $skip, with a link to the next
+// page.
 func (s *Server) logPage(path string, query url.Values) object {
 	const pageSize = 50
 	skip, _ := strconv.Atoi(query.Get("$skip"))

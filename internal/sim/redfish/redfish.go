@@ -39,14 +39,16 @@ type Config struct {
 	Machine            Machine
 	Traits             Traits
 	IPMIPort           int // the port that the BMC advertises for IPMI; 0 for none
-	// Now, if set, is the BMC's clock. The count of wrong passwords then starts again after 15 minutes without one.
+	// Now, if set, is the BMC's clock. The count of wrong passwords then starts again after 15
+	// minutes without one.
 	Now func() time.Time
 	// IsHot, if set, reports whether the processor is too hot.
 	IsHot func() bool
-	// DriveFails, if set, reports whether the second of the two drives behind a RAID controller predicts its failure.
+	// DriveFails, if set, reports whether the second of the two drives behind a RAID controller
+	// predicts its failure.
 	DriveFails func() bool
-	// ReportsBoard, if set, reports whether the BMC shows the board's serial number and no UUID, in place of
-	// the system's identity.
+	// ReportsBoard, if set, reports whether the BMC shows the board's serial number and no UUID, in
+	// place of the system's identity.
 	ReportsBoard func() bool
 	// Recording, if set, is served in place of the simulator's own resources and identity. System is then
 	// the path of the recorded system that stands for Machine.
@@ -109,8 +111,8 @@ type Faults struct {
 	DateTime   string // replaces the time of its clock
 	Busy       int    // this many actions are refused with 503
 	NoSystems  int    // this many listings of the systems are empty, and until then no system exists
-	// Intercept, if set, is called before each request is handled. If it returns an Answer, the server sends
-	// that and does not handle the request. Calls never overlap.
+	// Intercept, if set, is called before each request is handled. If it returns an Answer, the
+	// server sends that and does not handle the request. Calls never overlap.
 	Intercept func(r *http.Request) *Answer
 }
 
@@ -119,7 +121,8 @@ type Answer struct {
 	Status     int
 	MessageID  string // such as Base.1.8.PropertyUnknown
 	RetryAfter int    // in seconds
-	// Hang leaves the request unanswered until its client gives up. Meanwhile, all other requests hang too.
+	// Hang leaves the request unanswered until its client gives up. Meanwhile, all other requests
+	// hang too.
 	Hang bool
 }
 
@@ -214,8 +217,8 @@ func (s *Server) Serve(l net.Listener) (fingerprint string, stop func()) {
 	return startTLS(&httptest.Server{Listener: l, Config: &http.Server{Handler: s}})
 }
 
-// startTLS starts ts with a new certificate, and returns the certificate's hex SHA-256. stop also ends the
-// requests that hang.
+// startTLS starts ts with a new certificate, and returns the certificate's hex SHA-256. stop also
+// ends the requests that hang.
 func startTLS(ts *httptest.Server) (fingerprint string, stop func()) {
 	certificate := newCertificate()
 	ts.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}

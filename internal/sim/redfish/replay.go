@@ -11,14 +11,15 @@ import (
 	"strings"
 )
 
-// A Recording holds the bodies with which a real BMC answered GET requests. The keys are the paths in lower
-// case and without a trailing slash, because HPE's BMCs link to the same resource in several spellings.
+// A Recording holds the bodies with which a real BMC answered GET requests. The keys are the paths in
+// lower case and without a trailing slash, because HPE's BMCs link to the same resource in several
+// spellings.
 type Recording map[string]json.RawMessage
 
 func recordingKey(path string) string { return strings.ToLower(strings.TrimSuffix(path, "/")) }
 
-// LoadRecording reads a file with a JSON object that maps paths to bodies. A file whose name ends in .gz is
-// decompressed.
+// LoadRecording reads a file with a JSON object that maps paths to bodies. A file whose name ends in
+// .gz is decompressed.
 func LoadRecording(file string) (Recording, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -89,8 +90,9 @@ func (r Recording) Systems() (all []RecordedSystem) {
 
 const allowable = "@Redfish.AllowableValues"
 
-// system describes the recorded system at path. Vendors list the reset types either in the reset action or in
-// its ActionInfo resource, and the boot targets either in the system or in its pending settings.
+// system describes the recorded system at path. Vendors list the reset types either in the reset
+// action or in its ActionInfo resource, and the boot targets either in the system or in its pending
+// settings.
 func (r Recording) system(path string) RecordedSystem {
 	doc := r.get(path)
 	reset := at[object](doc, "Actions", "#ComputerSystem.Reset")
@@ -132,8 +134,9 @@ func (s *Server) replayDocument(path string, expand bool) object {
 	return doc
 }
 
-// replayChange simulates a reset or a PATCH, because a recording has no answers to writes. A PATCH may only
-// set properties that the recorded resource has, to values that the resource allows. The result is nil on success.
+// replayChange simulates a reset or a PATCH, because a recording has no answers to writes. A PATCH
+// may only set properties that the recorded resource has, to values that the resource allows. The
+// result is nil on success.
 func (s *Server) replayChange(method, path string, body request) *Answer {
 	recording, key := s.config.Recording, recordingKey(path)
 	system := recording.system(s.config.System)
@@ -158,8 +161,8 @@ func (s *Server) replayChange(method, path string, body request) *Answer {
 	return nil
 }
 
-// merge applies the body of a PATCH to a resource, recursively. It returns a refusal for an unknown property or
-// a value that is not allowed, and otherwise nil.
+// merge applies the body of a PATCH to a resource, recursively. It returns a refusal for an unknown
+// property or a value that is not allowed, and otherwise nil.
 func merge(into, change object) *Answer {
 	for name, value := range change {
 		old, exists := into[name]

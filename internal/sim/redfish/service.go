@@ -34,7 +34,8 @@ type object = map[string]any
 
 func link(path string) object { return object{"@odata.id": path} }
 
-// A request is a decoded request body. It has the properties of all kinds of request that the server handles.
+// A request is a decoded request body. It has the properties of all kinds of request that the server
+// handles.
 type request struct {
 	UserName, Password      string
 	ResetType               string
@@ -51,7 +52,8 @@ func refuse(status int, message string) *Answer {
 }
 
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// Read the body first, because only then does net/http cancel the context when the client disconnects.
+	// Read the body first, because only then does net/http cancel the context when the client
+	// disconnects.
 	data, _ := io.ReadAll(io.LimitReader(r.Body, 1<<16))
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -291,7 +293,8 @@ func (s *Server) system() object {
 	return doc
 }
 
-// boot returns the Boot property for a one-time override to target, or for no override if target is empty.
+// boot returns the Boot property for a one-time override to target, or for no override if target is
+// empty.
 func (s *Server) boot(target string) object {
 	enabled := "Once"
 	if target == "" {
@@ -327,7 +330,8 @@ func (s *Server) lightPath() string {
 	return systemPath
 }
 
-// withLight adds the state of the identify light to doc, if the resource at path is the one that has the light.
+// withLight adds the state of the identify light to doc, if the resource at path is the one that has
+// the light.
 func (s *Server) withLight(path string, doc object) object {
 	switch lit := s.config.Traits.IndicatorLED; {
 	case path != s.lightPath():

@@ -11,10 +11,11 @@ import (
 // secretName is the secret that catalog modules use.
 const secretName = "token"
 
-// wholeDiskModule claims each of its disks for itself.
+// wholeDiskModule names the catalog module that needs each of its disks exclusively.
 const wholeDiskModule = "osd"
 
-// missingModule has an image that does not exist, so its containers can never be created.
+// missingModule names the catalog module whose image does not exist, so its containers can never be
+// created.
 const missingModule = "missing"
 
 // Templates of a module's configuration file.
@@ -26,23 +27,34 @@ const (
 // A catalogEntry describes a module that runs one container with one configuration file.
 type catalogEntry struct {
 	fields   string // JSON members of the module
-	config   string
-	restarts bool // the container restarts when the file changes
+	config   string // template of the configuration file
+	restarts bool   // the container restarts when the file changes
 }
 
 // catalog lists the modules that scenarios can deploy. Each version uses a different
 // image. Only replicated modules list their peers; otherwise each new node would change
 // every other node.
 var catalog = map[string]catalogEntry{
-	"time":    {fields: `"base":true,"place":{"each_node":true}`},
-	"dns":     {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
-	"mesh":    {fields: `"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820}`},
-	"agent":   {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
-	"proxy":   {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
-	"db":      {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
-	"web":     {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},
-	"cache":   {`"place":{"replicas":3,"minimum":2},"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`, peerList, true},
-	"queue":   {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
+	"time":  {fields: `"base":true,"place":{"each_node":true}`},
+	"dns":   {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
+	"mesh":  {fields: `"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820}`},
+	"agent": {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
+	"proxy": {fields: `"place":{"each_node":true,"minimum":2}`, config: secretValue, restarts: true},
+	"db": {
+		fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge",` +
+			`"ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`,
+		config: peerList,
+	},
+	"web": {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},
+	"cache": {
+		fields: `"place":{"replicas":3,"minimum":2},` +
+			`"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`,
+		config: peerList, restarts: true,
+	},
+	"queue": {
+		fields: `"place":{"replicas":3,"minimum":2},"moves":"restart"`,
+		config: peerList + " " + secretValue, restarts: true,
+	},
 	"one":     {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
 	"missing": {fields: `"place":{"replicas":4,"minimum":0},"moves":"restart"`},
 	"solo":    {fields: `"place":{"replicas":1,"where":{"rack":"r1"}}`},
@@ -50,8 +62,15 @@ var catalog = map[string]catalogEntry{
 	"access":  {fields: `"place":{"each_node":true},"confirm":"2m"`},
 	"volume":  {fields: `"place":{"each_disk":true}`},
 	"osd":     {fields: `"place":{"each_disk":true}`},
-	"shard":   {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`},
-	"vault":   {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
+	"shard": {
+		fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},` +
+			`"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`,
+	},
+	"vault": {
+		fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},` +
+			`"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`,
+		config: peerList,
+	},
 }
 
 func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secretValue) }
@@ -70,7 +89,8 @@ type defect string
 
 const cutsOff defect = "cutoff"
 
-// lifetime returns how long a defective version runs.
+// lifetime returns how long a process with this defect runs before it fails, which is zero for
+// "broken" and "cutoff". It returns an error if d is not a valid defect.
 func (d defect) lifetime() (time.Duration, error) {
 	if after, crashes := strings.CutPrefix(string(d), "crash="); crashes {
 		return time.ParseDuration(after)
@@ -88,27 +108,32 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 		return guestModule(name, version)
 	}
 	e := catalog[name]
-	first, diskID, restartOn := "", "", ""
+	var extra string // JSON of the resources that precede the file and the container, with a trailing comma
+	var diskID, restartOn string
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
-		// Modules that share a disk must declare it alike. Their checks say which of them hold data.
-		first = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
+		// Modules that share a disk must declare it identically, so all of them mark it as disposable.
+		// A module that holds data shows that through its health checks.
+		extra = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}",` +
+			`"path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
 		diskID = "{{ disk.id }}"
 	}
 	if name == wholeDiskModule {
-		first = strings.Replace(first, "/srv/{{ disk.id }}", "/srv/{{ placement.name }}", 1)
+		// A mount path that contains the placement's name cannot be shared with another placement.
+		extra = strings.Replace(extra, "/srv/{{ disk.id }}", "/srv/{{ placement.name }}", 1)
 	}
 	if name == "access" {
-		first = fmt.Sprintf(`{"user":{"name":"ops","ssh_keys":[%q]}},`, sshKey(version))
+		extra = fmt.Sprintf(`{"user":{"name":"ops","ssh_keys":[%q]}},`, sshKey(version))
 	}
 	if set := sharedSets[name]; set != "" {
-		first = sharedResources(set)
+		extra = sharedResources(set)
 	}
 	if e.restarts {
 		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`
 	}
 	m, err := module.Parse("catalog", fmt.Appendf(nil, `{"module":%q,"version":%d,%s,"resources":[%s
  {"file":{"path":"/etc/{{ placement.name }}.conf","template":%q,"secret":%t}},
- {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d","environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}","DISK":%[7]q,"DEFECT":%[8]q}%[9]s}}]}`,
-		name, version, e.fields, first, e.config, e.usesSecret(), diskID, d, restartOn))
+ {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d",
+  "environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}","DISK":%[7]q,"DEFECT":%[8]q}%[9]s}}]}`,
+		name, version, e.fields, extra, e.config, e.usesSecret(), diskID, d, restartOn))
 	return &m, err
 }

@@ -12,24 +12,28 @@ import (
 // now returns the time by the control plane's clock.
 func (p *controlPlane) now() time.Time { return p.w.now.Add(p.ahead) }
 
-// setClock restarts the control plane, because a running one ignores the system clock. The error is
-// in whole days, so that the daily windows stay where the invariants expect them.
+// setClock makes the control plane's clock run ahead of the true time. It restarts the control plane,
+// because a running control plane ignores steps of the system clock. The offset is in whole days, so
+// that the daily maintenance windows stay at the time of day where the invariants expect them.
 func (p *controlPlane) setClock(daysAhead int) {
 	p.crash(10 * time.Second)
 	p.ahead = time.Duration(daysAhead) * day
 }
 
+// confirmClock has the operator confirm that the control plane's clock is right, even if it is not.
 func (p *controlPlane) confirmClock() error {
 	p.confirmedAhead = max(p.confirmedAhead, p.ahead)
 	return p.as(operator).ConfirmClock(p.w.ctx, api.ConfirmClockRequest{Time: p.now()})
 }
 
-// expire checks the clock and runs the expiry. A clock that has jumped must be in doubt, and must
-// not delete the tokens with which the machines enrolled.
+// expire runs the control plane's clock check and its expiry of old records. If the clock has jumped
+// far ahead without an operator's confirmation, the control plane must doubt the clock, and must not
+// delete the machines' enrollment tokens as expired.
 func (p *controlPlane) expire() {
 	w := p.w
 	w.must(p.c.Recovery.CheckClock(w.ctx))
-	if hasJumped := p.ahead-p.confirmedAhead > 2*clock.MaxDowntime; !hasJumped {
+	hasJumped := p.ahead-p.confirmedAhead > 2*clock.MaxDowntime
+	if !hasJumped {
 		w.must(p.c.Expiry.Tick(w.ctx))
 		return
 	}
@@ -51,8 +55,9 @@ func (p *controlPlane) countTokens() int {
 	return len(tokens)
 }
 
-// checkClockTrusted fails if a doubt has outlasted its cause. A wait for a time from the future
-// needs no check of its own: it lasts a day or more, and so the fleet does not converge.
+// checkClockTrusted fails if, at the end of a scenario, the control plane still doubts its clock or
+// has yet to correct the times that a wrong clock stored. It does not look for work that waits for
+// such a time: that wait lasts a day or more, so the convergence check reports it.
 func (p *controlPlane) checkClockTrusted() {
 	r, err := p.c.Core.ClockRecord(p.w.ctx)
 	p.w.must(err)

@@ -34,14 +34,14 @@ type controlPlane struct {
 	config       control.Config
 	c            *control.Control // nil while it is down
 	ca           []byte
-	anchor       *control.Features
-	feed         int64 // last audit sequence number processed
-	parked       map[string][]*parkedPoll
+	observer     *control.Features            // the second connection, through which the invariants read the database
+	auditSeq     int64                        // last audit sequence number processed
+	parked       map[string][]*parkedPoll     // by node ID
 	auditPending bool                         // whether the audit log may have new entries
-	shared       map[string]api.SharedVersion // the versions for which the polls were woken
+	shared       map[string]api.SharedVersion // the versions of the shared sets when the polls were last woken
 
-	ahead          time.Duration // the error of its clock
-	confirmedAhead time.Duration // the largest that an operator has confirmed
+	ahead          time.Duration // how far the control plane's clock is ahead of the true time
+	confirmedAhead time.Duration // the largest value of ahead that an operator has confirmed
 
 	killOnCommit time.Duration  // if nonzero, crash for this long after the next commit that would wake a node
 	tick         time.Duration  // interval of the background loops; longer when idle
@@ -49,16 +49,16 @@ type controlPlane struct {
 	planAt       time.Time      // time of the next plan; zero if none is due
 	logged       []api.PlanLine // the previous plan, if plans are logged
 	plannedAt    time.Time
-	watchUntil   time.Time // until then, silence alone may change the plan
+	watchUntil   time.Time // until then, the planner runs regularly, because a silent node may change the plan
 }
 
 // A parkedPoll is an agent's long poll that the control plane holds open until there is
 // an update.
 type parkedPoll struct {
 	m       *machine
-	turn    int
+	waitID  int
 	request request
-	node    string
+	node    string // node ID
 	poll    *delivery.Poll
 }
 
@@ -71,6 +71,7 @@ const (
 	planProbing = 4 * time.Second        // while probes are unanswered
 	planLate    = 10 * time.Second       // after a call from an agent
 
+	// silenceTime is how long the planner needs to notice that a node has fallen silent.
 	silenceTime = api.NodeSilence + planLate
 )
 
@@ -81,7 +82,7 @@ func newDatabaseName() string { return fmt.Sprintf("scenario-%d", databaseCount.
 
 // create starts an empty control plane.
 func (p *controlPlane) create(w *simulation, seed uint64) error {
-	var key [32]byte
+	var key [32]byte // the seed in little-endian order, repeated four times
 	for i := range key {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
@@ -96,10 +97,12 @@ func (p *controlPlane) create(w *simulation, seed uint64) error {
 	if err := p.open(); err != nil {
 		return err
 	}
-	return p.openAnchor()
+	return p.openObserver()
 }
 
-func (p *controlPlane) openAnchor() error {
+// openObserver opens the second connection to the database, which stays open while the control plane
+// is down.
+func (p *controlPlane) openObserver() error {
 	w := p.w
 	text, err := os.ReadFile(filepath.Join(w.dir, "master.key"))
 	if err != nil {
@@ -110,12 +113,14 @@ func (p *controlPlane) openAnchor() error {
 		return err
 	}
 	s, err := store.Open(w.ctx, store.Options{URL: p.config.Store, MasterKey: master}, selfhost.Guard{})
-	if err == nil {
-		p.anchor = control.NewFeatures(s, p.config)
+	if err != nil {
+		return err
 	}
-	return err
+	p.observer = control.NewFeatures(s, p.config)
+	return nil
 }
 
+// open starts the control plane on its existing database, and schedules its background loops.
 func (p *controlPlane) open() (err error) {
 	if p.c, err = control.Open(p.w.ctx, p.config); err != nil {
 		return err
@@ -123,15 +128,15 @@ func (p *controlPlane) open() (err error) {
 	p.c.Core.Clock.Checked = true
 	p.ca = p.c.CA()
 	p.parked = map[string][]*parkedPoll{}
-	p.tick = 0
+	p.tick = 0 // makes markBusy start a new tick loop
 	p.markBusy()
 	p.watchSilence()
 	p.schedulePlan(planSoon)
 	return nil
 }
 
-// watchSilence plans at the real interval for as long as it takes a silent node to count
-// as disconnected.
+// watchSilence runs the planner every planLate, as a real control plane does, for as long as it takes a
+// silent node to count as disconnected.
 func (p *controlPlane) watchSilence() {
 	p.watchUntil = p.w.now.Add(silenceTime)
 	p.schedulePlan(planLate)
@@ -141,8 +146,8 @@ func (p *controlPlane) close() {
 	if p.c != nil {
 		p.c.Kill()
 	}
-	if p.anchor != nil {
-		p.anchor.Core.Close()
+	if p.observer != nil {
+		p.observer.Core.Close()
 	}
 }
 
@@ -154,7 +159,8 @@ func (p *controlPlane) crash(d time.Duration) {
 	}
 	p.w.logf("the control plane is killed")
 	p.w.must(p.c.Kill())
-	p.c, p.killOnCommit = nil, 0
+	p.c = nil
+	p.killOnCommit = 0
 	p.tickLoop++
 	var waiting []*parkedPoll
 	for _, all := range p.parked {
@@ -163,7 +169,7 @@ func (p *controlPlane) crash(d time.Duration) {
 	slices.SortFunc(waiting, func(a, b *parkedPoll) int { return strings.Compare(a.m.name, b.m.name) })
 	for _, q := range waiting {
 		q.m.poll = nil
-		p.w.scheduleAfter(p.w.randomLatency(), func() { q.m.deliverReply(q.turn, reply{err: errReset}) })
+		p.w.scheduleAfter(p.w.randomLatency(), func() { q.m.deliverReply(q.waitID, reply{err: errReset}) })
 	}
 	p.parked = nil
 	p.w.scheduleAfter(d, func() {
@@ -181,6 +187,8 @@ func (p *controlPlane) markBusy() {
 	}
 }
 
+// scheduleTick schedules the next run of the control plane's background tasks. Each run schedules another
+// after a longer interval, until a crash or markBusy makes loop obsolete.
 func (p *controlPlane) scheduleTick(loop int) {
 	p.w.scheduleAfter(p.tick, func() {
 		if loop != p.tickLoop || p.c == nil {
@@ -215,6 +223,8 @@ func (p *controlPlane) schedulePlan(within time.Duration) {
 	})
 }
 
+// runPlanner runs one planning pass, wakes the polls of the nodes that the planner wants to probe, and
+// schedules the next pass if one is needed.
 func (p *controlPlane) runPlanner() {
 	p.planAt, p.plannedAt = time.Time{}, p.w.now
 	if p.c == nil {
@@ -248,7 +258,7 @@ func (p *controlPlane) runPlanner() {
 	}
 }
 
-// logPlan adds the lines that the previous plan did not have to the transcript.
+// logPlan adds the plan's lines to the transcript, except those that the previous plan also had.
 func (p *controlPlane) logPlan(r api.PlanReport) {
 	lines := slices.Concat(r.Done, r.Waits, r.Refused)
 	for _, l := range lines {
@@ -259,7 +269,8 @@ func (p *controlPlane) logPlan(r api.PlanReport) {
 	p.logged = lines
 }
 
-// as returns an API session for the caller.
+// as returns an API session for the caller. The caller may change something, so the audit log is checked
+// after the current event, and the background loops return to their normal interval.
 func (p *controlPlane) as(by api.Caller) httpapi.Session {
 	p.auditPending = true
 	p.markBusy()
@@ -267,37 +278,38 @@ func (p *controlPlane) as(by api.Caller) httpapi.Session {
 }
 
 // receiveCall handles a call from an agent.
-func (p *controlPlane) receiveCall(m *machine, turn int, a request) {
+func (p *controlPlane) receiveCall(m *machine, waitID int, req request) {
 	if p.c == nil {
-		p.w.scheduleAfter(p.w.randomLatency(), func() { m.deliverReply(turn, reply{err: errRefused}) })
+		p.w.scheduleAfter(p.w.randomLatency(), func() { m.deliverReply(waitID, reply{err: errRefused}) })
 		return
 	}
 	p.countCall()
-	if a.call == callStopped {
+	if req.call == callStopped { // an expunged node has no valid credentials, so this call is anonymous
 		s := p.as(api.Caller{Source: m.node.Address})
-		out, err := decodeAndCall(p.w.ctx, s, a, func(q api.StopConfirmation) (any, error) { return s.ConfirmStopped(p.w.ctx, q) })
-		p.w.sendReply(m, turn, a, out, err)
+		out, err := decodeAndCall(p.w.ctx, s, req, func(q api.StopConfirmation) (any, error) { return s.ConfirmStopped(p.w.ctx, q) })
+		p.w.sendReply(m, waitID, req, out, err)
 		return
 	}
-	caller, err := p.c.Authenticate(p.w.ctx, a.credentials, m.node.Address)
+	caller, err := p.c.Authenticate(p.w.ctx, req.credentials, m.node.Address)
 	if err != nil {
-		p.w.sendReply(m, turn, a, nil, err)
+		p.w.sendReply(m, waitID, req, nil, err)
 		return
 	}
-	if a.call == sim.CallNext {
-		p.handlePoll(m, turn, a, caller)
+	if req.call == sim.CallNext {
+		p.handlePoll(m, waitID, req, caller)
 		return
 	}
 	p.schedulePlan(planLate)
-	out, err := p.serveCall(p.as(caller), caller.NodeID, a)
-	p.w.sendReply(m, turn, a, out, err)
+	out, err := p.serveCall(p.as(caller), caller.NodeID, req)
+	p.w.sendReply(m, waitID, req, out, err)
 }
 
+// countCall adds a call to the load statistics, and updates the peak rates per second.
 func (p *controlPlane) countCall() {
 	l := &p.w.load
 	l.Calls++
-	if s := p.w.now.Unix(); s != l.second {
-		l.second, l.inSecond = s, 0
+	if second := p.w.now.Unix(); second != l.second {
+		l.second, l.inSecond = second, 0
 	}
 	l.inSecond++
 	l.PeakCalls = max(l.PeakCalls, l.inSecond)
@@ -307,50 +319,54 @@ func (p *controlPlane) countCall() {
 }
 
 // serveCall dispatches a call to the matching operation.
-func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out any, err error) {
+func (p *controlPlane) serveCall(s httpapi.Session, nodeID string, req request) (out any, err error) {
 	ctx := p.w.ctx
-	switch a.call {
+	switch req.call {
 	case callCertificate:
-		return decodeAndCall(ctx, s, a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
 	case sim.CallStored:
-		return decodeAndCall(ctx, s, a, func(q api.StoredQuery) (any, error) { return s.LinkStored(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.StoredQuery) (any, error) { return s.LinkStored(ctx, q) })
 	case sim.CallRefresh:
-		return decodeAndCall(ctx, s, a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
 	case sim.CallProfile:
-		return decodeAndCall(ctx, s, a, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
 	case sim.CallHardware:
-		return decodeAndCall(ctx, s, a, func(q api.Hardware) (any, error) {
-			err := s.LinkHardware(ctx, q)
-			p.w.invariants.disks.onHardwareReport(by, q, err)
-			return nil, err
+		return decodeAndCall(ctx, s, req, func(q api.Hardware) (any, error) {
+			if err := s.LinkHardware(ctx, q); err != nil {
+				return nil, err
+			}
+			p.w.invariants.disks.onHardwareReport(nodeID, q)
+			return nil, nil
 		})
 	case sim.CallSoftware:
-		return decodeAndCall(ctx, s, a, func(q api.Software) (any, error) { return s.LinkSoftware(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.Software) (any, error) { return s.LinkSoftware(ctx, q) })
 	case callPatch:
-		return decodeAndCall(ctx, s, a, func(q api.PatchResult) (any, error) { return nil, s.LinkPatch(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.PatchResult) (any, error) { return nil, s.LinkPatch(ctx, q) })
 	case sim.CallServices:
-		return decodeAndCall(ctx, s, a, func(q api.Services) (any, error) { return nil, s.LinkServices(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.Services) (any, error) { return nil, s.LinkServices(ctx, q) })
 	case sim.CallOwned:
 		var owned []resource.Owned
-		p.w.must(json.Unmarshal(a.body, &owned))
+		p.w.must(json.Unmarshal(req.body, &owned))
 		return nil, s.SetLinkOwned(ctx, owned)
 	case sim.CallHealth:
-		return decodeAndCall(ctx, s, a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
 	case sim.CallReport:
-		return decodeAndCall(ctx, s, a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
 	case sim.CallDigests:
-		return decodeAndCall(ctx, s, a, func(q api.DeclarationDigests) (any, error) { return nil, s.SetLinkDigests(ctx, q) })
+		return decodeAndCall(ctx, s, req, func(q api.DeclarationDigests) (any, error) { return nil, s.SetLinkDigests(ctx, q) })
 	case sim.CallMirror:
 		return s.LinkOwned(ctx)
 	case callKey:
 		return s.LinkKey(ctx)
 	}
-	return nil, fmt.Errorf("unknown call %q", a.call)
+	return nil, fmt.Errorf("unknown call %q", req.call)
 }
 
-func decodeAndCall[T any](ctx context.Context, s httpapi.Session, a request, do func(T) (any, error)) (any, error) {
+// decodeAndCall decodes the body of a call, passes it through the session's admission check as the HTTP
+// routes do, and then calls do with it.
+func decodeAndCall[T any](ctx context.Context, s httpapi.Session, req request, do func(T) (any, error)) (any, error) {
 	var q T
-	if err := json.Unmarshal(a.body, &q); err != nil {
+	if err := json.Unmarshal(req.body, &q); err != nil {
 		return nil, err
 	}
 	if err := s.Admit(ctx, &q); err != nil {
@@ -361,34 +377,43 @@ func decodeAndCall[T any](ctx context.Context, s httpapi.Session, a request, do 
 
 // handlePoll answers an agent's long poll immediately if there is an update, and holds
 // it open otherwise.
-func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller) {
+func (p *controlPlane) handlePoll(m *machine, waitID int, req request, by api.Caller) {
 	var pollRequest api.LinkPoll
-	p.w.must(json.Unmarshal(a.body, &pollRequest))
+	p.w.must(json.Unmarshal(req.body, &pollRequest))
 	poll, err := p.c.Delivery.BeginPoll(p.w.ctx, by, pollRequest)
 	if err != nil {
-		p.auditPending = true // the node may have become held
+		p.auditPending = true // a refused poll may have put the node on hold, which is audited
 		p.schedulePlan(planLate)
-		p.w.sendReply(m, turn, a, nil, err)
+		p.w.sendReply(m, waitID, req, nil, err)
 		return
 	}
 	if pollRequest.Probed {
 		p.schedulePlan(planSoon)
 	}
-	q := &parkedPoll{m, turn, a, by.NodeID, poll}
+	q := &parkedPoll{m, waitID, req, by.NodeID, poll}
 	answer, hasUpdate, err := poll.Check(p.w.ctx)
 	p.auditPending = true
-	if hasUpdate || err != nil {
+	if err != nil {
 		poll.End()
 		p.answerPoll(q, answer, err)
 		return
 	}
+	if hasUpdate {
+		poll.End()
+		p.answerPoll(q, answer, nil)
+		return
+	}
+
 	p.parked[q.node] = append(p.parked[q.node], q)
-	if !m.on || m.turn != turn {
+	if !m.on || m.waitID != waitID { // the agent has stopped waiting for this poll
 		p.w.scheduleAfter(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropAbandonedPoll(q) })
 		return
 	}
 	m.poll = q
 	defer m.onPollParked()
+
+	// To save events, a poll times out only if the agent has a reason to act afterward: it must retry
+	// something, or its periodic reconcile would change something.
 	switch {
 	case len(answer.Commands) > 0, answer.Patch != nil, pollRequest.Shared.Error != "":
 		p.scheduleExpiry(q)
@@ -397,32 +422,39 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	}
 }
 
-// answerPoll sends the response to an agent's long poll.
-func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) {
-	if err == nil && a.Declaration != nil {
-		p.w.checkDelivery(q.m, a.Declaration)
-		if q.m.gone && q.node == q.m.nodeID {
-			p.w.fail("%s was sent generation %d after it was expunged", q.m.name, a.Generation)
+// answerPoll sends a response or an error to an agent's long poll, after checking that the agent may
+// receive the declaration in the response.
+func (p *controlPlane) answerPoll(q *parkedPoll, response api.LinkResponse, err error) {
+	if err == nil && response.Declaration != nil {
+		p.w.checkDelivery(q.m, response.Declaration)
+		if q.m.hasLeftFleet && q.node == q.m.nodeID {
+			p.w.fail("%s was sent generation %d after it was expunged", q.m.name, response.Generation)
 		}
 		p.markBusy()
 	}
-	p.w.sendShared(q.m, &a)
-	a.NextSeconds = 1 + p.w.rng.IntN(3) // replace the control plane's own jitter with a seeded one
-	p.w.sendReply(q.m, q.turn, q.request, a, err)
+	p.w.sendShared(q.m, &response)
+	response.NextSeconds = 1 + p.w.rng.IntN(3) // replace the control plane's own jitter with a seeded one
+	p.w.sendReply(q.m, q.waitID, q.request, response, err)
 }
 
 // recheckPoll checks for updates when an agent's open long poll is woken or has timed
 // out.
-func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
+func (p *controlPlane) recheckPoll(q *parkedPoll, timedOut bool) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
 	}
-	a, hasUpdate, err := q.poll.Check(p.w.ctx)
+	response, hasUpdate, err := q.poll.Check(p.w.ctx)
 	p.auditPending = true
-	if hasUpdate || over || err != nil {
+	switch {
+	case err != nil:
 		p.dropPoll(q)
-		p.answerPoll(q, a, err)
-	} else if len(a.Commands) > 0 || a.Patch != nil { // the commands went to another poll, which the agent may have abandoned
+		p.answerPoll(q, response, err)
+	case hasUpdate || timedOut:
+		p.dropPoll(q)
+		p.answerPoll(q, response, nil)
+	case len(response.Commands) > 0 || response.Patch != nil:
+		// These commands were already sent in reply to another poll, which the agent may have abandoned.
+		// When this poll times out, the agent receives them again.
 		p.scheduleExpiry(q)
 	}
 }
@@ -454,7 +486,9 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
 	p.dropPoll(q)
 	p.watchSilence()
-	p.w.scheduleAfter(delivery.DefaultOutageAfter, func() { // by then, the ticks are too rare to report the outage
+	// SaveLinks records that the node is disconnected. Call it as soon as that is due, because the
+	// background loops will have slowed down by then.
+	p.w.scheduleAfter(delivery.DefaultOutageAfter, func() {
 		if p.c != nil {
 			p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
 			p.auditPending = true
@@ -466,7 +500,7 @@ func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
 func (p *controlPlane) resetPolls(node string) {
 	for _, q := range slices.Clone(p.parked[node]) {
 		p.dropPoll(q)
-		p.w.sendReply(q.m, q.turn, q.request, nil, errReset)
+		p.w.sendReply(q.m, q.waitID, q.request, nil, errReset)
 	}
 }
 
@@ -474,11 +508,12 @@ func (p *controlPlane) resetPolls(node string) {
 func (p *controlPlane) processAudit() {
 	for p.c != nil && p.auditPending {
 		p.auditPending = false
-		entries, err := p.anchor.Core.AuditAfter(p.w.ctx, p.feed, "", 1<<30)
+		entries, err := p.observer.Core.AuditAfter(p.w.ctx, p.auditSeq, "", 1<<30)
 		p.w.must(err)
-		var woken []string
+
+		var woken []string // node IDs
 		for _, e := range entries {
-			p.feed = e.Seq
+			p.auditSeq = e.Seq
 			p.w.invariants.onAuditEntry(p.w, e)
 			if id, wakes := delivery.NodeToWake(e); wakes {
 				woken = append(woken, id)
@@ -490,7 +525,8 @@ func (p *controlPlane) processAudit() {
 			p.w.invariants.disks.checkChanges(p.w)
 			return
 		}
-		p.auditPending = true
+
+		p.auditPending = true // answering the polls below may add further entries
 		p.markBusy()
 		p.schedulePlan(planSoon)
 		if len(woken) > 0 && p.killOnCommit > 0 { // crash between the commit and the response

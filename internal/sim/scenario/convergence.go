@@ -21,36 +21,42 @@ func (w *simulation) checkConverged() {
 	w.plane.checkPowerRequestsEnded()
 	w.plane.runPlanner()
 	report, _ := w.plane.c.Planning.LastPlan()
+
+	// What the planner has refused, for example for lack of capacity, needs an operator and so cannot
+	// converge. A replica that is stopped in place, instead of being moved, also shows a lack of
+	// capacity.
 	report.Refused = slices.Clone(report.Refused)
-	for _, l := range report.Notes { // a replica that stops in place also shows a lack of capacity
+	for _, l := range report.Notes {
 		if l.Reason == api.PlanStopsInPlace {
 			report.Refused = append(report.Refused, l)
 		}
 	}
-	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
-		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
+	refusedNode := func(id string) bool {
+		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == id })
 	}
 	refusedModule := func(name string) bool {
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
 	}
 	for _, l := range report.Waits {
-		// A pinned module stays on its old node for as long as the new one is refused.
+		// A pinned module stays on its old node for as long as its placement on the new node is refused.
 		m := w.invariants.desired[l.Module]
-		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned && !w.isKeptOffByCordon(l) {
+		staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module)
+		if !refusedNode(l.Node) && !staysPinned && !w.isKeptOffByCordon(l) {
 			w.fail("the fleet has not converged: %s", l.Text)
 		}
 	}
 	for _, l := range report.Refused {
 		w.logf("rejected: %s", w.replaceIDs(l.Text))
 	}
+
 	nodes, err := api.All(w.ctx, w.plane.as(operator).Nodes, api.NodeFilter{})
 	w.must(err)
-	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
+	_, target, err := w.plane.observer.Planning.LoadTarget(w.ctx)
 	w.must(err)
 	slices.SortFunc(nodes, func(a, b api.Node) int { return strings.Compare(a.Hostname, b.Hostname) })
 	w.finalCounts = map[string]int{}
 	for _, n := range nodes {
-		w.checkNodeConverged(n, target, refused(n.ID))
+		w.checkNodeConverged(n, target, refusedNode(n.ID))
 	}
 	w.checkDisksConverged(nodes, target, report)
 	if target == nil {
@@ -58,13 +64,16 @@ func (w *simulation) checkConverged() {
 	}
 	w.checkRolloutsConverged(target, report)
 	for name, m := range w.invariants.desired {
-		if n := len(w.invariants.runs[name]) + len(w.guests.Running(name+"-1")); m.Place.Replicas > 0 && n != m.Place.Replicas && !refusedModule(name) {
-			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
+		running := len(w.invariants.runs[name]) + len(w.guests.Running(name+"-1"))
+		if m.Place.Replicas > 0 && running != m.Place.Replicas && !refusedModule(name) {
+			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", running, name, m.Place.Replicas)
 		}
 	}
 }
 
-// isKeptOffByCordon reports whether a wait is that of new work for a node that an operator has left cordoned.
+// isKeptOffByCordon reports whether the plan's wait l is explained by a cordon: the module runs on
+// every node, but is not host configuration, so it cannot be placed on a node that an operator has
+// left cordoned.
 func (w *simulation) isKeptOffByCordon(l api.PlanLine) bool {
 	m := w.invariants.desired[l.Module]
 	if m == nil || l.Node == "" {
@@ -77,31 +86,44 @@ func (w *simulation) isKeptOffByCordon(l api.PlanLine) bool {
 
 // finalStates maps each node policy to the state that it must lead to.
 var finalStates = map[api.NodePolicy]api.NodeState{
-	api.PolicyInService: api.NodeInService, api.PolicyNoProvision: api.NodeInService, api.PolicyQuiesce: api.NodeQuiesced,
-	api.PolicyGracefulRemove: api.NodeDecommissioned, api.PolicyExpunged: api.NodeDecommissioned,
+	api.PolicyInService:      api.NodeInService,
+	api.PolicyNoProvision:    api.NodeInService,
+	api.PolicyQuiesce:        api.NodeQuiesced,
+	api.PolicyGracefulRemove: api.NodeDecommissioned,
+	api.PolicyExpunged:       api.NodeDecommissioned,
 }
 
+// checkNodeConverged fails unless the node's state matches its policy, and its machine runs exactly
+// the placements of the target blueprint, which may be nil. refused means that the planner has
+// refused a change to this node, which excuses a wrong state.
 func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refused bool) {
 	if want := finalStates[n.Policy]; n.State != want && !refused {
 		w.fail("%s is %s, but its policy is %s", n.Hostname, n.State, n.Policy)
 	}
 	w.finalCounts["nodes "+string(n.State)]++
 	m := w.nodes[n.ID]
-	if m != nil && m.nodeID == n.ID && m.on && !m.isIsolated() && n.Policy == api.PolicyExpunged && len(m.runningContainers()) > 0 && m.ownsRunning() {
+	if m == nil || m.nodeID != n.ID {
+		return // the machine has since been enrolled as another node
+	}
+	// An expunged machine must stop its workloads if it can learn of the expunge and knows that they
+	// are its own.
+	canStop := m.on && !m.isIsolated() && m.ownsRunning()
+	if n.Policy == api.PolicyExpunged && canStop && len(m.runningContainers()) > 0 {
 		w.fail("%s was expunged but still runs %s", m.name, m.runningContainers())
 	}
-	if m == nil || m.nodeID != n.ID || n.State == api.NodeDecommissioned {
+	if n.State == api.NodeDecommissioned {
 		return
 	}
-	var should []string
+
+	var want []string
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(b api.BlueprintNode) bool { return b.ID == n.ID }); i >= 0 {
-			should = declaredPlacements(target, &target.Nodes[i])
-			h, err := m.session.Load()
+			want = declaredPlacements(target, &target.Nodes[i])
+			saved, err := m.session.Load()
 			w.must(err)
-			w.checkGeneration(m, h, target.Nodes[i].Generation)
-			m.checkOwnFileReleased(h.Declaration)
-			m.checkMissingReleased(h.Declaration)
+			w.checkGeneration(m, saved, target.Nodes[i].Generation)
+			m.checkOwnFileReleased(saved.Declaration)
+			m.checkMissingReleased(saved.Declaration)
 			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}
@@ -112,14 +134,16 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	for _, image := range m.runningImages() {
 		w.finalCounts[image]++
 	}
-	there := slices.Sorted(slices.Values(append(m.runningContainers(), m.runningGuests(target)...)))
-	w.logf("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
-	if !slices.Equal(there, should) {
-		w.fail("%s runs %s, want %s", m.name, there, should)
+	running := append(m.runningContainers(), m.runningGuests(target)...)
+	slices.Sort(running)
+	w.logf("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(running, ", "), "nothing"))
+	if !slices.Equal(running, want) {
+		w.fail("%s runs %s, want %s", m.name, running, want)
 	}
 }
 
-// checkConfigured fails if a cordoned machine lacks a module of host configuration.
+// checkConfigured fails if a cordoned machine lacks a module that is host configuration, that is, a
+// module that runs on every node and keeps running during a drain.
 func (w *simulation) checkConfigured(m *machine) {
 	for _, name := range slices.Sorted(maps.Keys(w.invariants.desired)) {
 		def := w.invariants.desired[name]
@@ -130,7 +154,10 @@ func (w *simulation) checkConfigured(m *machine) {
 	}
 }
 
-func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generation int64) {
+// checkGeneration fails unless the newest generation in the agent's saved state is the node's
+// generation in the target. The agent may be further ahead if its node was held, because a restore
+// takes the target back.
+func (w *simulation) checkGeneration(m *machine, saved agent.PersistedState, generation int64) {
 	newest, err := w.plane.as(operator).Declaration(w.ctx, m.nodeID)
 	if !api.IsCode(err, api.CodeNotFound) {
 		w.must(err)
@@ -138,11 +165,12 @@ func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generat
 	if newest.Own != nil { // a change of the node's own resources makes a generation without a new target
 		generation = max(generation, newest.Generation, newest.Own.Generation)
 	}
-	if h.Newest < generation || h.Newest > generation && !m.wasHeld {
-		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
+	if saved.Newest < generation || saved.Newest > generation && !m.wasHeld {
+		w.fail("%s is at generation %d, but the target has %d", m.name, saved.Newest, generation)
 	}
 }
 
+// declaredPlacements returns "NAME (IMAGE)" for each placement that must run on the node, sorted.
 func declaredPlacements(b *api.Blueprint, n *api.BlueprintNode) (all []string) {
 	for _, p := range n.Placements {
 		if p.Declared() {
@@ -155,7 +183,7 @@ func declaredPlacements(b *api.Blueprint, n *api.BlueprintNode) (all []string) {
 
 // checkAuditChain verifies the whole audit chain.
 func (w *simulation) checkAuditChain() {
-	v, err := w.plane.anchor.Core.VerifyAudit(w.ctx)
+	v, err := w.plane.observer.Core.VerifyAudit(w.ctx)
 	w.must(err)
 	if !v.OK {
 		w.fail("the audit chain is broken at entry %d: %s", v.BrokenAt, v.Reason)

@@ -17,15 +17,18 @@ import (
 type drive struct {
 	name         string
 	disk         api.Disk
-	in           *machine // nil if not installed
+	in           *machine // the machine in which the drive is installed, or nil
 	filesystemID string   // ID of its file system; empty if blank
 }
 
 // installDrives gives machine n its initial disks.
 func (m *machine) installDrives(n int) {
 	for i := range 2 {
-		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "SIMDISK", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
-			WWN: fmt.Sprintf("0x5000c500%04x%04x", n, i), Size: 960e9, Transport: "SCSI", SSD: true}}
+		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{
+			Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "SIMDISK", Model: "Flash 3",
+			Serial: fmt.Sprintf("W%05d-%d", n, i), WWN: fmt.Sprintf("0x5000c500%04x%04x", n, i),
+			Size: 960e9, Transport: "SCSI", SSD: true,
+		}}
 		m.w.drives[d.name] = d
 	}
 	m.updateDiskFacts()
@@ -74,23 +77,25 @@ func (m *machine) hardwareInventory() api.Hardware {
 	return h
 }
 
-// mountDisk is the machine's sim.FakeResources.Mount hook.
+// mountDisk is the machine's sim.FakeResources.Mount hook. It formats a blank drive, and returns an
+// error if the drive is missing or has another file system.
 func (m *machine) mountDisk(want *resource.DataDisk) error {
 	for _, d := range m.installedDrives() {
-		switch {
-		case !d.disk.IsNamedBy(want.Identity):
-		case d.filesystemID != "" && d.filesystemID != want.ID:
-			return fmt.Errorf("disk %s has a file system other than %s", d.disk.Path, want.ID)
-		default:
-			d.filesystemID = want.ID
-			return nil
+		if !d.disk.IsNamedBy(want.Identity) {
+			continue
 		}
+		if d.filesystemID != "" && d.filesystemID != want.ID {
+			return fmt.Errorf("disk %s has a file system other than %s", d.disk.Path, want.ID)
+		}
+		d.filesystemID = want.ID
+		return nil
 	}
 	return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 }
 
-// playDisk executes a disk step.
-func (m *machine) playDisk(verb string, d *drive, rest []string) error {
+// playDisk executes the step pull, plug, blank or disk. For the step disk, args[0] is the operator's
+// action.
+func (m *machine) playDisk(verb string, d *drive, args []string) error {
 	w := m.w
 	switch verb {
 	case "pull":
@@ -107,10 +112,15 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 		}
 		d.filesystemID = ""
 	default:
-		if err := m.transitionDisk(w.plane.as(operator), d, rest[0]); err != nil || rest[0] != "expunge" {
+		if err := m.transitionDisk(w.plane.as(operator), d, args[0]); err != nil {
 			return err
 		}
-		m.injectFault(w.plane.processAudit) // the disk's data is lost
+		if args[0] != "expunge" {
+			return nil
+		}
+		// Once the expunge is read from the audit log, the processes on the disk no longer count as
+		// serving. The operator has caused that, so it is recorded as a fault.
+		m.injectFault(w.plane.processAudit)
 	}
 	w.invariants.noteActivity(w)
 	return nil
@@ -164,13 +174,13 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		return err
 	}
 	if event == "expunge" {
-		err = acceptImpacts(func(abandon []string) error {
-			_, err := s.ExpungeDisk(w.ctx, disk.ID, api.ExpungeRequest{Confirm: disk.ID, Reason: "scenario step", AbandonData: abandon})
+		return acceptImpacts(func(abandon []string) error {
+			request := api.ExpungeRequest{Confirm: disk.ID, Reason: "scenario step", AbandonData: abandon}
+			_, err := s.ExpungeDisk(w.ctx, disk.ID, request)
 			return err
 		})
-		return err
 	}
-	e := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}[event]
-	_, err = s.TransitionDisk(w.ctx, disk.ID, e)
+	events := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}
+	_, err = s.TransitionDisk(w.ctx, disk.ID, events[event])
 	return err
 }

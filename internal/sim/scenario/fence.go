@@ -7,13 +7,15 @@ import (
 	"muster.internal/api"
 )
 
-// operatorPatience is how long a replacement waits for a fence before the operator cuts
-// the machine's power.
-const operatorPatience = 90 * time.Minute
+// manualFenceDelay is how long the operator waits after expunging a machine, before cutting its power
+// so that the replacements of its workloads can start.
+const manualFenceDelay = 90 * time.Minute
 
-// fence cuts the power of an expunged machine, and asserts that it is off.
+// fence has the operator confirm to the control plane that an expunged machine is off, and cuts its
+// power.
 func (m *machine) fence() error {
-	if _, err := m.w.plane.as(operator).FenceNode(m.w.ctx, m.nodeID, api.FenceRequest{ConfirmOff: true, Reason: "scenario step"}); err != nil {
+	request := api.FenceRequest{ConfirmOff: true, Reason: "scenario step"}
+	if _, err := m.w.plane.as(operator).FenceNode(m.w.ctx, m.nodeID, request); err != nil {
 		return err
 	}
 	m.w.invariants.noteActivity(m.w)
@@ -21,22 +23,29 @@ func (m *machine) fence() error {
 	return nil
 }
 
-// fenceIfAwaited does what muster status asks of the operator.
+// fenceIfAwaited fences the expunged node nodeID if the target blueprint still lists it, as "muster
+// status" would ask the operator to. During a recovery it always fences the node. After a failure it
+// tries again every minute.
 func (m *machine) fenceIfAwaited(nodeID string) {
 	w := m.w
 	if m.nodeID != nodeID {
-		return
+		return // the machine has since been enrolled as another node
 	}
+	retryLater := func() { w.scheduleAfter(time.Minute, func() { m.fenceIfAwaited(nodeID) }) }
 	if w.plane.c == nil {
-		w.scheduleAfter(time.Minute, func() { m.fenceIfAwaited(nodeID) })
+		retryLater()
 		return
 	}
-	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
-	awaited := target != nil && slices.ContainsFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
-	if err == nil && (awaited || w.recovering) {
-		err = m.fence()
-	}
+	_, target, err := w.plane.observer.Planning.LoadTarget(w.ctx)
 	if err != nil {
-		w.scheduleAfter(time.Minute, func() { m.fenceIfAwaited(nodeID) })
+		retryLater()
+		return
+	}
+	awaited := target != nil && slices.ContainsFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
+	if !awaited && !w.recovering {
+		return
+	}
+	if err := m.fence(); err != nil {
+		retryLater()
 	}
 }

@@ -16,14 +16,14 @@ type generator struct {
 	rng      *rand.Rand
 	s        Scenario
 	now      time.Duration
-	racks    map[string]string
-	active   []string // machines in service
-	removed  []string // machines that were removed
-	versions map[string]int
-	pins     int // versions of the module pinned
+	racks    map[string]string // each machine's rack label, such as "rack=r1"
+	active   []string          // machines in service
+	removed  []string          // machines that were removed
+	versions map[string]int    // the newest deployed version, by module
+	pins     int               // the newest version of the module "pinned"
 	disks    []*generatedDisk
 	ends     time.Duration // when the last temporary fault ends
-	cleanups []string      // steps for the end
+	cleanups []string      // steps that addCleanups adds at the end of the scenario
 }
 
 // minMachines is the number of machines needed to spread all replicas over the racks.
@@ -32,7 +32,12 @@ const minMachines = 4
 // Generate returns the scenario for a seed: a few days of operations and faults on a
 // small fleet, followed by a quiet period.
 func Generate(seed uint64) Scenario {
-	g := &generator{rng: rand.New(rand.NewPCG(seed, 1)), s: Scenario{Seed: seed}, racks: map[string]string{}, versions: map[string]int{}}
+	g := &generator{
+		rng: rand.New(rand.NewPCG(seed, 1)), s: Scenario{Seed: seed},
+		racks: map[string]string{}, versions: map[string]int{},
+	}
+
+	// Build a fleet with some modules, machines and adopted disks.
 	if g.rng.IntN(3) == 0 {
 		g.addStep("budget %d", 2+g.rng.IntN(2))
 	}
@@ -63,9 +68,11 @@ func Generate(seed uint64) Scenario {
 			g.adoptDisk(d)
 		}
 	}
+
+	// Add random operations and faults. Half of them come while the previous one is still in progress.
+	maxGaps := []time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}
 	for range 10 + g.rng.IntN(16) {
-		// Half of the steps come while the previous one is still in progress.
-		g.now += g.upTo([]time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}[g.rng.IntN(4)])
+		g.now += g.upTo(maxGaps[g.rng.IntN(len(maxGaps))])
 		switch n := g.rng.IntN(25); {
 		case n < 5:
 			g.addFault()
@@ -81,6 +88,8 @@ func Generate(seed uint64) Scenario {
 			g.addRestore()
 		}
 	}
+
+	// End the faults, and leave the fleet time to converge.
 	g.now += g.upTo(time.Hour)
 	g.addStep("net")
 	g.addCleanups()
@@ -89,6 +98,7 @@ func Generate(seed uint64) Scenario {
 	return g.s
 }
 
+// upTo returns a random whole number of seconds, from one second to d.
 func (g *generator) upTo(d time.Duration) time.Duration {
 	return time.Duration(g.rng.Int64N(int64(d/time.Second))+1) * time.Second
 }
@@ -143,9 +153,11 @@ func (g *generator) addDisruption() {
 		if g.rng.IntN(3) == 0 {
 			g.addLater(5*time.Minute, "rollout reboot %s", g.pickOne([]string{"pause", "undo"}))
 		}
-	default:
+	default: // drain or remove several nodes at once
 		var names []string
-		for _, i := range g.rng.Perm(len(g.active))[:2+g.rng.IntN(2)] {
+		shuffled := g.rng.Perm(len(g.active))
+		count := 2 + g.rng.IntN(2)
+		for _, i := range shuffled[:count] {
 			names = append(names, g.active[i])
 		}
 		for _, name := range names {
@@ -178,7 +190,7 @@ func (g *generator) addOperatorAction() {
 		g.addLater(20*time.Hour, "node %s resume", name)
 	case n == 7 && len(g.active) > minMachines:
 		g.addStep("node %s %s", name, g.pickOne([]string{"quiesce", "force_quiesce"}))
-		g.active = slices.DeleteFunc(g.active, func(o string) bool { return o == name })
+		g.deactivate(name)
 		g.addLater(2*time.Hour, "node %s resume", name)
 	case n < 10 && len(g.active) > minMachines:
 		g.removeNode(name, g.pickOne([]string{"graceful_remove", "expunge"}))
@@ -198,19 +210,27 @@ func (g *generator) addOperatorAction() {
 
 // addLater adds a step at a random time within the given duration.
 func (g *generator) addLater(within time.Duration, format string, args ...any) {
-	at := g.now
+	before := g.now
 	g.now += g.upTo(within)
 	g.ends = max(g.ends, g.now)
 	g.addStep(format, args...)
-	g.now = at
+	g.now = before
 }
 
+// deactivate stops counting a machine as in service, so that no further steps pick it.
+func (g *generator) deactivate(name string) {
+	g.active = slices.DeleteFunc(g.active, func(other string) bool { return other == name })
+}
+
+// removeNode adds a step that removes a node with the event graceful_remove or expunge.
 func (g *generator) removeNode(name, event string) {
 	g.addStep("node %s %s", name, event)
 	for _, d := range g.disks {
-		d.adopted = d.adopted && d.in != name
+		if d.in == name {
+			d.adopted = false
+		}
 	}
-	g.active = slices.DeleteFunc(g.active, func(o string) bool { return o == name })
+	g.deactivate(name)
 	g.removed = append(g.removed, name)
 }
 
@@ -219,12 +239,15 @@ func (g *generator) addFault() {
 	name := g.pickOne(g.active)
 	switch g.rng.IntN(15) {
 	case 0, 1:
-		g.addStep("net loss=0.%d duplicate=0.%d delay=%ds", g.rng.IntN(4), g.rng.IntN(4), 1+g.rng.IntN([]int{2, 40}[g.rng.IntN(2)]))
+		loss, duplicate := g.rng.IntN(4), g.rng.IntN(4)
+		maxDelay := []int{2, 40}[g.rng.IntN(2)]
+		g.addStep("net loss=0.%d duplicate=0.%d delay=%ds", loss, duplicate, 1+g.rng.IntN(maxDelay))
 		g.addLater(time.Hour, "net")
 	case 2:
+		// A disruption begins before muster has noticed that a node is off, or while that node recovers.
 		g.addStep("off %s 1m", name)
 		g.now += g.upTo(4 * time.Minute)
-		g.addDisruption() // before muster notices, or while the node recovers
+		g.addDisruption()
 	case 3:
 		g.addStep("off %s %s", name, formatDuration(g.faultDuration(5*time.Hour)))
 	case 4:

@@ -1,12 +1,16 @@
 package scenario
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A generatedDisk is the generator's record of a disk.
 type generatedDisk struct {
-	name, in string
-	adopted  bool
-	until    time.Duration // end of the operation in progress on this disk
+	name    string
+	in      string // name of the machine in which the disk is installed
+	adopted bool
+	until   time.Duration // end of the operation in progress on this disk
 }
 
 func (g *generator) adoptDisk(d *generatedDisk) {
@@ -57,7 +61,7 @@ func (g *generator) removeDisk(d *generatedDisk) {
 		return
 	case 4:
 		g.addStep("disk %s %s expunge", d.in, d.name)
-		if g.rng.IntN(3) == 0 && len(g.active) > minMachines && g.isActive(d.in) {
+		if g.rng.IntN(3) == 0 && len(g.active) > minMachines && slices.Contains(g.active, d.in) {
 			g.removeNode(d.in, "expunge")
 		}
 	case 5:
@@ -68,15 +72,6 @@ func (g *generator) removeDisk(d *generatedDisk) {
 	}
 	d.adopted = false
 	g.scheduleDiskSteps(d, 10*time.Hour, func() { g.blankAndAdopt(d) })
-}
-
-func (g *generator) isActive(name string) bool {
-	for _, n := range g.active {
-		if n == name {
-			return true
-		}
-	}
-	return false
 }
 
 func (g *generator) blankAndAdopt(d *generatedDisk) {
@@ -92,10 +87,11 @@ func (g *generator) moveDisk(d *generatedDisk) {
 		g.addStep("pull %s %s", d.in, d.name)
 	}
 	g.addStep("disk %s %s expunge", d.in, d.name)
-	was := d.in
+	oldMachine := d.in
 	g.scheduleDiskSteps(d, 10*time.Hour, func() {
-		if d.in = g.pickOne(g.active); !pulled {
-			g.addStep("pull %s %s", was, d.name)
+		d.in = g.pickOne(g.active)
+		if !pulled {
+			g.addStep("pull %s %s", oldMachine, d.name)
 		}
 		g.addStep("plug %s %s", d.in, d.name)
 		g.now += 5 * time.Minute
@@ -111,12 +107,13 @@ func (g *generator) pullDisk() {
 	}
 }
 
-// scheduleDiskSteps adds steps at a random later time, and reserves the disk until
-// then.
-func (g *generator) scheduleDiskSteps(d *generatedDisk, within time.Duration, do func()) {
-	at := g.now
+// scheduleDiskSteps calls addSteps with the generator's time moved ahead by a random duration of at
+// most within. No other operation picks the disk until the last of those steps.
+func (g *generator) scheduleDiskSteps(d *generatedDisk, within time.Duration, addSteps func()) {
+	before := g.now
 	g.now += g.upTo(within)
-	do()
-	g.ends, d.until = max(g.ends, g.now), g.now
-	g.now = at
+	addSteps()
+	d.until = g.now
+	g.ends = max(g.ends, g.now)
+	g.now = before
 }

@@ -6,17 +6,19 @@ import (
 	"time"
 )
 
-// addRequest adds a request together with something that could keep it from finishing.
+// addRequest adds a random operator request, together with a fault or another request that could keep it
+// from finishing.
 func (g *generator) addRequest() {
 	switch name := g.pickOne(g.active); g.rng.IntN(14) {
 	case 0, 1:
-		g.addStep("%s %s", g.pickOne([]string{"patch", "patch_no_reboot"}), strings.Join(g.active[slices.Index(g.active, name):], " "))
+		patched := g.active[slices.Index(g.active, name):]
+		g.addStep("%s %s", g.pickOne([]string{"patch", "patch_no_reboot"}), strings.Join(patched, " "))
 		g.addLater(3*time.Minute, g.pickOne([]string{"command %s reboot", "command %s reboot_drained", "reboot %s"}), name)
 	case 2:
 		g.addStep("reboot %s", name)
 		g.addStep("rollout reboot pause")
 		g.addWindow()
-	case 3: // the claim keeps the drain waiting
+	case 3: // a workload claim keeps the reboot's drain waiting, perhaps until the maintenance window closes
 		g.addStep("claim %s %s", name, formatDuration(g.faultDuration(3*time.Hour)))
 		g.addWindow()
 		g.addStep("reboot %s", name)
@@ -30,7 +32,7 @@ func (g *generator) addRequest() {
 	case 7:
 		if len(g.active) > minMachines {
 			g.addStep("node %s no_provision", name)
-			g.active = slices.DeleteFunc(g.active, func(o string) bool { return o == name })
+			g.deactivate(name)
 			g.deployNextVersion(g.pickOne([]string{"access", "time"}), "")
 		}
 	case 8:
@@ -50,7 +52,8 @@ func (g *generator) addRequest() {
 	}
 }
 
-// addPowerCuts asks to cut a machine's power a few times during other work on it.
+// addPowerCuts starts a patch or a reboot of a machine, and meanwhile asks its BMC three times to cut
+// the power.
 func (g *generator) addPowerCuts(name string) {
 	g.addStep(g.pickOne([]string{"patch %s", "patch %s", "reboot %s", "command %s reboot_drained"}), name)
 	for range 3 {
@@ -61,7 +64,8 @@ func (g *generator) addPowerCuts(name string) {
 	g.cleanups = append(g.cleanups, "power "+name+" on")
 }
 
-// addWrongClock has the control plane begin some work with a wrong clock, which an operator may confirm.
+// addWrongClock gives the control plane a wrong clock, starts a disruption, and corrects the clock later.
+// Sometimes an operator confirms the wrong clock in between.
 func (g *generator) addWrongClock() {
 	g.addStep("clock %s", g.pickOne([]string{"-2", "1", "40", "400"}))
 	g.now += g.upTo(5 * time.Minute)
@@ -69,16 +73,19 @@ func (g *generator) addWrongClock() {
 	if g.rng.IntN(3) == 0 {
 		g.addStep("confirm_clock")
 	}
-	g.addLater([]time.Duration{2 * time.Minute, 3 * time.Hour}[g.rng.IntN(2)], "clock 0")
+	correctedWithin := []time.Duration{2 * time.Minute, 3 * time.Hour}[g.rng.IntN(2)]
+	g.addLater(correctedWithin, "clock 0")
 }
 
+// addWindow adds a short daily maintenance window, and removes it later.
 func (g *generator) addWindow() {
 	g.addStep("window %dm", 2+g.rng.IntN(60))
 	g.addLater(30*time.Hour, "window 0s")
 	g.cleanups = append(g.cleanups, "window 0s")
 }
 
-// addJammedFile declares a file that can never be created, or that becomes unreadable, and undeclares it.
+// addJammedFile declares a file on a machine, makes the file unwritable or unreadable, and undeclares
+// it, so that the agent cannot remove it. An operator later gives the file up.
 func (g *generator) addJammedFile(name string) {
 	if g.rng.IntN(2) == 0 {
 		g.addStep("jam %s write", name)
@@ -106,7 +113,9 @@ func (g *generator) addOwnDisk() {
 	g.cleanups = append(g.cleanups, "declare "+d.in+" nothing")
 }
 
-// addCleanups ends what would keep the fleet from converging. It comes last, because a restore can undo it.
+// addCleanups adds the steps in g.cleanups, which end the conditions that would keep the fleet from
+// converging. They come after all other steps, because a later restore of the database could undo
+// them.
 func (g *generator) addCleanups() {
 	if len(g.cleanups) == 0 {
 		return

@@ -2,7 +2,7 @@ package scenario
 
 import "time"
 
-// pin moves the pinned singleton to a random machine.
+// pin deploys the next version of the module "pinned", which has a single placement, on a random machine.
 func (g *generator) pin() {
 	g.pins++
 	g.addStep("pin %s %d", g.pickOne(g.active), g.pins)
@@ -13,7 +13,7 @@ func (g *generator) addHazard() {
 	switch name := g.pickOne(g.active); g.rng.IntN(8) {
 	case 0, 1:
 		g.pin()
-	case 2: // solo needs the rack r1
+	case 2: // the module "solo" runs only in rack r1, so this label can force it to move
 		g.addStep("label %s rack=r2", name)
 		g.addLater(time.Hour, "label %s %s", name, g.racks[name])
 	case 3:
@@ -26,10 +26,12 @@ func (g *generator) addHazard() {
 	case 6:
 		g.addStep("lie %s", name)
 	case 7:
-		if len(g.active) > minMachines { // a machine that was off returns, cut off, after it was replaced
-			g.addStep("partition %s %s", name, formatDuration(operatorPatience+time.Hour))
+		// A partitioned machine is expunged and later powered off. It may start again after its
+		// workloads were replaced, and while it still cannot learn of the expunge.
+		if len(g.active) > minMachines {
+			g.addStep("partition %s %s", name, formatDuration(manualFenceDelay+time.Hour))
 			g.removeNode(name, "expunge")
-			g.addLater(operatorPatience, "off %s %s", name, formatDuration(operatorPatience))
+			g.addLater(manualFenceDelay, "off %s %s", name, formatDuration(manualFenceDelay))
 		}
 	}
 }

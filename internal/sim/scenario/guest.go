@@ -11,10 +11,10 @@ import (
 )
 
 // guestStepTime is the time between two steps of a simulated migration. It is long enough for a
-// scenario to place a fault between any two.
+// scenario to place a fault between any two steps.
 const guestStepTime = 10 * time.Second
 
-// guestDisks gives the disk of each module with a virtual machine.
+// guestDisks lists the modules that run a virtual machine, with the JSON of each guest's disk.
 var guestDisks = map[string]string{
 	"vm":      `{"name":"root","size_mib":1024}`,
 	"ceph-vm": `{"name":"root","size_mib":1024,"ceph":{"pool":"rbd","image":"{{ placement.name }}","keyring":"/etc/ceph/ceph.keyring"}}`,
@@ -22,9 +22,13 @@ var guestDisks = map[string]string{
 
 // guestModule returns a version of a module with one guest. Each version has more memory.
 func guestModule(name string, version int) (*module.Module, error) {
-	asks := map[string]string{"vm": `"asks":{"durable_mib":1024},`}[name]
+	asks := ""
+	if name == "vm" { // only a local disk needs space on the node
+		asks = `"asks":{"durable_mib":1024},`
+	}
 	m, err := module.Parse("catalog", fmt.Appendf(nil, `{"module":%q,"version":%d,"place":{"replicas":1},"moves":"live",%s"resources":[
- {"vm":{"name":"{{ placement.name }}","cpus":2,"memory_mib":%d,"bridge":"br0","disks":[%s]}}]}`, name, version, asks, 1024*version, guestDisks[name]))
+ {"vm":{"name":"{{ placement.name }}","cpus":2,"memory_mib":%d,"bridge":"br0","disks":[%s]}}]}`,
+		name, version, asks, 1024*version, guestDisks[name]))
 	return &m, err
 }
 
@@ -41,7 +45,8 @@ func (m *machine) stepGuests() {
 	}
 	m.stepping = true
 	m.w.scheduleAfter(guestStepTime, func() {
-		if m.stepping = false; m.hypervisor().Step() {
+		m.stepping = false
+		if m.hypervisor().Step() {
 			m.w.invariants.noteActivity(m.w)
 			m.healthChanged = true
 			m.interruptPoll()
@@ -50,12 +55,16 @@ func (m *machine) stepGuests() {
 	})
 }
 
-// runningGuests describes the machine's running guests as declaredPlacements does.
+// runningGuests returns "NAME (MODULE:VERSION)" for each guest of the target that runs on the machine.
+// target may be nil.
 func (m *machine) runningGuests(target *api.Blueprint) (all []string) {
-	for i := 0; target != nil && i < len(target.Guests); i++ {
-		g := &target.Guests[i]
+	if target == nil {
+		return nil
+	}
+	for _, g := range target.Guests {
 		if v := m.hypervisor().Guest(g.Name); v != nil && slices.Contains(m.w.guests.Running(g.Name), m.nodeID) {
-			all = append(all, fmt.Sprintf("%s (%s:%d)", g.Name, g.Module, v.MemoryMiB/1024))
+			version := v.MemoryMiB / 1024 // guestModule gives version N a memory of N GiB
+			all = append(all, fmt.Sprintf("%s (%s:%d)", g.Name, g.Module, version))
 		}
 	}
 	return all

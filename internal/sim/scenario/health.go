@@ -18,6 +18,8 @@ type monitoredSession struct {
 	m *machine
 }
 
+// Apply implements agent.Link. It also checks the outcome, and starts the migrations and probes that
+// follow.
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
 	s.m.onApplied(r)
@@ -28,17 +30,18 @@ func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resour
 	return r, err
 }
 
-// CheckCredential takes no time, and is lost only in a partition.
+// CheckCredential implements agent.Link. It bypasses the simulated network, so it takes no time. It
+// times out only if the control plane is down or the machine is isolated.
 func (s monitoredSession) CheckCredential() error {
 	m, c := s.m, s.m.w.plane.c
 	if c == nil || m.isIsolated() {
 		return errTimeout
 	}
-	by, err := c.Authenticate(m.w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
-	if err == nil {
-		err = c.Recovery.Admit(m.w.ctx, by, nil)
+	caller, err := c.Authenticate(m.w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
+	if err != nil {
+		return roundTripError(err)
 	}
-	return roundTripError(err)
+	return roundTripError(c.Recovery.Admit(m.w.ctx, caller, nil))
 }
 
 func (s monitoredSession) Health() error {
@@ -49,7 +52,8 @@ func (s monitoredSession) Health() error {
 // probeHealth probes one placement. Without a health check, the agent sees only whether
 // the process exists, and not whether it serves.
 func (m *machine) probeHealth(t agent.Target) agent.Probe {
-	state, checked := agent.RunState{Problem: "its container is not running"}, agent.Probe{Reason: "connection refused"}
+	state := agent.RunState{Problem: "its container is not running"}
+	checked := agent.Probe{Reason: "connection refused"}
 	p := m.processes[t.ID]
 	if p != nil && !p.crashed {
 		state = agent.RunState{Instance: strconv.Itoa(p.number)}
@@ -65,7 +69,9 @@ func (m *machine) probeHealth(t agent.Target) agent.Probe {
 			checked = agent.Probe{Healthy: true, CaughtUp: true}
 		}
 	}
-	if m.hypervisor().Status(t.ID) != nil { // the session adds the guest's state
+	if m.hypervisor().Status(t.ID) != nil {
+		// The placement is a virtual machine, which has no process. Session.Health reports whether it
+		// runs.
 		state = agent.RunState{}
 	}
 	states := map[resource.Ref]agent.RunState{}
@@ -80,21 +86,27 @@ func (m *machine) probeHealth(t agent.Target) agent.Probe {
 	return result
 }
 
-// stableProbes is more probes than it takes to change a verdict.
+// stableProbes is the number of probes after which a placement's health verdict no longer changes, if the
+// placement itself does not.
 const stableProbes = 4
 
 // startProbing runs the agent's probes until their results are stable. Further probes
 // are skipped, because the results would not change.
 func (m *machine) startProbing() {
-	if m.probesLeft = stableProbes; m.on && !m.probing {
+	m.probesLeft = stableProbes
+	if m.on && !m.probing {
 		m.probeLoop++
 		m.scheduleProbe(m.probeLoop)
 	}
 }
 
+// scheduleProbe schedules the next round of health probes, which then schedules its successor. The
+// rounds end when m.probesLeft reaches zero, or when loop is no longer the machine's current probe
+// loop.
 func (m *machine) scheduleProbe(loop int) {
-	after, any := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
-	if m.probing = any && m.probesLeft > 0; !m.probing {
+	after, hasChecks := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
+	m.probing = hasChecks && m.probesLeft > 0
+	if !m.probing {
 		return
 	}
 	m.w.scheduleAfter(after, func() {
@@ -109,7 +121,9 @@ func (m *machine) scheduleProbe(loop int) {
 			m.healthChanged = true
 			m.interruptPoll()
 		}
-		if m.probesLeft--; slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool { return m.w.now.Before(p.caughtUpAt) }) {
+		m.probesLeft--
+		isStarting := func(p *process) bool { return m.w.now.Before(p.caughtUpAt) }
+		if slices.ContainsFunc(m.sortedProcesses(), isStarting) {
 			m.probesLeft = stableProbes
 		}
 		m.scheduleProbe(loop)
@@ -122,14 +136,17 @@ const taskInterval = 5 * time.Second
 // onPollParked runs when the agent's poll starts to wait, by which time the control plane
 // has all the health that the agent sent.
 func (m *machine) onPollParked() {
-	if m.healthChanged { // since the agent sent it
+	if m.healthChanged { // a verdict changed while the poll was on its way, so the agent must report again
 		m.interruptPoll()
 		return
 	}
 	for _, p := range m.processes {
 		p.reported = p.probedUp
 	}
-	if parked := m.poll; !m.session.Tasks.Idle() { // the session runs them before each poll
+	if !m.session.Tasks.Idle() {
+		// The session runs the modules' commands before each poll, so end this poll when they are due
+		// again.
+		parked := m.poll
 		m.w.scheduleAfter(taskInterval, func() {
 			if m.poll == parked {
 				m.interruptPoll()
@@ -143,7 +160,7 @@ func (m *machine) interruptPoll() {
 	if p := m.poll; p != nil {
 		m.w.must(p.poll.MarkBroken(m.w.ctx))
 		m.w.plane.dropPoll(p)
-		m.deliverReply(p.turn, reply{body: []byte(`{"next_seconds":1}`)})
+		m.deliverReply(p.waitID, reply{body: []byte(`{"next_seconds":1}`)})
 	}
 }
 

@@ -22,8 +22,8 @@ import (
 // invariants tracks what actually runs where and checks it against the modules'
 // guarantees.
 type invariants struct {
-	desired      map[string]*module.Module
-	stable       map[string]bool // by module: whether a version has been rolled out completely
+	desired      map[string]*module.Module // by name: the latest version that an operator has deployed
+	stable       map[string]bool           // by module: whether a version has been rolled out completely
 	budget       api.Budget
 	runs         map[string]map[string]int // by module and placement name: the number of machines running it
 	faults       map[string]fault          // by placement ID: its latest fault
@@ -37,78 +37,93 @@ type invariants struct {
 const convergenceTime = 3 * time.Hour
 
 func newInvariants() invariants {
-	return invariants{desired: map[string]*module.Module{}, stable: map[string]bool{}, budget: api.DefaultBudget, runs: map[string]map[string]int{}, faults: map[string]fault{},
-		names: map[string]string{}, disks: newDiskInvariants(), safety: newSafetyInvariants(), lastActivity: startTime}
+	return invariants{
+		desired:      map[string]*module.Module{},
+		stable:       map[string]bool{},
+		budget:       api.DefaultBudget,
+		runs:         map[string]map[string]int{},
+		faults:       map[string]fault{},
+		lastActivity: startTime,
+		names:        map[string]string{},
+		disks:        newDiskInvariants(),
+		safety:       newSafetyInvariants(),
+	}
 }
 
 // noteActivity records a change, or the start or end of a fault.
 func (b *invariants) noteActivity(w *simulation) { b.lastActivity = w.now }
 
-// runningPlacement returns the module and name of the placement that t runs, if any.
-func runningPlacement(t sim.Entry) (of, name string, runs bool) {
-	if !t.Running() || t.From == nil || t.From.Container == nil {
-		return "", "", false
+// runningContainer returns the declaration of the entry's container, or nil unless the entry is a
+// running container.
+func runningContainer(entry sim.Entry) *resource.Container {
+	if !entry.Running() || entry.From == nil {
+		return nil
 	}
-	return t.From.Container.Environment["MODULE"], t.From.Container.Name, true
+	return entry.From.Container
 }
 
 // onChange checks each resource change that an agent makes. Any change to a running
 // container restarts its process.
 func (b *invariants) onChange(m *machine, was, is sim.Entry) {
-	if !m.on || m.gone {
+	if !m.on || m.hasLeftFleet {
 		return
 	}
 	b.noteActivity(m.w)
 	disruptive := false
-	if of, name, ran := runningPlacement(was); ran {
-		b.addRunning(of, name, -1)
-		// A restored database can give the placement's ID to another, whose process then has the entry.
-		if p := m.processes[was.From.Container.Environment["PLACEMENT"]]; p != nil && p.name == name {
+	if stopped := runningContainer(was); stopped != nil {
+		b.addRunning(stopped, -1)
+		// Compare the names too: after a restore of the database, another placement can have the same ID.
+		if p := m.processes[stopped.Environment["PLACEMENT"]]; p != nil && p.name == stopped.Name {
 			disruptive = b.checkStop(p)
 		}
 	}
-	if of, name, runs := runningPlacement(is); runs {
-		b.addRunning(of, name, 1)
-		p := m.startProcess(is.From.Container)
+	if started := runningContainer(is); started != nil {
+		b.addRunning(started, 1)
+		p := m.startProcess(started)
 		if was.Running() {
-			m.w.logf("%s restarts on %s as %s", name, m.name, p.image)
+			m.w.logf("%s restarts on %s as %s", started.Name, m.name, p.image)
 		}
-		if p.restarted = disruptive; disruptive {
+		p.restarted = disruptive
+		if disruptive {
 			b.checkRestarts(p)
 		}
 		b.checkCanary(p)
 	}
 }
 
-// onPower updates the running counts when a machine gains or loses power.
+// onPower updates the counts of running placements after a machine has gained or lost power, or has
+// left the fleet. At power-on, it also starts the processes of the machine's existing containers.
 func (b *invariants) onPower(m *machine) {
-	by := -1
-	if m.on && !m.gone {
-		by = 1
-	}
-	if by == -1 && !m.counted || by == 1 && m.counted {
+	shouldCount := m.on && !m.hasLeftFleet
+	if m.counted == shouldCount {
 		return
 	}
-	m.counted = by == 1
+	m.counted = shouldCount
 	b.noteActivity(m.w)
 	for _, ref := range slices.Sorted(maps.Keys(m.node.Resources.Entries)) {
-		t := m.node.Resources.Entries[ref]
-		if of, name, runs := runningPlacement(t); runs {
-			if m.counted {
-				m.startProcess(t.From.Container)
-			}
-			b.addRunning(of, name, by)
+		c := runningContainer(m.node.Resources.Entries[ref])
+		if c == nil {
+			continue
+		}
+		if m.counted {
+			m.startProcess(c)
+			b.addRunning(c, 1)
+		} else {
+			b.addRunning(c, -1)
 		}
 	}
 }
 
-// addRunning adjusts the count of a running placement.
-func (b *invariants) addRunning(of, name string, by int) {
-	if b.runs[of] == nil {
-		b.runs[of] = map[string]int{}
+// addRunning adds delta to the number of machines that run the placement of container c.
+func (b *invariants) addRunning(c *resource.Container, delta int) {
+	moduleName := c.Environment["MODULE"]
+	if b.runs[moduleName] == nil {
+		b.runs[moduleName] = map[string]int{}
 	}
-	if b.runs[of][name] += by; b.runs[of][name] == 0 {
-		delete(b.runs[of], name)
+	counts := b.runs[moduleName]
+	counts[c.Name] += delta
+	if counts[c.Name] == 0 {
+		delete(counts, c.Name)
 	}
 }
 
@@ -129,17 +144,17 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 		b.checkTarget(w)
 		return
 	}
-	if id, of := strings.CutPrefix(about, "placement/"); of {
+	if id, ok := strings.CutPrefix(about, "placement/"); ok {
 		about = cmp.Or(b.names[id], id)
 	}
-	if id, of := strings.CutPrefix(about, "rollout/"); of {
+	if id, ok := strings.CutPrefix(about, "rollout/"); ok {
 		about = cmp.Or(b.names[id], string(api.RolloutReboot))
 	}
 	if slices.Contains(omittedActions, e.Action) {
 		return
 	}
-	if by, of := strings.CutPrefix(e.Actor, "operator:"); of {
-		about += ", by " + by
+	if name, ok := strings.CutPrefix(e.Actor, "operator:"); ok {
+		about += ", by " + name
 	}
 	w.logf("%s %s", e.Action, about)
 }
@@ -147,10 +162,10 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 // checkTarget checks a new target blueprint.
 func (b *invariants) checkTarget(w *simulation) {
 	w.load.Blueprints++
-	if rest := w.now.Sub(b.lastActivity); rest > convergenceTime {
-		w.fail("a blueprint was created although nothing has changed for %v", rest)
+	if idle := w.now.Sub(b.lastActivity); idle > convergenceTime {
+		w.fail("a blueprint was created although nothing has changed for %v", idle)
 	}
-	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
+	_, target, err := w.plane.observer.Planning.LoadTarget(w.ctx)
 	w.must(err)
 	if target == nil {
 		return
@@ -158,7 +173,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	w.checkStoredTarget(target)
 	b.trackRollouts(w, target)
 	w.checkData(target)
-	w.checkTurns(target)
+	w.checkRolloutNodes(target)
 	for i := range target.Nodes {
 		b.recordDecisions(w, target, &target.Nodes[i])
 		for _, p := range target.Nodes[i].Placements {
@@ -171,8 +186,9 @@ func (b *invariants) checkTarget(w *simulation) {
 	}
 }
 
-// checkStoredTarget compares the target in the database with the one that was planned. They would
-// differ if the planner had modified a parent, because only the changes to that are stored.
+// checkStoredTarget fails if the target that was loaded from the database differs from the blueprint
+// that the planner produced. A blueprint is stored as its differences from its parent, so the two
+// would differ if the planner had modified the parent in memory.
 func (w *simulation) checkStoredTarget(stored *api.Blueprint) {
 	if w.plane.c == nil {
 		return
@@ -181,7 +197,8 @@ func (w *simulation) checkStoredTarget(stored *api.Blueprint) {
 		want, err := json.Marshal(planned)
 		w.must(err)
 		got, err := json.Marshal(stored)
-		if w.must(err); !bytes.Equal(got, want) {
+		w.must(err)
+		if !bytes.Equal(got, want) {
 			w.fail("the stored target differs from the planned one:\n%s\n%s", got, want)
 		}
 	}
@@ -190,9 +207,9 @@ func (w *simulation) checkStoredTarget(stored *api.Blueprint) {
 // runningContainers returns the sorted names and images of the machine's running
 // containers.
 func (m *machine) runningContainers() (all []string) {
-	for ref, t := range m.node.Resources.Entries {
-		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
-			all = append(all, fmt.Sprintf("%s (%s)", ref.Key(), t.From.Container.Image))
+	for ref, entry := range m.node.Resources.Entries {
+		if c := runningContainer(entry); c != nil {
+			all = append(all, fmt.Sprintf("%s (%s)", ref.Key(), c.Image))
 		}
 	}
 	slices.Sort(all)
@@ -201,9 +218,9 @@ func (m *machine) runningContainers() (all []string) {
 
 // runningImages returns the images of the machine's running containers.
 func (m *machine) runningImages() (all []string) {
-	for ref, t := range m.node.Resources.Entries {
-		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
-			all = append(all, t.From.Container.Image)
+	for _, entry := range m.node.Resources.Entries {
+		if c := runningContainer(entry); c != nil {
+			all = append(all, c.Image)
 		}
 	}
 	return all

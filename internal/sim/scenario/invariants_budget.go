@@ -12,9 +12,9 @@ import (
 
 // This file checks the disruption budget against the processes that actually serve. It
 // reads the target blueprint only to learn when muster chose to stop something. The checks
-// pause while nodes are held, because accepting one is outside the budget.
+// pause during a recovery, because accepting a held node may stop workloads outside the budget.
 
-// detectionTime is how long muster may act in ignorance of a fault, on a fast network.
+// detectionTime is how long muster may take to notice a fault, on a network without delays.
 const detectionTime = 5 * time.Second
 
 // A decision is a change to a placement in the target that its agent has not applied yet.
@@ -31,9 +31,9 @@ type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
 	forced      bool
-	exempt      bool // the node was disconnected at that time
-	done        bool // the node has stopped them
-	quiesced    bool // and the control plane has recorded that
+	exempt      bool // the node was disconnected when that was decided, so it does not use the budget
+	done        bool // the node has stopped its placements
+	quiesced    bool // the control plane has recorded the node as quiesced
 }
 
 // A removal is an operator's request to remove a node gracefully. Replicas move off the
@@ -41,12 +41,12 @@ type drain struct {
 // until it is decommissioned.
 type removal struct {
 	decided bool // the target has no placement left on the node
-	exempt  bool // the node has been disconnected since, or was quiesced outside the budget
+	exempt  bool // the node does not use the budget: it was disconnected, or quiesced outside the budget
 	stopped bool // the node is out of service
 }
 
-// injectFault makes a change that muster did not choose, and records which placements it
-// stops from serving.
+// injectFault calls change, which does something to the machine that muster did not choose. It
+// records a fault for each placement that stops serving as a result.
 func (m *machine) injectFault(change func()) {
 	w := m.w
 	serving := slices.DeleteFunc(m.sortedProcesses(), func(p *process) bool { return !p.isServing() })
@@ -66,20 +66,28 @@ type fault struct {
 	knownBy time.Time // from then on, muster must not rely on the placement
 }
 
+// recordFault notes that p has stopped serving, and by when muster must have noticed that.
 func (m *machine) recordFault(p *process) {
 	latency := max(baseLatency, m.w.network.delay) + m.slow
-	// Evidence that keeps arriving late lasts three times as long as its four messages took, up to a minute.
+	// A probe takes four messages and a planning pass. If probe results keep arriving late, the
+	// planner trusts each result for three times that long, but for at most a minute.
 	slowEvidence := min(3*(4*latency+planSoon), time.Minute)
-	m.w.invariants.faults[p.placement] = fault{p.module, m.w.now.Add(max(detectionTime+3*latency, slowEvidence))}
+	delay := max(detectionTime+3*latency, slowEvidence)
+	m.w.invariants.faults[p.placement] = fault{module: p.module, knownBy: m.w.now.Add(delay)}
 	p.reported = false
 }
 
-// isConnected reports whether the control plane has no reason to doubt the agent.
+// isConnected reports whether the agent can reach the control plane, and is polling or has just polled.
 func (m *machine) isConnected() bool {
-	return m.on && !m.isIsolated() && (m.poll != nil || m.w.now.Sub(m.polledAt) < detectionTime)
+	if !m.on || m.isIsolated() {
+		return false
+	}
+	return m.poll != nil || m.w.now.Sub(m.polledAt) < detectionTime
 }
 
-// recordDecisions notes what a new target changes on a node.
+// recordDecisions notes what a new target changes on a node: which placements it stops or restarts,
+// and whether it has decided on the node's drain or removal. The budget is later checked as of the
+// time of those decisions.
 func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *api.BlueprintNode) {
 	m := w.nodes[n.ID]
 	if m == nil || m.nodeID != n.ID {
@@ -92,31 +100,48 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 		generation := max(pl.Since, pl.AsOf)
 		if _, pending := m.decisions[pl.ID]; !pending && generation > m.generation {
 			d := m.decide(pl.ID, generation)
-			d.disruptive = d.disruptive && !slices.ContainsFunc(target.Rollouts, func(r api.Rollout) bool { return r.Module == pl.Module && isForced(r) })
+			if hasForcedRollout(target, pl.Module) {
+				d.disruptive = false
+			}
 			m.decisions[pl.ID] = d
 		}
 	}
 	m.generation = n.Generation
 	if d := m.drain; d != nil && stopped && !d.decided {
-		d.decided, d.exempt = true, !m.isConnected()
+		d.decided = true
+		d.exempt = !m.isConnected()
 	}
 	if n.State == api.NodeDecommissioned {
 		m.removal = nil
 	}
 	if r := m.removal; r != nil && n.State != api.NodeQuiesced {
 		r.decided = !slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return pl.Declared() || pl.IsSuspended() })
-		r.exempt = r.exempt || r.decided && !m.isConnected()
+		if r.decided && !m.isConnected() {
+			r.exempt = true
+		}
 	}
 }
 
-func isForced(r api.Rollout) bool { return r.Forced && !r.State.Ended() }
+// hasForcedRollout reports whether an operator has forced a rollout of the module that is still in
+// progress.
+func hasForcedRollout(target *api.Blueprint, module string) bool {
+	return slices.ContainsFunc(target.Rollouts, func(r api.Rollout) bool {
+		return r.Module == module && r.Forced && !r.State.Ended()
+	})
+}
 
 // decide returns a decision, made now, to stop or restart a placement.
 func (m *machine) decide(placement string, generation int64) decision {
+	d := decision{at: m.w.now, generation: generation}
 	p := m.processes[placement]
-	known := p != nil && p.isServing() && p.reported && m.isConnected()
-	forced := m.drain != nil && m.drain.forced
-	return decision{m.w.now, generation, known && !forced && m.w.invariants.desired[p.module] != nil}
+	if p == nil {
+		return d
+	}
+	knownToServe := p.isServing() && p.reported && m.isConnected()
+	isForced := m.drain != nil && m.drain.forced
+	isDesired := m.w.invariants.desired[p.module] != nil
+	d.disruptive = knownToServe && isDesired && !isForced
+	return d
 }
 
 // onApplied drops the decisions that the agent has carried out.
@@ -146,15 +171,23 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 	if m.drain != nil && !d.at.Before(m.drain.requestedAt) && m.drain.decided {
 		b.markDrained(m)
 	}
-	if v := w.versions[p.image]; m.drain != nil && !b.stable[p.module] {
+	if m.drain != nil && !b.stable[p.module] {
+		v := w.versions[p.image]
 		v.drained = append(v.drained, p.placement)
 	}
-	if r := m.removal; r != nil && r.decided && b.desired[p.module] != nil && b.desired[p.module].Place.Replicas == 0 {
-		r.stopped = true
+	// A node that is being removed is out of service once it stops a placement that is not a movable
+	// replica.
+	def := b.desired[p.module]
+	isBoundToNode := def != nil && def.Place.Replicas == 0
+	if m.removal != nil && m.removal.decided && isBoundToNode {
+		m.removal.stopped = true
 		b.checkUnavailable(w)
 	}
-	if serving && !d.disruptive { // earlier decisions could not foresee this one
-		b.faults[p.placement] = fault{p.module, d.at.Add(-1)}
+
+	if serving && !d.disruptive {
+		// This stop is outside the budget, so decisions that were made before it could not take it
+		// into account. Recording it as a fault excuses those decisions in checkMinimum.
+		b.faults[p.placement] = fault{module: p.module, knownBy: d.at.Add(-time.Nanosecond)}
 	}
 	if !serving || !d.disruptive {
 		return false
@@ -167,17 +200,20 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 // checkReboot checks a reboot that muster chose, which stops everything on the machine.
 func (b *invariants) checkReboot(m *machine) {
 	for _, p := range m.sortedProcesses() {
-		if m.drain != nil && p.listensAt.After(m.drain.requestedAt) { // the budget was asked at the drain, and has not counted it since
+		if m.drain != nil && p.listensAt.After(m.drain.requestedAt) {
+			// The budget was consulted when the node was drained. It did not count a process that
+			// began to listen later, so stopping that process is not a disruption.
 			m.decisions[p.placement] = decision{at: m.w.now}
 		}
 		b.checkStop(p)
 	}
-	m.rebooting = !m.gone // it may have been expunged since it took the command
+	m.rebooting = !m.hasLeftFleet // the node may have been expunged since it received the reboot command
 	b.checkUnavailable(m.w)
 }
 
-// checkMinimum fails if too few placements serve without p. It excuses those that failed
-// too late for muster to know of it when it decided to stop p.
+// checkMinimum fails if, after p was stopped, fewer placements of its module serve than the module's
+// minimum. A placement that has failed still counts if muster could not know of the failure at
+// decidedAt, the time when it decided to stop p.
 func (b *invariants) checkMinimum(p *process, decidedAt time.Time) {
 	w := p.m.w
 	counted := map[string]bool{}
@@ -205,7 +241,8 @@ func (b *invariants) checkRestarts(p *process) {
 	if def.Place.Replicas > 0 || def.Place.Minimum != nil {
 		return
 	}
-	all, restarting := w.processesOf(p.module), map[*machine]bool{}
+	all := w.processesOf(p.module)
+	restarting := map[*machine]bool{}
 	for _, other := range all {
 		if other.restarted && w.now.Before(other.listensAt) {
 			restarting[other.m] = true
@@ -217,19 +254,28 @@ func (b *invariants) checkRestarts(p *process) {
 }
 
 // checkCanary fails if a version that cannot pass verification runs on more placements
-// than its canary. A failure on a node that was failing before says nothing about the version, so
-// the sound nodes get a canary of their own. A canary that is leaving with its node is replaced.
-// So is one that a drain stops, and that of a first version has nothing else to run when it resumes.
+// than its rollout's canary size.
+//
+// A failure on a node where another module was already failing says nothing about the version. The
+// planner may therefore start one canary on such nodes and another on sound nodes, and the two groups
+// are counted apart.
+//
+// Two kinds of placement do not count, because the planner replaces them with a new canary: a
+// placement whose node is being removed, and a placement that a drain stopped while its module had no
+// earlier version. The latter can only run the defective version again when its node resumes.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
-	if v.confined = v.confined && !w.recovering; !v.confined {
+	if w.recovering {
+		v.confined = false
+	}
+	if !v.confined {
 		return
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		leaves := other.m.removal != nil && other.m.removal.decided
-		replaced := leaves || slices.Contains(v.drained, other.placement)
+		isLeaving := other.m.removal != nil && other.m.removal.decided
+		replaced := isLeaving || slices.Contains(v.drained, other.placement)
 		if other.image == p.image && other.onFailingNode == p.onFailingNode && !replaced {
 			nodes = append(nodes, other.m.name)
 		}
@@ -239,7 +285,8 @@ func (b *invariants) checkCanary(p *process) {
 	}
 }
 
-// trackDrains follows the policy and state of nodes in the audit log.
+// trackDrains updates a machine's drain and removal if the audit entry changes its node's policy or
+// state.
 func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 	m := w.nodes[strings.TrimPrefix(e.Subject, "node/")]
 	if m == nil {
@@ -256,17 +303,21 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 			b.markDrained(m)
 		}
 	case lifecycle.GracefulRemove:
-		if m.leaving = true; m.removal == nil {
+		m.leaving = true
+		if m.removal == nil {
 			m.removal = new(removal)
 		}
-		if d := m.drain; d != nil && d.quiesced { // it stays out of service
-			m.removal.stopped, m.removal.exempt = true, d.exempt || d.forced
+		if d := m.drain; d != nil && d.quiesced { // a quiesced node stays out of service during its removal
+			m.removal.stopped = true
+			m.removal.exempt = d.exempt || d.forced
 		}
 		m.drain = nil
 	case lifecycle.Resume, lifecycle.NoProvision:
 		m.drain, m.removal = nil, nil
-	case lifecycle.Expunge, lifecycle.DecommissionNode: // even in the middle of a reboot, it has left the fleet
-		m.drain, m.removal, m.rebooting = nil, nil, false
+	case lifecycle.Expunge, lifecycle.DecommissionNode:
+		// The node has left the fleet, so it no longer uses the budget, even in the middle of a reboot.
+		m.drain, m.removal = nil, nil
+		m.rebooting = false
 	}
 }
 
@@ -298,7 +349,10 @@ func (m *machine) usesFleetBudget() bool {
 	if d := m.drain; d != nil {
 		return d.done && !d.exempt && !d.forced
 	}
-	return m.rebooting || m.removal != nil && m.removal.stopped && !m.removal.exempt
+	if m.rebooting {
+		return true
+	}
+	return m.removal != nil && m.removal.stopped && !m.removal.exempt
 }
 
 func (b *invariants) maxUnavailable(w *simulation) int {

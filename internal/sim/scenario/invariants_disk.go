@@ -12,11 +12,12 @@ import (
 
 // diskInvariants tracks adopted disks and checks that each change to one has a cause.
 type diskInvariants struct {
-	tracked       map[string]trackedDisk // by disk ID
-	reported      map[string][]string    // by node: the disk identities that its agent last reported
-	causes        map[string]string      // by disk or node ID: the kinds of change permitted since the last check
-	placementDisk map[string]string      // disk ID by placement ID
-	dirty         bool                   // whether the audit log has advanced since the last check
+	tracked         map[string]trackedDisk // by disk ID
+	reported        map[string][]string    // by node: the disk identities that its agent last reported
+	mayChangePolicy map[string]bool        // by disk or node ID: an audit entry since the last check explains a new disk policy
+	mayChangeState  map[string]bool        // by disk or node ID: an audit entry since the last check explains a new disk state
+	placementDisk   map[string]string      // disk ID by placement ID
+	dirty           bool                   // whether the audit log has advanced since the last check
 }
 
 // A trackedDisk is an adopted disk as of the last check.
@@ -26,14 +27,14 @@ type trackedDisk struct {
 }
 
 func newDiskInvariants() diskInvariants {
-	return diskInvariants{tracked: map[string]trackedDisk{}, reported: map[string][]string{}, causes: map[string]string{}, placementDisk: map[string]string{}}
+	return diskInvariants{
+		tracked: map[string]trackedDisk{}, reported: map[string][]string{}, placementDisk: map[string]string{},
+		mayChangePolicy: map[string]bool{}, mayChangeState: map[string]bool{},
+	}
 }
 
 // onHardwareReport records the disks that an agent reported.
-func (b *diskInvariants) onHardwareReport(node string, h api.Hardware, err error) {
-	if err != nil {
-		return
-	}
+func (b *diskInvariants) onHardwareReport(node string, h api.Hardware) {
 	b.reported[node] = nil
 	for _, d := range h.Disks {
 		b.reported[node] = append(b.reported[node], d.Identity())
@@ -48,7 +49,7 @@ func (b *diskInvariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	case "disk":
 		switch api.Event(e.Action) {
 		case lifecycle.DecommissionDisk:
-			b.causes[id] += "state "
+			b.mayChangeState[id] = true
 		case lifecycle.AdoptDisk:
 			for _, d := range w.allDisks() {
 				if _, known := b.tracked[d.ID]; !known {
@@ -57,15 +58,16 @@ func (b *diskInvariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 			}
 		case lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk:
 			if strings.HasPrefix(e.Actor, "operator:") {
-				b.causes[id] += "policy "
+				b.mayChangePolicy[id] = true
 			}
 		}
 	case "node":
 		switch api.Event(e.Action) {
 		case lifecycle.Expunge:
-			b.causes[id] += "policy "
+			b.mayChangePolicy[id] = true
 		case lifecycle.DecommissionNode:
-			b.causes[id] += "policy state "
+			b.mayChangePolicy[id] = true
+			b.mayChangeState[id] = true
 		}
 	}
 }
@@ -79,11 +81,10 @@ func (b *diskInvariants) checkChanges(w *simulation) {
 	b.dirty = false
 	for _, d := range w.allDisks() {
 		was := b.tracked[d.ID]
-		causes := b.causes[d.ID] + b.causes[d.NodeID]
-		if d.Policy != was.disk.Policy && !strings.Contains(causes, "policy") {
+		if d.Policy != was.disk.Policy && !b.mayChangePolicy[d.ID] && !b.mayChangePolicy[d.NodeID] {
 			w.fail("disk %s has policy %s, previously %s, without an operator request", d.ID, d.Policy, was.disk.Policy)
 		}
-		if d.State != was.disk.State && !strings.Contains(causes, "state") {
+		if d.State != was.disk.State && !b.mayChangeState[d.ID] && !b.mayChangeState[d.NodeID] {
 			w.fail("disk %s has state %s, previously %s, without a cause", d.ID, d.State, was.disk.State)
 		}
 		if d.State != was.disk.State && d.State == api.DiskDecommissioned {
@@ -92,16 +93,18 @@ func (b *diskInvariants) checkChanges(w *simulation) {
 		was.disk = d
 		b.tracked[d.ID] = was
 	}
-	clear(b.causes)
+	clear(b.mayChangePolicy)
+	clear(b.mayChangeState)
 }
 
 // allDisks returns every disk that was ever adopted.
 func (w *simulation) allDisks() []api.NodeDisk {
-	all, err := api.All(w.ctx, w.plane.anchor.Hardware.ListDisks, api.DiskFilter{})
+	all, err := api.All(w.ctx, w.plane.observer.Hardware.ListDisks, api.DiskFilter{})
 	w.must(err)
 	return all
 }
 
+// diskName returns the name that scenarios use for an adopted disk, such as n2.1, or else the disk's ID.
 func (w *simulation) diskName(d api.NodeDisk) string {
 	for name, k := range w.drives {
 		if k.disk.Identity() == d.Disk.Identity() {
@@ -114,27 +117,29 @@ func (w *simulation) diskName(d api.NodeDisk) string {
 // checkUnused fails if a decommissioned disk is still in use on a machine in the fleet.
 func (b *diskInvariants) checkUnused(w *simulation, d api.NodeDisk) {
 	m := w.nodes[d.NodeID]
-	if m == nil || m.nodeID != d.NodeID || m.gone {
+	if m == nil || m.nodeID != d.NodeID || m.hasLeftFleet {
 		return
 	}
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindDisk && t.State[resource.FieldID] == d.ID {
 			w.fail("disk %s is decommissioned but still mounted on %s", d.ID, m.name)
 		}
-		if _, name, runs := runningPlacement(t); runs && b.placementDisk[t.From.Container.Environment["PLACEMENT"]] == d.ID {
-			w.fail("disk %s is decommissioned but still used by %s on %s", d.ID, name, m.name)
+		if c := runningContainer(t); c != nil && b.placementDisk[c.Environment["PLACEMENT"]] == d.ID {
+			w.fail("disk %s is decommissioned but still used by %s on %s", d.ID, c.Name, m.name)
 		}
 	}
 }
 
-// checkDiskUse fails if a change mounts a decommissioned disk, or lets a process share a disk that is claimed whole.
+// checkDiskUse fails if the changed resource mounts a decommissioned disk, or if a process of
+// wholeDiskModule now shares its disk with another process.
 func (m *machine) checkDiskUse(changed sim.Entry) {
 	w := m.w
-	if changed.From == nil || m.gone || w.recovering {
+	if changed.From == nil || m.hasLeftFleet || w.recovering {
 		return
 	}
-	if k := changed.From.Disk; k != nil && w.invariants.disks.tracked[k.ID].disk.State == api.DiskDecommissioned {
-		w.fail("%s mounts disk %s, which is decommissioned", m.name, k.ID)
+	mount := changed.From.Disk
+	if mount != nil && w.invariants.disks.tracked[mount.ID].disk.State == api.DiskDecommissioned {
+		w.fail("%s mounts disk %s, which is decommissioned", m.name, mount.ID)
 	}
 	all := m.sortedProcesses()
 	for _, p := range all {
@@ -166,31 +171,41 @@ func (b *diskInvariants) checkPlacement(w *simulation, node string, p *api.Bluep
 // checkDisksConverged compares the final state of the disks with their policies.
 func (w *simulation) checkDisksConverged(nodes []api.Node, target *api.Blueprint, report api.PlanReport) {
 	for _, d := range w.allDisks() {
-		n := slices.IndexFunc(nodes, func(n api.Node) bool { return n.ID == d.NodeID })
-		if n < 0 || nodes[n].State == api.NodeDecommissioned {
+		i := slices.IndexFunc(nodes, func(n api.Node) bool { return n.ID == d.NodeID })
+		if i < 0 || nodes[i].State == api.NodeDecommissioned {
 			continue
 		}
-		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == d.NodeID })
-		wants := map[api.DiskPolicy]api.DiskState{api.DiskPolicyInService: api.DiskInService}[d.Policy]
-		if wants == "" {
-			wants = api.DiskDecommissioned
+		if slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == d.NodeID }) {
+			continue // the planner has refused a change to this node, which needs an operator
 		}
-		if d.State != wants && !refused {
+		want := api.DiskDecommissioned
+		if d.Policy == api.DiskPolicyInService {
+			want = api.DiskInService
+		}
+		if d.State != want {
 			w.fail("disk %s is %s, but its policy is %s", d.ID, d.State, d.Policy)
 		}
-		if w.invariants.desired["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
-			continue
-		}
-		holder := "volume"
-		if slices.ContainsFunc(report.Notes, func(l api.PlanLine) bool { return l.Module == "volume" && l.Disk == d.ID }) {
-			holder = wholeDiskModule // the only good reason
-		}
-		if !slices.ContainsFunc(target.Nodes, func(b api.BlueprintNode) bool {
-			return slices.ContainsFunc(b.Placements, func(p api.BlueprintPlacement) bool {
-				return p.Module == holder && p.Disk == d.ID && p.State == api.PlacementPlaced
-			})
-		}) {
-			w.fail("disk %s has no volume, and the plan gives no reason", d.ID)
+		isUsable := d.State == api.DiskInService && d.MissingSince == nil && nodes[i].State == api.NodeInService
+		if isUsable && target != nil && w.invariants.desired["volume"] != nil {
+			w.checkHasVolume(d, target, report)
 		}
 	}
+}
+
+// checkHasVolume fails unless the module "volume", which runs once per disk, has a placement on disk d.
+func (w *simulation) checkHasVolume(d api.NodeDisk, target *api.Blueprint, report api.PlanReport) {
+	holder := "volume"
+	if slices.ContainsFunc(report.Notes, func(l api.PlanLine) bool { return l.Module == "volume" && l.Disk == d.ID }) {
+		// The plan notes that it has skipped this disk. That is right only if another module needs
+		// the whole disk.
+		holder = wholeDiskModule
+	}
+	for _, n := range target.Nodes {
+		for _, p := range n.Placements {
+			if p.Module == holder && p.Disk == d.ID && p.State == api.PlacementPlaced {
+				return
+			}
+		}
+	}
+	w.fail("disk %s has no volume, and the plan gives no reason", d.ID)
 }

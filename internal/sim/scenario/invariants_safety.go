@@ -18,11 +18,11 @@ import (
 // access, or give up host configuration or the last copy of data without being asked to.
 
 type safetyInvariants struct {
-	keys, revoked []api.CreatedKey
-	undone        bool                // an operator has asked for an older version of the module access
+	keys, revoked []api.CreatedKey    // the API keys that are valid, and those that were revoked
+	undone        bool                // an operator has undone a rollout of the module "access", which restores old keys
 	removed       map[string]bool     // modules that were removed at some time
 	copies        map[string]*process // by placement ID: a process that has caught up with its module's data
-	ended         map[string]bool     // the IDs of those whose placements have ended
+	ended         map[string]bool     // by placement ID: the target has given up that entry of copies
 }
 
 func newSafetyInvariants() safetyInvariants {
@@ -34,18 +34,23 @@ func (m *machine) checkChange(was, is sim.Entry) {
 	if !m.on {
 		return
 	}
-	if is.Running() && is.From != nil && is.From.Container != nil && !m.w.versions[is.From.Container.Image].module.StartsFirst() {
+	if c := runningContainer(is); c != nil && !m.w.versions[c.Image].module.StartsFirst() {
 		m.w.checkExclusive()
 	}
 	if is.From != nil && is.From.User != nil {
 		m.checkSSHKeys(is.From.User.SSHKeys)
 	}
-	if was.Running() && !is.Running() && was.From != nil && was.From.Container != nil {
-		m.checkHostConfiguration(was.From.Container)
+	if c := runningContainer(was); c != nil && !is.Running() {
+		m.checkHostConfiguration(c)
 	}
-	cutOff := slices.ContainsFunc(slices.Collect(maps.Values(m.node.Resources.Entries)), func(t sim.Entry) bool {
-		return t.Running() && t.From != nil && t.From.Container != nil && t.From.Container.Environment["DEFECT"] == string(cutsOff)
-	})
+
+	// The machine loses its network for as long as it runs a version with the defect cutsOff.
+	cutOff := false
+	for _, entry := range m.node.Resources.Entries {
+		if c := runningContainer(entry); c != nil && c.Environment["DEFECT"] == string(cutsOff) {
+			cutOff = true
+		}
+	}
 	if cutOff != m.cutOff {
 		m.injectFault(func() { m.cutOff = cutOff })
 	}
@@ -57,13 +62,22 @@ func (m *machine) isIsolated() bool { return m.partitioned || m.cutOff }
 // checkExclusive fails if the machines that have power run more copies of an exclusive module than it
 // has replicas or pins. That includes machines that were expunged or fenced.
 func (w *simulation) checkExclusive() {
-	copies, limits := map[string][]string{}, map[string]int{}
+	copies := map[string][]string{} // by module: the names of the machines that run it
+	limits := map[string]int{}
 	for _, m := range w.machines {
-		for _, t := range m.node.Resources.Entries {
-			if of, _, runs := runningPlacement(t); runs && m.on {
-				if def := w.versions[t.From.Container.Image].module; !def.StartsFirst() {
-					copies[of], limits[of] = append(copies[of], m.name), def.Copies()
-				}
+		if !m.on {
+			continue
+		}
+		for _, entry := range m.node.Resources.Entries {
+			c := runningContainer(entry)
+			if c == nil {
+				continue
+			}
+			// A module that starts a replacement before it stops the old placement is not exclusive.
+			if def := w.versions[c.Image].module; !def.StartsFirst() {
+				name := c.Environment["MODULE"]
+				copies[name] = append(copies[name], m.name)
+				limits[name] = def.Copies()
 			}
 		}
 	}
@@ -74,64 +88,76 @@ func (w *simulation) checkExclusive() {
 	}
 }
 
-// checkDelivery fails if a node that was held is sent a guest that runs elsewhere.
+// checkDelivery fails if the declaration d, for a node that has been held, tells it to start a guest that
+// already runs on another node.
 func (w *simulation) checkDelivery(m *machine, d *resource.Declaration) {
 	for _, r := range d.Resources {
 		if r.VM == nil || r.VM.Migration != nil || r.Stopped {
 			continue
 		}
-		if others := slices.DeleteFunc(w.guests.Running(r.VM.Name), func(id string) bool { return id == m.nodeID }); len(others) > 0 && m.wasHeld {
+		others := slices.DeleteFunc(w.guests.Running(r.VM.Name), func(id string) bool { return id == m.nodeID })
+		if len(others) > 0 && m.wasHeld {
 			w.fail("%s was sent the guest %s, which runs on %s", m.name, r.VM.Name, others[0])
 		}
 	}
 }
 
-// checkHostConfiguration fails if the agent has stopped the container of host configuration,
-// although the module and the node are meant to stay, and the version works. A first start that the
-// agent reverts was never confirmed.
+// checkHostConfiguration fails if c, which the agent has just stopped, belongs to a module that must
+// keep running even during a drain. The stop is allowed if the module or the node is being removed,
+// or if the version is defective. It is also allowed if the agent has reverted the container's
+// unconfirmed first start.
 func (m *machine) checkHostConfiguration(c *resource.Container) {
 	w, v := m.w, m.w.versions[c.Image]
 	wasRemoved := w.invariants.safety.removed[v.module.Name]
-	h, err := m.session.Load()
+	saved, err := m.session.Load()
 	w.must(err)
-	reverted := slices.ContainsFunc(h.Reverts, func(r agent.RevertedPart) bool { return r.Part == c.Environment["PLACEMENT"] })
-	if v.module.RunsWhileDrained() && !wasRemoved && !m.gone && !m.leaving && v.defect == "" && !reverted && !w.recovering {
+	reverted := slices.ContainsFunc(saved.Reverts, func(r agent.RevertedPart) bool { return r.Part == c.Environment["PLACEMENT"] })
+	isMeantToStay := !wasRemoved && !m.hasLeftFleet && !m.leaving
+	isExcused := v.defect != "" || reverted || w.recovering
+	if v.module.RunsWhileDrained() && isMeantToStay && !isExcused {
 		w.fail("%s was stopped on %s, which still needs it", c.Name, m.name)
 	}
 }
 
-// sshKey returns the only key in a version of the module access. Each version revokes the earlier ones.
+// sshKey returns the only SSH key that a version of the module "access" authorizes, so each version
+// revokes the keys of the earlier versions. The key's comment is the version number.
 func sshKey(version int) string {
 	key := fmt.Sprintf("\x00\x00\x00\x0bssh-ed25519\x00\x00\x00\x20%032d", version)
 	return fmt.Sprintf("ssh-ed25519 %s %d", base64.StdEncoding.EncodeToString([]byte(key)), version)
 }
 
-// checkSSHKeys fails if the machine admits a key again that it had stopped admitting.
+// checkSSHKeys fails if the machine authorizes the SSH key of an older version of the module "access"
+// than it has had before, unless an operator has undone a rollout of that module.
 func (m *machine) checkSSHKeys(keys []string) {
 	for _, key := range keys {
 		version := parseInt(key[strings.LastIndexByte(key, ' ')+1:])
-		if version < m.sshKeys && !m.w.invariants.safety.undone {
-			m.w.fail("%s admits the SSH key of access:%d again, which access:%d revoked", m.name, version, m.sshKeys)
+		if version < m.accessVersion && !m.w.invariants.safety.undone {
+			m.w.fail("%s admits the SSH key of access:%d again, which access:%d revoked", m.name, version, m.accessVersion)
 		}
-		m.sshKeys = max(m.sshKeys, version)
+		m.accessVersion = max(m.accessVersion, version)
 	}
 }
 
-// playKey creates an API key, or revokes all.
+// playKey executes the step key. The action "create" creates an API key, and any other revokes all keys.
 func (w *simulation) playKey(action string) error {
-	s, b := w.plane.as(operator), &w.invariants.safety
+	s := w.plane.as(operator)
+	safety := &w.invariants.safety
 	if action == "create" {
 		k, err := s.CreateKey(w.ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
-		if err == nil {
-			b.keys = append(b.keys, k)
-		}
-		return err
-	}
-	for ; len(b.keys) > 0; b.keys = b.keys[1:] {
-		if err := s.RevokeKey(w.ctx, b.keys[0].ID); err != nil && !api.IsCode(err, api.CodeNotFound) {
+		if err != nil {
 			return err
 		}
-		b.revoked = append(b.revoked, b.keys[0])
+		safety.keys = append(safety.keys, k)
+		return nil
+	}
+	for len(safety.keys) > 0 {
+		k := safety.keys[0]
+		// A key is not found if the database was restored to a time before its creation.
+		if err := s.RevokeKey(w.ctx, k.ID); err != nil && !api.IsCode(err, api.CodeNotFound) {
+			return err
+		}
+		safety.keys = safety.keys[1:]
+		safety.revoked = append(safety.revoked, k)
 	}
 	return nil
 }
@@ -146,16 +172,17 @@ func (w *simulation) checkRevokedKeys() {
 		w.fail("a revoked API key is valid again")
 	}
 	for _, m := range w.machines {
-		if m.gone && m.key != "" && isValid(m.key) {
+		if m.hasLeftFleet && m.key != "" && isValid(m.key) {
 			w.fail("the key of %s is valid again", m.name)
 		}
 	}
 }
 
-// checkData fails if the target removes a module's last placement whose process has caught up with its
-// data, while the module is desired. Data is lost only with an expunged node or disk.
+// checkData fails if the target removes the last complete copy of the data of a module that is still
+// desired. A placement has a complete copy once its process has caught up. Only the expunge of a node
+// or a disk may lose the last copy.
 func (w *simulation) checkData(target *api.Blueprint) {
-	copies := w.invariants.safety.copies
+	copies, ended := w.invariants.safety.copies, w.invariants.safety.ended
 	for _, m := range w.machines {
 		for id, p := range m.processes {
 			if def := w.versions[p.image].module; def.HoldsData() && def.Place.Replicas > 0 && p.isServing() {
@@ -163,20 +190,23 @@ func (w *simulation) checkData(target *api.Blueprint) {
 			}
 		}
 	}
-	kept := map[string]bool{} // by module
-	var removed []*process
+
+	kept := map[string]bool{} // by module: the target keeps a complete copy
+	var removed []*process    // the copies that this target is the first to remove
 	for _, n := range target.Nodes {
 		for _, pl := range n.Placements {
-			switch p := copies[pl.ID]; {
-			case p == nil:
-			case pl.Declared() || pl.IsSuspended() || pl.Retained:
-				kept[pl.Module] = true
-			case pl.State == api.PlacementRemoved && !p.m.gone && !w.invariants.safety.ended[pl.ID]:
-				removed = append(removed, p)
-				fallthrough
-			default:
-				w.invariants.safety.ended[pl.ID] = true
+			p := copies[pl.ID]
+			if p == nil {
+				continue
 			}
+			if pl.Declared() || pl.IsSuspended() || pl.Retained {
+				kept[pl.Module] = true
+				continue
+			}
+			if pl.State == api.PlacementRemoved && !p.m.hasLeftFleet && !ended[pl.ID] {
+				removed = append(removed, p)
+			}
+			ended[pl.ID] = true
 		}
 	}
 	for _, p := range removed {

@@ -23,55 +23,55 @@ type machine struct {
 	name string
 	node *sim.Node
 
-	nodeID      string
-	key         string // agent key
-	identity    credential.Identity
-	gone        bool // expunged or retired, so its replicas do not serve
-	fleetOwned  bool // an operator has said so, to confirm its BMC
-	wasHeld     bool // its node has been held, so its generation may be above the target's
-	lying       bool // its false digests stand until its node is accepted
-	resumed     bool // the operator's latest step for its node was resume
-	leaving     bool // an operator has asked for its removal at some time
-	cutOff      bool // by a defective version
-	partitioned bool // cut off from the network
-	skew        time.Duration
-	slow        time.Duration // maximum extra delay per message
-	nextKey     string        // the new key during a rekey
-	claims      []string      // IDs of the workload claims that external schedulers hold on the node
+	nodeID       string
+	key          string // agent key
+	identity     credential.Identity
+	hasLeftFleet bool          // expunged or retired, so its replicas do not serve
+	fleetOwned   bool          // an operator has marked the machine as owned by the fleet, which confirming its BMC requires
+	wasHeld      bool          // the node has been held, so its agent's generation may be above the target's
+	lying        bool          // the step lie has sent false digests; the agent's true digests are dropped until the node is accepted
+	resumed      bool          // the operator's latest change to the node's policy was resume
+	leaving      bool          // an operator has asked for the node's graceful removal at some time
+	cutOff       bool          // a defective module version has cut the machine off from the network
+	partitioned  bool          // the step partition has cut the machine off from the network
+	skew         time.Duration // how far the machine's clock is ahead
+	slow         time.Duration // maximum extra delay per message
+	nextKey      string        // the new key during a rekey
+	claims       []string      // IDs of the workload claims that external schedulers hold on the node
 
-	on        bool
-	boots     int
-	since     time.Time // time of power-on
-	session   *sim.Session
-	next      func() (request, bool)
-	stop      func()
-	wait      func(request) reply // called by the coroutine; yields until there is a reply
-	turn      int                 // counts resumptions, so that stale replies can be dropped
-	reply     reply
-	lostPower bool  // power was lost while the agent was changing a resource
-	exitErr   error // the error with which the agent exited
-	counted   bool  // the machine's placements are counted in the invariants
-	poll      *parkedPoll
-	polledAt  time.Time // when the control plane last held a poll from the agent
+	on          bool
+	boots       int
+	poweredOnAt time.Time // time of power-on
+	session     *sim.Session
+	next        func() (request, bool) // runs the agent's coroutine until its next request
+	stop        func()                 // ends the agent's coroutine
+	wait        func(request) reply    // called by the coroutine; yields until there is a reply
+	waitID      int                    // numbers the agent's waits, so that a late reply to an earlier request can be dropped
+	reply       reply                  // the reply with which the agent is being resumed
+	lostPower   bool                   // power was lost while the agent was changing a resource
+	exitErr     error                  // the error with which the agent exited
+	counted     bool                   // the machine's placements are counted in the invariants
+	poll        *parkedPoll
+	polledAt    time.Time // when the control plane last held a poll from the agent
 
 	processes      map[string]*process  // by placement ID
 	unhealthyUntil map[string]time.Time // by module: when the injected health failure ends
 	probeLoop      int                  // identifies the current probe loop; older loops stop
 	probing        bool                 // a probe is scheduled
 	probesLeft     int
-	stepping       bool // a step of its hypervisor is scheduled
+	stepping       bool // a step of the machine's hypervisor is scheduled
 	healthChanged  bool // a verdict has changed since the agent last sent its health
 
-	shared       sharedHistory
-	sshKeys      int                 // the newest version of the module access whose keys it has had
-	generation   int64               // the node's generation in the target
-	decisions    map[string]decision // by placement ID
-	drain        *drain              // nil unless the node's policy is quiesce
-	removal      *removal            // nil unless the node's policy is graceful_remove
-	rebooting    bool                // muster chose the reboot that is in progress
-	forcedReboot bool                // an operator has forced the next reboot
-	installing   bool                // its agent is installing updates
-	mayLeaveFile bool                // an operator has given up ownFile, or the agent has lost its ledger
+	shared        sharedHistory
+	accessVersion int                 // the newest version of the module "access" whose SSH key the machine has had
+	generation    int64               // the node's generation in the target
+	decisions     map[string]decision // by placement ID
+	drain         *drain              // nil unless the node's policy is quiesce
+	removal       *removal            // nil unless the node's policy is graceful_remove
+	rebooting     bool                // muster chose the reboot that is in progress
+	forcedReboot  bool                // an operator has forced the next reboot
+	installing    bool                // the agent is installing updates
+	mayLeaveFile  bool                // an operator has given up ownFile, or the agent has lost its ledger
 }
 
 // A request is a sleep or a call for which an agent is waiting.
@@ -92,10 +92,15 @@ func (w *simulation) addMachine(name string) *machine {
 	n := len(w.machines) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
 	m := &machine{w: w, name: name, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
-		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Simulated 1U",
-			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
-		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman",
-			Hypervisor: hypervisor.Profile()},
+		Facts: inventory.Facts{
+			UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name,
+			Manufacturer: "Muster Simulation", Product: "Simulated 1U", Serial: fmt.Sprintf("W%05d", n),
+			MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi",
+		},
+		Profile: inventory.Profile{
+			Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0", Firmware: "uefi",
+			ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile(),
+		},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
 	}}
 	m.node.Hardware = m.hardwareInventory
@@ -108,16 +113,27 @@ func (w *simulation) addMachine(name string) *machine {
 
 // wipe resets the machine to blank disks with no agent state.
 func (m *machine) wipe() {
-	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
-	m.processes, m.decisions, m.generation, m.drain, m.removal = map[string]*process{}, map[string]decision{}, 0, nil, nil
-	m.node.Shared, m.shared = nil, sharedHistory{issued: map[api.SharedVersion]map[string]string{}, loaded: map[string]string{}}
+	m.node.SavedState = nil
+	m.node.Shared = nil
+	m.node.Resources = sim.NewFakeResources()
+	m.processes = map[string]*process{}
+	m.cutOff = false
+
+	// Reset what the invariants remember about the machine's previous node.
+	m.decisions = map[string]decision{}
+	m.generation = 0
+	m.drain, m.removal = nil, nil
+	m.leaving = false
+	m.accessVersion = 0
+	m.mayLeaveFile = false
+	m.shared = sharedHistory{issued: map[api.SharedVersion]map[string]string{}, loaded: map[string]string{}}
+
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
 		}
 	}
 	m.node.Resources.Mount, m.node.Resources.Pull = m.mountDisk, pullImage
-	m.sshKeys, m.leaving, m.cutOff, m.mayLeaveFile = 0, false, false, false
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
 		m.w.invariants.onChange(m, was, is)
 		m.checkChange(was, is)
@@ -136,23 +152,28 @@ func (m *machine) powerOn() {
 	}
 	m.boots++
 	m.rebooting = false
-	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
+	m.on = true
+	m.poweredOnAt = m.w.now
+	m.lostPower, m.exitErr = false, nil
 	m.w.invariants.onPower(m)
 	m.w.checkExclusive()
 	m.setOverlayKey()
 	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
 	m.session = m.node.PowerOn(transport{m})
+
+	// The agent runs as a coroutine that yields each of its requests. A power cut unwinds it with a
+	// panic.
 	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
 		defer func() {
 			if p := recover(); p != nil {
-				if _, is := p.(sim.PowerCut); !is {
+				if _, isPowerCut := p.(sim.PowerCut); !isPowerCut {
 					panic(p)
 				}
 				m.lostPower = true
 			}
 		}()
-		m.wait = func(a request) reply {
-			if !yield(a) {
+		m.wait = func(req request) reply {
+			if !yield(req) {
 				panic(sim.PowerCut{})
 			}
 			return m.reply
@@ -178,12 +199,14 @@ func (m *machine) losePower() {
 	m.hypervisor().PowerOff()
 	m.probing = false
 	m.probeLoop++
-	m.turn++
+	m.waitID++
 	m.abandonPoll()
 	m.node.Resources.Faults = sim.ResourceFaults{}
 	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.rng.IntN(2) == 0 })
 	m.w.invariants.onPower(m)
-	for ref, t := range m.node.Resources.Entries { // only the agent starts these again
+	// Guests, and containers without a restart policy, stay stopped after the next boot until the
+	// agent starts them.
+	for ref, t := range m.node.Resources.Entries {
 		if t.Running() && (ref.Kind() == resource.KindVM || t.State[resource.FieldRestart] == "no") {
 			m.w.must(m.node.Resources.Halt(ref))
 		}
@@ -192,39 +215,40 @@ func (m *machine) losePower() {
 
 // resumeAgent runs the agent until it next waits or exits.
 func (m *machine) resumeAgent(r reply) {
-	m.turn++
+	m.waitID++
 	m.reply = r
-	a, more := m.next()
+	req, isWaiting := m.next()
 	switch {
-	case more:
-		m.dispatchRequest(a)
+	case isWaiting:
+		m.dispatchRequest(req)
 	case m.lostPower:
 		m.w.logf("%s loses power during a change", m.name)
 		m.losePower()
 		m.w.scheduleAfter(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
-	default:
+	default: // the agent has exited
 		m.losePower()
-		m.gone = true
+		m.hasLeftFleet = true
 		m.w.invariants.onPower(m)
-		if m.w.logf("the agent on %s exits: %v", m.name, m.exitErr); !errors.Is(m.exitErr, agent.ErrRetired) {
+		m.w.logf("the agent on %s exits: %v", m.name, m.exitErr)
+		if !errors.Is(m.exitErr, agent.ErrRetired) {
 			m.w.fail("the agent on %s exited unexpectedly: %v", m.name, m.exitErr)
 		}
 	}
 }
 
 // dispatchRequest sends the agent's call or schedules the end of its sleep.
-func (m *machine) dispatchRequest(a request) {
-	if a.call != "" {
-		m.w.sendCall(m, a)
+func (m *machine) dispatchRequest(req request) {
+	if req.call != "" {
+		m.w.sendCall(m, req)
 		return
 	}
-	turn := m.turn
-	m.w.scheduleAfter(a.sleep, func() { m.deliverReply(turn, reply{}) })
+	waitID := m.waitID
+	m.w.scheduleAfter(req.sleep, func() { m.deliverReply(waitID, reply{}) })
 }
 
 // deliverReply resumes the agent if it is still waiting for this reply.
-func (m *machine) deliverReply(turn int, r reply) {
-	if m.on && m.turn == turn {
+func (m *machine) deliverReply(waitID int, r reply) {
+	if m.on && m.waitID == waitID {
 		m.resumeAgent(r)
 	}
 }

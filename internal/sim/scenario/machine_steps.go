@@ -13,7 +13,10 @@ import (
 // addClaim has an external scheduler hold a workload claim on the machine for d.
 func (m *machine) addClaim(d time.Duration) error {
 	w := m.w
-	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
+	lease := min(max(2*d, api.MinClaimLease), api.MaxClaimLease)
+	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{
+		NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: int(lease / time.Second),
+	})
 	if err != nil {
 		return err
 	}
@@ -42,7 +45,7 @@ func (w *simulation) checkClaims(e api.AuditEntry) {
 		return
 	}
 	for _, m := range w.machines {
-		if len(m.claims) > 0 && !m.gone && w.replaceIDs(e.Subject) == "node/"+m.name {
+		if len(m.claims) > 0 && !m.hasLeftFleet && w.replaceIDs(e.Subject) == "node/"+m.name {
 			w.fail("%s was decommissioned while claimed", m.name)
 		}
 	}
@@ -62,10 +65,7 @@ func (m *machine) addLatency(maxDelay, d time.Duration) {
 // restarts the machine. The resources remain.
 func (m *machine) loseAgentState() {
 	m.w.invariants.noteActivity(m.w)
-	if m.on {
-		m.stop()
-		m.losePower()
-	}
+	m.powerOff()
 	m.node.SavedState = nil
 	m.node.Resources.LoseLedger()
 	m.mayLeaveFile = true
@@ -75,9 +75,13 @@ func (m *machine) loseAgentState() {
 // enrollDuplicateNIC enrolls another machine with this machine's MAC address. It must
 // not take over this machine's node.
 func (m *machine) enrollDuplicateNIC() {
-	r, err := m.enroll(strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1), m.node.Facts.Serial+"C", m.node.Facts.MACs)
-	m.w.logRejection(err)
-	if err == nil && r.NodeID == m.nodeID {
+	otherUUID := strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1)
+	r, err := m.enroll(otherUUID, m.node.Facts.Serial+"C", m.node.Facts.MACs)
+	if err != nil {
+		m.w.logRejection(err)
+		return
+	}
+	if r.NodeID == m.nodeID {
 		m.w.fail("a machine with the MAC address of %s was enrolled as its node", m.name)
 	}
 }
@@ -87,15 +91,19 @@ func (m *machine) enrollDuplicateNIC() {
 func (l transport) rekey() error {
 	m := l.machine
 	var k api.LinkKey
-	if err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate}); api.IsCode(err, api.CodeConflict) {
+	err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate})
+	if api.IsCode(err, api.CodeConflict) {
 		return nil // the rekey is no longer requested
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	m.nextKey = k.APIKey
 	return l.activateNextKey()
 }
 
+// activateNextKey uses the new agent key to certify a new key pair, and then drops the old agent key.
+// If the control plane rejects the new key, the machine discards that key and keeps the old one.
 func (l transport) activateNextKey() error {
 	m := l.machine
 	id, err := credential.NewIdentity()
@@ -136,7 +144,7 @@ func (l transport) requestCertificate(id credential.Identity, key string) error 
 func (w *simulation) checkCommandsDone(m *machine) {
 	n, err := w.plane.as(operator).Node(w.ctx, m.nodeID)
 	w.must(err)
-	for _, o := range n.Commands {
-		w.fail("%s has not completed command %s", m.name, o.Kind)
+	for _, command := range n.Commands {
+		w.fail("%s has not completed command %s", m.name, command.Kind)
 	}
 }

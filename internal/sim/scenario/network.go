@@ -34,6 +34,8 @@ func (w *simulation) randomLatency() time.Duration {
 	return w.randomDuration(time.Millisecond, max(baseLatency, w.network.delay))
 }
 
+// machineLatency returns a random delay for one message to or from m, including the delay of the step
+// slow.
 func (w *simulation) machineLatency(m *machine) time.Duration {
 	if m.slow == 0 {
 		return w.randomLatency()
@@ -42,59 +44,60 @@ func (w *simulation) machineLatency(m *machine) time.Duration {
 }
 
 // sendCall delivers a call to the control plane once, twice or not at all.
-func (w *simulation) sendCall(m *machine, a request) {
-	turn, copies := m.turn, 1
+func (w *simulation) sendCall(m *machine, req request) {
+	waitID := m.waitID
+	copies := 1
 	if w.withProbability(w.network.duplicate) {
 		copies = 2
 	}
 	for range copies {
 		if m.isIsolated() || w.withProbability(w.network.loss) {
-			w.scheduleTimeout(m, turn, a)
+			w.scheduleTimeout(m, waitID, req)
 			continue
 		}
-		w.scheduleAfter(w.machineLatency(m), func() { w.plane.receiveCall(m, turn, a) })
+		w.scheduleAfter(w.machineLatency(m), func() { w.plane.receiveCall(m, waitID, req) })
 	}
 }
 
 // scheduleTimeout fails the call after the agent's timeout, unless a reply arrives
 // first.
-func (w *simulation) scheduleTimeout(m *machine, turn int, a request) {
+func (w *simulation) scheduleTimeout(m *machine, waitID int, req request) {
 	limit := callTimeout
-	if a.call == sim.CallNext {
+	if req.call == sim.CallNext {
 		limit = pollTimeout
 	}
-	w.scheduleAfter(limit, func() { m.deliverReply(turn, reply{err: errTimeout}) })
+	w.scheduleAfter(limit, func() { m.deliverReply(waitID, reply{err: errTimeout}) })
 }
 
 // sendReply delivers a serialized response to an agent.
-func (w *simulation) sendReply(m *machine, turn int, a request, out any, err error) {
+func (w *simulation) sendReply(m *machine, waitID int, req request, out any, err error) {
 	if m.isIsolated() || w.withProbability(w.network.loss) {
-		w.scheduleTimeout(m, turn, a)
+		w.scheduleTimeout(m, waitID, req)
 		return
 	}
-	r := reply{err: err}
-	if err == nil {
+	var r reply
+	if err != nil {
+		r.err = roundTripError(err)
+	} else {
 		r.body, err = json.Marshal(out)
 		w.must(err)
-	} else {
-		r.err = roundTripError(err)
 	}
-	w.scheduleAfter(w.machineLatency(m), func() { m.deliverReply(turn, r) })
+	w.scheduleAfter(w.machineLatency(m), func() { m.deliverReply(waitID, r) })
 }
 
 // roundTripError returns err as a client would decode it.
 func roundTripError(err error) error {
-	var p *api.Problem
-	if !errors.As(err, &p) {
+	problem, ok := errors.AsType[*api.Problem](err)
+	if !ok {
 		return err
 	}
-	q := new(api.Problem)
-	text, err := json.Marshal(p)
-	if err == nil {
-		err = json.Unmarshal(text, q)
-	}
+	text, err := json.Marshal(problem)
 	if err != nil {
 		return err
 	}
-	return q
+	decoded := new(api.Problem)
+	if err := json.Unmarshal(text, decoded); err != nil {
+		return err
+	}
+	return decoded
 }

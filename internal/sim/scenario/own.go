@@ -9,12 +9,15 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file has the steps and checks for a node's own declaration, and for resources that cannot be created.
+// This file has the steps and checks for a node's own declaration, and for resources that cannot be
+// created.
 
-// ownFile is the file that the step declare declares, and that the step jam affects.
+// ownFile is the file that the step "declare" adds to a node's own declaration, and that the step
+// "jam" breaks.
 var ownFile = resource.NewRef(resource.KindFile, "/etc/own.conf")
 
-// declare replaces the node's own declaration with nothing, a file, or the mount of an adopted disk.
+// declare replaces the node's own declaration. what is "nothing" for an empty one, "file" for
+// ownFile, or the name of an adopted disk to mount.
 func (m *machine) declare(what string) error {
 	d := resource.Declaration{Resources: []resource.Resource{}}
 	switch what {
@@ -30,14 +33,16 @@ func (m *machine) declare(what string) error {
 		if err != nil {
 			return err
 		}
-		mount := &resource.DataDisk{ID: disk.ID, Identity: drive.disk.Identity(), Path: "/srv/own", Filesystem: "ext4", Disposable: true}
+		mount := &resource.DataDisk{
+			ID: disk.ID, Identity: drive.disk.Identity(), Path: "/srv/own", Filesystem: "ext4", Disposable: true,
+		}
 		d.Resources = []resource.Resource{{Disk: mount}}
 	}
 	_, err := m.w.plane.as(operator).Declare(m.w.ctx, m.nodeID, d)
 	return err
 }
 
-// jam keeps the agent from changing the own file for good, and perhaps from reading it.
+// jam makes every later change to ownFile fail. If access is "read", reading the file fails too.
 func (m *machine) jam(access string) {
 	m.node.Resources.Unwritable = ownFile
 	if access == "read" {
@@ -45,14 +50,19 @@ func (m *machine) jam(access string) {
 	}
 }
 
+// giveUp has the operator tell the agent to stop managing ownFile without removing it.
 func (m *machine) giveUp() error {
-	_, err := m.w.plane.as(operator).ResolveConflict(m.w.ctx, m.nodeID, api.ConflictResolution{Ref: ownFile, Resolve: resource.ResolveForget})
-	m.mayLeaveFile = m.mayLeaveFile || err == nil
-	return err
+	resolution := api.ConflictResolution{Ref: ownFile, Resolve: resource.ResolveForget}
+	if _, err := m.w.plane.as(operator).ResolveConflict(m.w.ctx, m.nodeID, resolution); err != nil {
+		return err
+	}
+	m.mayLeaveFile = true
+	return nil
 }
 
-// awaitsGivingUp reports whether the agent rightly asks an operator to give up the own file. It must
-// not need one for a file that it can read as absent.
+// awaitsGivingUp reports whether the agent's latest report asks an operator to give up ownFile. It
+// ignores the request if the agent can see that the file does not exist, because the agent must then
+// need no operator.
 func (m *machine) awaitsGivingUp() bool {
 	r := m.node.Resources
 	if _, exists := r.Entries[ownFile]; !exists && r.Unreadable != ownFile {
@@ -65,7 +75,9 @@ func (m *machine) awaitsGivingUp() bool {
 	return slices.ContainsFunc(newest.Report.Lines, func(l resource.Line) bool { return l.Ref == ownFile && l.CanGiveUp })
 }
 
-// checkOwnFileReleased fails if the agent still owns the undeclared file, or has left it behind without permission.
+// checkOwnFileReleased checks ownFile once the declaration d no longer has it. It fails if the file
+// is still in the agent's ledger, or if the file still exists although the agent was not allowed to
+// leave it behind.
 func (m *machine) checkOwnFileReleased(d *resource.Declaration) {
 	if findDeclared(d, ownFile) != nil {
 		return
@@ -86,6 +98,7 @@ func findDeclared(d *resource.Declaration, ref resource.Ref) *resource.Resource 
 	return d.Find(ref)
 }
 
+// pullImage is the sim.FakeResources.Pull hook. It fails for the containers of missingModule.
 func pullImage(c *resource.Container) error {
 	if c.Environment["MODULE"] == missingModule {
 		return fmt.Errorf("pulling %s: no such image", c.Image)
@@ -97,8 +110,8 @@ func isMissingContainer(ref resource.Ref) bool {
 	return ref.Kind() == resource.KindContainer && strings.HasPrefix(ref.Key(), missingModule+"-")
 }
 
-// checkMissingIgnored fails if an apply cannot stop or remove a container that never existed, which
-// would hold up a drain.
+// checkMissingIgnored fails if the apply with report r could not stop or remove a container of
+// missingModule. Such a container never existed, and a failure to stop it would block a drain.
 func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report) {
 	for _, l := range r.Lines {
 		isFaulty := l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown
@@ -111,7 +124,8 @@ func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report
 	}
 }
 
-// checkMissingReleased fails if the agent still owns such a container after it was undeclared.
+// checkMissingReleased fails if the agent's ledger still has a container of missingModule that the
+// declaration d no longer has.
 func (m *machine) checkMissingReleased(d *resource.Declaration) {
 	for _, o := range m.node.Resources.All() {
 		if isMissingContainer(o.Ref) && findDeclared(d, o.Ref) == nil {

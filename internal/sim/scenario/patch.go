@@ -8,12 +8,12 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// callPatch reports the result of a patch instruction.
+// callPatch names the call with which an agent reports the result of a patch instruction.
 const callPatch = "patch"
 
 const day = 24 * time.Hour
 
-// offerUpdates makes the machine's packages lack security updates.
+// offerUpdates resets the machine's packages to versions for which its mirror has security updates.
 func (m *machine) offerUpdates() {
 	fresh := sim.NewPackages(true)
 	m.node.Packages = cmp.Or(m.node.Packages, fresh)
@@ -21,7 +21,7 @@ func (m *machine) offerUpdates() {
 	m.expirePoll()
 }
 
-// patchNodes starts a patch of the named machines, which have updates to install.
+// patchNodes gives the named machines updates to install, and starts a patch rollout for them.
 func (w *simulation) patchNodes(names []string, p api.Patch) error {
 	r := api.PatchRequest{Patch: p, NodeIDs: w.nodeIDs(names)}
 	for _, id := range r.NodeIDs {
@@ -31,34 +31,37 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 	return err
 }
 
-// installTime is long enough for other work to meet an installation, and too short for the node to
-// count as silent, although its agent does not poll meanwhile.
+// installTime is how long installing updates takes. It is long enough for other operations to overlap
+// with an installation. The agent does not poll meanwhile, so it must be too short for the node to
+// count as disconnected.
 const installTime = 30 * time.Second
 
-// Next also sends the machine's time, and carries out a patch instruction.
+// Next implements agent.Link. It adds the machine's time to the poll, and carries out the patch
+// instruction in the response, if there is one.
 func (s monitoredSession) Next(poll api.LinkPoll) (api.LinkResponse, error) {
 	poll.Time = s.Moment().Wall
-	a, err := s.Session.Next(poll)
+	response, err := s.Session.Next(poll)
 	if err != nil {
-		return a, err
+		return response, err
 	}
-	if a.Patch == nil {
-		return a, nil
+	if response.Patch == nil {
+		return response, nil
 	}
 	m := s.m
 	if m.node.Packages == nil {
 		m.offerUpdates()
 	}
-	if a.Patch.Stage == api.PatchInstall {
+	if response.Patch.Stage == api.PatchInstall {
 		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
-	result := m.node.Packages.Patch(*a.Patch, nil, "")
-	result.ID = a.Patch.ID
-	return a, transport{m}.Call(callPatch, result, nil)
+	result := m.node.Packages.Patch(*response.Patch, nil, "")
+	result.ID = response.Patch.ID
+	return response, transport{m}.Call(callPatch, result, nil)
 }
 
-// install lets the time of an installation pass.
+// install checks that the machine is drained, and blocks its agent for as long as installing updates
+// takes.
 func (m *machine) install() {
 	m.w.logf("%s installs updates", m.name)
 	m.checkDrained("installs updates")
@@ -67,7 +70,8 @@ func (m *machine) install() {
 	m.wait(request{sleep: installTime})
 }
 
-// checkDrained fails if the machine runs more than host configuration during the event.
+// checkDrained fails if the machine runs a module that a drain must stop. event says what is
+// happening to the machine, for the failure message.
 func (m *machine) checkDrained(event string) {
 	for _, p := range m.sortedProcesses() {
 		if !m.w.versions[p.image].module.RunsWhileDrained() {
@@ -76,8 +80,8 @@ func (m *machine) checkDrained(event string) {
 	}
 }
 
-// setWindow opens a maintenance window now, and at this time of every day, in which the nodes of
-// rack r1 are patched. A length of zero removes it.
+// setWindow sets a daily maintenance window that first opens now, and in which the nodes of rack r1 are
+// patched. A length of zero removes the window.
 func (w *simulation) setWindow(length time.Duration) error {
 	windows, selector := api.MaintenanceWindows{}, ""
 	opens := w.now.Truncate(time.Minute)
@@ -92,15 +96,12 @@ func (w *simulation) setWindow(length time.Duration) error {
 			m.offerUpdates()
 		}
 	}
-	b, err := w.plane.as(operator).SetBudget(w.ctx, api.BudgetChange{Windows: &windows, PatchSelector: &selector, Confirm: true})
-	if err == nil {
-		w.invariants.budget = b
-	}
-	return err
+	return w.changeBudget(api.BudgetChange{Windows: &windows, PatchSelector: &selector, Confirm: true})
 }
 
-// markDaily counts the opening or closing of a window as a change, which the slow loops of an idle
-// control plane would miss.
+// markDaily wakes the control plane at the time first and at that time of every later day, when a
+// maintenance window opens or closes. The slowed background loops of an idle control plane would
+// otherwise miss the window.
 func (w *simulation) markDaily(first time.Time) {
 	w.scheduleAt(first, func() {
 		if len(w.invariants.budget.Windows) > 0 {
@@ -116,26 +117,30 @@ func (w *simulation) isWindowClosed() bool {
 	for _, window := range w.invariants.budget.Windows {
 		start, err := time.Parse("15:04", window.Start)
 		w.must(err)
+		// The window opens daily, so any opening before the start of the scenario can serve as the
+		// reference.
 		opened := time.Date(2026, 1, 1, start.Hour(), start.Minute(), 0, 0, time.UTC)
-		if w.now.Sub(opened)%day > window.Length()+planLate {
+		sinceOpening := w.now.Sub(opened) % day
+		if sinceOpening > window.Length()+planLate {
 			return true
 		}
 	}
 	return false
 }
 
-// checkTurns fails if a node is in two unfinished rollouts, or a running rollout drains one outside the window.
-func (w *simulation) checkTurns(target *api.Blueprint) {
-	held := map[string]bool{}
+// checkRolloutNodes fails if a node is in two unfinished rollouts, or if a rollout drains a node
+// while the maintenance window is closed.
+func (w *simulation) checkRolloutNodes(target *api.Blueprint) {
+	inRollout := map[string]bool{} // by node ID
 	for _, r := range target.Rollouts {
 		for _, n := range r.Nodes {
 			if r.State.Ended() || n.Step.Finished() {
 				continue
 			}
-			if held[n.ID] {
+			if inRollout[n.ID] {
 				w.fail("%s is in two unfinished rollouts", n.ID)
 			}
-			held[n.ID] = true
+			inRollout[n.ID] = true
 			needsWindow := n.Step == api.RebootDraining && r.FollowsWindows() && !n.Repair
 			if needsWindow && w.isWindowClosed() && !w.recovering {
 				w.fail("%s is draining for a rollout although the maintenance window is closed", n.ID)

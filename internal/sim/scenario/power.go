@@ -12,8 +12,9 @@ import (
 // This file has the steps and checks for power requests. The simulation takes the place of the
 // BMCs and their drivers; the control plane's leases decide what is carried out.
 
-// requestPower asks for a power action. A machine gets its BMC with the first request, so that the
-// others cost no polls.
+// requestPower has the operator request a power action for the machine. A machine's BMC is confirmed
+// only at its first request, so that the control plane does not have to poll the BMCs of all other
+// machines.
 func (m *machine) requestPower(action api.PowerAction, force bool) error {
 	w, uuid := m.w, m.node.Facts.UUID
 	s := w.plane.as(operator)
@@ -27,14 +28,20 @@ func (m *machine) requestPower(action api.PowerAction, force bool) error {
 		}
 	}
 	return acceptImpacts(func(confirm []string) error {
-		_, err := s.RequestPower(w.ctx, api.PowerRequest{Machines: []string{uuid}, Action: action, Force: force, Reason: "scenario step", Confirm: confirm})
+		_, err := s.RequestPower(w.ctx, api.PowerRequest{
+			Machines: []string{uuid}, Action: action, Force: force, Reason: "scenario step", Confirm: confirm,
+		})
 		return err
 	})
 }
 
+// confirmBMC marks the machine as owned by the fleet, and stores a BMC for it as if the control plane had
+// logged in to that BMC and verified it.
 func (m *machine) confirmBMC() error {
-	w, p, uuid := m.w, &m.w.plane, m.node.Facts.UUID
-	if _, err := p.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned}); err != nil {
+	w, p := m.w, &m.w.plane
+	uuid := m.node.Facts.UUID
+	change := api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned}
+	if _, err := p.as(operator).ChangeMachines(w.ctx, change); err != nil {
 		return err
 	}
 	m.fleetOwned = true
@@ -66,13 +73,13 @@ func (p *controlPlane) callBMCs(ctx context.Context) error {
 	leases, err := c.Power.LeaseBMCs(ctx, p.now(), c.Core.MarkConnected)
 	for _, l := range leases {
 		m := w.names[w.replaceIDs(l.ServerUUID)]
-		if l.Run == nil {
+		if l.Run == nil { // the lease has no action, and only asks for the power state
 			w.must(c.Power.ReleaseBMC(ctx, p.now(), l, m.observePower(), ""))
 			continue
 		}
 		w.scheduleAfter(w.randomDuration(time.Second, power.BMCLeaseTerm/2), func() {
 			if p.c != c {
-				return // it was killed, and its lease expires
+				return // the control plane was killed meanwhile, so its lease is left to expire
 			}
 			failure := m.runPowerAction(l)
 			w.must(c.Power.ReleaseBMC(ctx, p.now(), l, m.observePower(), failure))
@@ -84,23 +91,24 @@ func (p *controlPlane) callBMCs(ctx context.Context) error {
 
 // runPowerAction carries out the action of a lease, and returns why it has failed, or "".
 func (m *machine) runPowerAction(l power.BMCLease) (failure string) {
-	w, p, o := m.w, &m.w.plane, l.Run
+	w, p := m.w, &m.w.plane
+	action := l.Run.Action
 	if err := p.c.Power.CheckPowerAction(w.ctx, l.BMC, p.c.Core.MarkConnected); err != nil {
 		return err.Error()
 	}
-	w.logf("the BMC of %s carries out: %s", m.name, o.Action)
-	if o.Action.CutsPower() {
-		m.checkPowerCut(o)
+	w.logf("the BMC of %s carries out: %s", m.name, action)
+	if action.CutsPower() {
+		m.checkPowerCut(l.Run)
 		m.powerOff()
 	}
-	if o.Action == api.PowerActionCycle {
+	if action == api.PowerActionCycle {
 		proceed, err := p.c.Power.SaveCycleOff(w.ctx, p.now(), l, m.observePower())
 		w.must(err)
 		if !proceed {
 			return "the cycle was canceled"
 		}
 	}
-	if o.Action.PowersOn() {
+	if action.PowersOn() {
 		m.powerOn()
 	}
 	return ""
@@ -108,7 +116,7 @@ func (m *machine) runPowerAction(l power.BMCLease) (failure string) {
 
 // checkPowerCut fails if a power cut that nobody has forced interrupts an installation or a workload.
 func (m *machine) checkPowerCut(o *api.PowerOperation) {
-	if o.Force || m.gone || m.w.recovering {
+	if o.Force || m.hasLeftFleet || m.w.recovering {
 		return
 	}
 	if m.installing {

@@ -26,30 +26,38 @@ type process struct {
 
 	listensAt, caughtUpAt time.Time
 	crashed               bool
-	restarted             bool // it took over from a process that muster stopped while it served
-	onFailingNode         bool // another module's process had failed there when it started
+	restarted             bool // this process replaces a serving process that muster stopped
+	onFailingNode         bool // when this process started, a process of another module had failed on the machine
 
 	probedUp bool // the agent's last probe succeeded
-	reported bool // and the control plane has received that result
+	reported bool // the control plane has received the result of that successful probe
 }
 
 // startProcess starts, or restarts, the process of container c.
 func (m *machine) startProcess(c *resource.Container) *process {
 	w, env := m.w, c.Environment
 	w.load.Starts++
-	p := &process{m: m, number: w.load.Starts, module: env["MODULE"], name: c.Name, image: c.Image, placement: env["PLACEMENT"], disk: env["DISK"]}
+	p := &process{
+		m: m, number: w.load.Starts, name: c.Name, image: c.Image,
+		module: env["MODULE"], placement: env["PLACEMENT"], disk: env["DISK"],
+	}
 	p.listensAt = w.now.Add(w.randomDuration(minStartupTime, maxStartupTime))
-	if p.caughtUpAt = p.listensAt; w.versions[p.image].module.HoldsData() {
+	p.caughtUpAt = p.listensAt
+	if w.versions[p.image].module.HoldsData() {
 		p.caughtUpAt = p.listensAt.Add(w.randomDuration(0, maxCatchUpTime))
 	}
 	for _, other := range m.processes {
-		p.onFailingNode = p.onFailingNode || other.hasFailed() && other.module != p.module
+		if other.hasFailed() && other.module != p.module {
+			p.onFailingNode = true
+		}
 	}
 	m.processes[p.placement] = p
 	if d := defect(env["DEFECT"]); d != "" {
 		lifetime, err := d.lifetime()
 		w.must(err)
-		if p.crashed = lifetime == 0; !p.crashed {
+		if lifetime == 0 {
+			p.crashed = true
+		} else {
 			w.scheduleAfter(lifetime, p.crash)
 		}
 	}
@@ -77,7 +85,7 @@ func (p *process) problem() string {
 	return ""
 }
 
-// hasFailed reports whether the process does not respond for another reason than its start.
+// hasFailed reports whether the process does not respond, although it is no longer starting up.
 func (p *process) hasFailed() bool {
 	isStarting := !p.crashed && p.m.w.now.Before(p.listensAt)
 	return !isStarting && p.problem() != ""
@@ -89,7 +97,10 @@ func (p *process) isServing() bool {
 	if p.disk != "" && m.w.invariants.disks.tracked[p.disk].disk.Policy == api.DiskPolicyExpunged {
 		return false
 	}
-	return m.on && !m.gone && !m.isIsolated() && p.problem() == "" && !m.w.now.Before(p.caughtUpAt)
+	if !m.on || m.hasLeftFleet || m.isIsolated() {
+		return false
+	}
+	return p.problem() == "" && !m.w.now.Before(p.caughtUpAt)
 }
 
 // sortedProcesses returns the machine's processes in a reproducible order.
@@ -101,7 +112,7 @@ func (m *machine) sortedProcesses() []*process {
 func (w *simulation) processesOf(module string) (all []*process) {
 	for _, m := range w.machines {
 		for _, p := range m.processes {
-			if p.module == module && !m.gone {
+			if p.module == module && !m.hasLeftFleet {
 				all = append(all, p)
 			}
 		}

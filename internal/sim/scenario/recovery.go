@@ -4,6 +4,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -16,8 +17,8 @@ import (
 )
 
 const (
-	reviewTime     = 3 * time.Minute // from a restore until the operator resumes
-	acceptInterval = 2 * time.Minute // between two accepted nodes
+	reviewTime     = 3 * time.Minute // from a restore until the operator ends recovery mode
+	acceptInterval = 2 * time.Minute // between the operator's acceptances of two held nodes
 )
 
 // A backup is a copy of the database, and of what the simulation knows about its content.
@@ -25,16 +26,19 @@ type backup struct {
 	name    string
 	release func() error
 
-	feed           int64
+	auditSeq       int64
 	secret, pinned string
 	invariants     invariants
 	machines       map[*machine]machine
 }
 
+// backUp replaces the simulation's backup with a new one.
 func (w *simulation) backUp() error {
 	w.plane.processAudit()
-	b := &backup{name: newDatabaseName(), feed: w.plane.feed, secret: w.secret, pinned: w.pinned, invariants: w.invariants.cloneIntent(),
-		machines: map[*machine]machine{}}
+	b := &backup{
+		name: newDatabaseName(), auditSeq: w.plane.auditSeq, secret: w.secret, pinned: w.pinned,
+		invariants: w.invariants.cloneIntent(), machines: map[*machine]machine{},
+	}
 	for _, m := range w.machines {
 		saved := machine{generation: m.generation, claims: slices.Clone(m.claims)}
 		if m.drain != nil {
@@ -46,7 +50,8 @@ func (w *simulation) backUp() error {
 		b.machines[m] = saved
 	}
 	var err error
-	if b.release, err = dbtest.CopyMemory(w.ctx, w.plane.config.Store[len(db.Memory):], b.name); err != nil {
+	current := strings.TrimPrefix(w.plane.config.Store, db.Memory)
+	if b.release, err = dbtest.CopyMemory(w.ctx, current, b.name); err != nil {
 		return err
 	}
 	if w.backup != nil {
@@ -56,15 +61,21 @@ func (w *simulation) backUp() error {
 	return err
 }
 
-// cloneIntent returns a copy of the parts that follow the database.
+// cloneIntent returns a copy of those fields of b that mirror the database, and so must go back in
+// time with it at a restore. The other fields of the result are zero.
 func (b *invariants) cloneIntent() invariants {
 	disks := b.disks
-	disks.tracked, disks.reported = maps.Clone(disks.tracked), maps.Clone(disks.reported)
-	disks.causes, disks.placementDisk = maps.Clone(disks.causes), maps.Clone(disks.placementDisk)
+	disks.tracked = maps.Clone(disks.tracked)
+	disks.reported = maps.Clone(disks.reported)
+	disks.mayChangePolicy = maps.Clone(disks.mayChangePolicy)
+	disks.mayChangeState = maps.Clone(disks.mayChangeState)
+	disks.placementDisk = maps.Clone(disks.placementDisk)
 	return invariants{desired: maps.Clone(b.desired), stable: maps.Clone(b.stable), budget: b.budget, disks: disks}
 }
 
-// restore replaces the database with the backup as musterd restore does, and keeps the journal.
+// restore replaces the database with the backup and enters recovery mode, as "musterd restore" does.
+// The files in the state directory, including the journal, stay as they are. Without a backup,
+// restore does nothing.
 func (w *simulation) restore() error {
 	b, p := w.backup, &w.plane
 	if b == nil {
@@ -77,37 +88,49 @@ func (w *simulation) restore() error {
 		return err
 	}
 	defer release()
-	p.config.Store, p.feed = db.Memory+name, b.feed
-	if err := errors.Join(p.anchor.Core.Close(), p.openAnchor()); err != nil {
+	p.config.Store = db.Memory + name
+	p.auditSeq = b.auditSeq
+	if err := errors.Join(p.observer.Core.Close(), p.openObserver()); err != nil {
 		return err
 	}
-	was, now := b.invariants.cloneIntent(), &w.invariants
-	for name := range now.desired {
-		if was.desired[name] == nil {
-			now.safety.removed[name] = true
+
+	// Take the invariants' view of the database back to the time of the backup too.
+	restored, current := b.invariants.cloneIntent(), &w.invariants
+	for name := range current.desired {
+		if restored.desired[name] == nil {
+			current.safety.removed[name] = true
 		}
 	}
-	now.desired, now.stable, now.budget, now.disks = was.desired, was.stable, was.budget, was.disks
+	current.desired = restored.desired
+	current.stable = restored.stable
+	current.budget = restored.budget
+	current.disks = restored.disks
 	w.secret, w.pinned = b.secret, b.pinned
-	clear(now.safety.copies)
-	clear(now.safety.ended)
+	clear(current.safety.copies)
+	clear(current.safety.ended)
 	for _, m := range w.machines {
 		saved := b.machines[m]
-		m.generation, m.drain, m.removal, m.wasHeld = saved.generation, saved.drain, saved.removal, true
+		m.generation = saved.generation
+		m.drain, m.removal = saved.drain, saved.removal
+		m.wasHeld = true
 		m.lying = false
 		clear(m.decisions)
+		// The restore brings back the claims that were released after the backup. Release them again.
 		for _, id := range saved.claims {
 			if !slices.Contains(m.claims, id) {
 				w.scheduleAfter(reviewTime, func() { m.releaseClaim(id) })
 			}
 		}
 	}
+
 	w.beginReview()
-	_, err = p.anchor.Recovery.EnterRecovery(w.ctx, p.now(), api.SystemCaller, recovery.Evidence{Cause: "it was restored from a backup"})
+	evidence := recovery.Evidence{Cause: "it was restored from a backup"}
+	_, err = p.observer.Recovery.EnterRecovery(w.ctx, p.now(), api.SystemCaller, evidence)
 	return err
 }
 
-// beginReview has the operator look at the recovery every few minutes, until it is over.
+// beginReview starts the operator's periodic review of a recovery, unless that is already running.
+// The checks of the disruption budget pause until the review ends.
 func (w *simulation) beginReview() {
 	if !w.recovering {
 		w.recovering = true
@@ -115,7 +138,9 @@ func (w *simulation) beginReview() {
 	}
 }
 
-// review does the next thing that the documentation asks of an operator after a restore.
+// review takes the next action that the documentation asks of an operator after a restore: first it
+// ends recovery mode, and then it accepts the held nodes one at a time. It schedules itself again
+// until nothing is left.
 func (w *simulation) review() {
 	if w.plane.c == nil {
 		w.scheduleAfter(acceptInterval, w.review)
@@ -125,8 +150,9 @@ func (w *simulation) review() {
 	s := w.plane.as(operator)
 	r, err := s.Recovery(w.ctx)
 	w.must(err)
-	lost, err := w.plane.anchor.Planning.NewFleetReader().ReadAll(w.ctx, w.plane.now())
+	fleet, err := w.plane.observer.Planning.NewFleetReader().ReadAll(w.ctx, w.plane.now())
 	w.must(err)
+	isHeld := func(n planning.FleetNode) bool { return n.Held && n.State != api.NodeDecommissioned }
 	switch {
 	case r.Active:
 		w.repeatLostChanges()
@@ -135,11 +161,13 @@ func (w *simulation) review() {
 	case len(r.Held) > 0:
 		held := r.Held[w.rng.IntN(len(r.Held))]
 		m := w.nodes[held.NodeID]
-		if held.AgentGeneration == 0 { // as the preview asks
+		if held.AgentGeneration == 0 {
+			// The agent has lost its state, so it cannot remove what it created before. The preview
+			// of the acceptance asks the operator to do that by hand.
 			m.node.Resources.RemoveUnmanaged()
 		}
 		w.logRejection(m.accept())
-	case len(lost.Lost) == 0 && !slices.ContainsFunc(lost.Nodes, func(n planning.FleetNode) bool { return n.Held && n.State != api.NodeDecommissioned }):
+	case len(fleet.Lost) == 0 && !slices.ContainsFunc(fleet.Nodes, isHeld):
 		w.scheduleAfter(acceptInterval+maxCatchUpTime, w.endReview)
 		return
 	default: // an offline node has yet to report
@@ -155,15 +183,22 @@ func (w *simulation) endReview() {
 		w.review()
 		return
 	}
-	if r, err := w.plane.as(operator).Recovery(w.ctx); err != nil || r.Active || r.HeldTotal+r.Unchecked > 0 {
+	r, err := w.plane.as(operator).Recovery(w.ctx)
+	if err != nil {
+		w.review()
+		return
+	}
+	if r.Active || r.HeldTotal+r.Unchecked > 0 {
 		w.review()
 		return
 	}
 	w.recovering = false
-	for _, m := range w.machines { // what was decided meanwhile is outside the budget as well
+
+	// The stops, drains and removals that were decided during the recovery stay exempt from the budget.
+	for _, m := range w.machines {
 		clear(m.decisions)
-		if m.drain != nil {
-			m.drain.forced = m.drain.forced || m.drain.decided
+		if m.drain != nil && m.drain.decided {
+			m.drain.forced = true
 		}
 		if m.removal != nil {
 			m.removal.exempt = true
@@ -171,11 +206,14 @@ func (w *simulation) endReview() {
 	}
 }
 
-// repeatLostChanges expunges the nodes that have left since the backup or whose credential it lacks,
-// and resumes those that were resumed. It also replaces the version of the module access that
-// recovery makes to repeat its revocations, which the catalog does not have.
+// repeatLostChanges has the operator repeat the changes that a restore has undone. It expunges each
+// node that has left since the backup, or whose current credential the restored database rejects. It
+// resumes each node that was resumed since the backup.
 func (w *simulation) repeatLostChanges() {
-	if m, newest := w.invariants.desired["access"], w.newestVersion("access"); m != nil && m.Version < newest {
+	// Recovery repeats lost revocations of SSH keys by creating a version of the module "access". The
+	// simulation does not know that version, so it deploys a newer one from the catalog.
+	access, newest := w.invariants.desired["access"], w.newestVersion("access")
+	if access != nil && access.Version < newest {
 		w.logRejection(w.deployModule("access", int(newest)+1, ""))
 	}
 	s := w.plane.as(operator)
@@ -184,10 +222,11 @@ func (w *simulation) repeatLostChanges() {
 	for _, n := range nodes {
 		m := w.nodes[n.ID]
 		_, rejected := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
+		needsResume := n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyNoProvision
 		switch {
-		case n.State != api.NodeDecommissioned && (m.gone || rejected != nil):
+		case n.State != api.NodeDecommissioned && (m.hasLeftFleet || rejected != nil):
 			w.logRejection(m.setPolicy("expunge"))
-		case m.resumed && m.nodeID == n.ID && (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyNoProvision):
+		case m.resumed && m.nodeID == n.ID && needsResume:
 			w.logRejection(m.setPolicy("resume"))
 		case n.Unfenced():
 			w.scheduleAfter(acceptInterval, func() { m.fenceIfAwaited(n.ID) })
@@ -195,29 +234,40 @@ func (w *simulation) repeatLostChanges() {
 	}
 }
 
-// accept accepts the rollback of the machine's node.
+// accept has the operator accept that the machine's held node goes back to the database's declaration.
 func (m *machine) accept() error {
 	m.lying = false
 	return m.w.plane.as(operator).AcceptRollback(m.w.ctx, api.AcceptRollbackRequest{Nodes: []string{m.nodeID}})
 }
 
-// lie sends what a compromised node might: that it runs every guest, under a declaration that was
-// never issued. In all else, its agent goes on telling the truth.
+// lie sends the claims that a compromised node might send: that the node runs every guest, and has a
+// declaration that was never issued. The machine's real agent keeps running and reports everything
+// else correctly.
 func (m *machine) lie() {
 	w := m.w
-	by, err := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Certificate: m.identity.Certificate}, m.node.Address)
-	if err != nil || m.isIsolated() || !m.on || w.recovering { // an admin would accept it among the honest ones
+	caller, err := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Certificate: m.identity.Certificate}, m.node.Address)
+	if err != nil {
 		return
 	}
-	s, digests := w.plane.as(by), map[string]string{}
+	if m.isIsolated() || !m.on {
+		return
+	}
+	if w.recovering {
+		return // the operator would accept the lying node together with the honest nodes that are held
+	}
+	s := w.plane.as(caller)
+	digests := map[string]string{}
 	var owned []resource.Owned
 	for _, name := range slices.Sorted(maps.Keys(guestDisks)) {
 		ref := resource.NewRef(resource.KindVM, name+"-1")
-		digests[string(ref)], owned = "false", append(owned, resource.Owned{Ref: ref, Origin: resource.OriginCreated})
+		digests[string(ref)] = "false"
+		owned = append(owned, resource.Owned{Ref: ref, Origin: resource.OriginCreated})
 	}
-	h, _ := m.session.Load()
-	if poll, err := w.plane.c.Delivery.BeginPoll(w.ctx, by, api.LinkPoll{CurrentGeneration: h.Newest + 100, Version: api.Build, Capability: api.Capability,
-		BootID: m.session.Moment().Boot}); err == nil {
+	saved, _ := m.session.Load()
+	falsePoll := api.LinkPoll{
+		CurrentGeneration: saved.Newest + 100, Version: api.Build, Capability: api.Capability, BootID: m.session.Moment().Boot,
+	}
+	if poll, err := w.plane.c.Delivery.BeginPoll(w.ctx, caller, falsePoll); err == nil {
 		poll.End()
 	}
 	w.logRejection(s.SetLinkOwned(w.ctx, slices.Concat(m.node.Resources.All(), owned)))

@@ -18,20 +18,26 @@ import (
 type version struct {
 	module *module.Module
 	defect defect
-	// confined is set if the version must reach no more than its canary.
+	// confined is set if the version fails so early that its rollout must not get beyond the canary
+	// placements.
 	confined bool
-	// drained has the IDs of the placements that a drain stopped while no other version was there to fall back on.
+	// drained has the IDs of the placements that a drain stopped while no other version was there to
+	// fall back on.
 	drained []string
 }
 
 func imageOf(name string, version int64) string { return fmt.Sprintf("%s:%d", name, version) }
 
-// imageIn returns the image that a version runs. One that a recovery added, to revoke keys again,
-// has that of the version that it was copied from.
+// imageIn returns the container image of a module version in blueprint b. That is usually
+// NAME:VERSION. But a version that a recovery has added, to revoke keys again, has the image of the
+// version that it was copied from.
 func imageIn(b *api.Blueprint, name string, version int64) string {
 	for _, m := range b.Modules {
+		if m.Name != name || m.Version != version {
+			continue
+		}
 		for _, r := range m.Resources {
-			if m.Name == name && m.Version == version && r.Container != nil {
+			if r.Container != nil {
 				return r.Container.Image
 			}
 		}
@@ -39,6 +45,8 @@ func imageIn(b *api.Blueprint, name string, version int64) string {
 	return imageOf(name, version)
 }
 
+// deployModule has the operator add a version of a catalog module, with the defect d if that is not
+// empty.
 func (w *simulation) deployModule(name string, number int, d defect) error {
 	m, err := catalogModule(name, number, d)
 	if err != nil {
@@ -53,9 +61,10 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m, Confirm: []string{m.Name}}); err != nil {
 		return err
 	}
-	// The first replicas of a module start together, because they may need each other.
+	// The first version of a replicated module has no canary. Its replicas start together, because
+	// they may need each other.
 	hasCanary := m.Place.Replicas == 0 || w.invariants.stable[name]
-	lifetime, _ := d.lifetime() // checked by Parse
+	lifetime, _ := d.lifetime() // Parse has validated the defect
 	failsEarly := d != "" && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
 	w.versions[imageOf(name, m.Version)] = &version{module: m, defect: d, confined: failsEarly && hasCanary}
 	w.invariants.desired[name] = m
@@ -63,32 +72,35 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 }
 
 func (w *simulation) removeModule(name string) error {
-	err := w.plane.as(operator).RemoveModule(w.ctx, name, name)
-	if err == nil {
-		delete(w.invariants.desired, name)
-		delete(w.invariants.stable, name)
-		w.invariants.safety.removed[name] = true
+	if err := w.plane.as(operator).RemoveModule(w.ctx, name, name); err != nil {
+		return err
 	}
-	return err
+	delete(w.invariants.desired, name)
+	delete(w.invariants.stable, name)
+	w.invariants.safety.removed[name] = true
+	return nil
 }
 
 func (w *simulation) setSecret(value string) error {
-	_, err := w.plane.as(operator).SetSecret(w.ctx, secretName, api.SecretValue{Value: value})
-	if err == nil {
-		w.secret = value
+	if _, err := w.plane.as(operator).SetSecret(w.ctx, secretName, api.SecretValue{Value: value}); err != nil {
+		return err
 	}
-	return err
+	w.secret = value
+	return nil
 }
 
-func (w *simulation) setBudget(maxUnavailable module.Amount) error {
-	b, err := w.plane.as(operator).SetBudget(w.ctx, api.BudgetChange{MaxUnavailable: &maxUnavailable})
-	if err == nil {
-		w.invariants.budget = b
+// changeBudget has the operator change the disruption budget, and makes the invariants check the new
+// budget.
+func (w *simulation) changeBudget(change api.BudgetChange) error {
+	budget, err := w.plane.as(operator).SetBudget(w.ctx, change)
+	if err != nil {
+		return err
 	}
-	return err
+	w.invariants.budget = budget
+	return nil
 }
 
-// nodeIDs returns the IDs of those of the named machines that are nodes.
+// nodeIDs returns the node IDs of the named machines. It skips machines that are unknown or not enrolled.
 func (w *simulation) nodeIDs(names []string) (ids []string) {
 	for _, name := range names {
 		if m := w.names[name]; m != nil && m.nodeID != "" {
@@ -112,12 +124,17 @@ func (w *simulation) controlRollouts(name, action string) error {
 		return w.controlRollout(name, action)
 	}
 	all, err := api.All(w.ctx, w.plane.as(operator).Rollouts, api.RolloutFilter{Active: true})
+	if err != nil {
+		return err
+	}
+	var firstErr error
 	for _, r := range all {
 		if r.Kind == api.RolloutReboot {
-			err = cmp.Or(err, w.controlRollout(r.ID, action))
+			err := w.controlRollout(r.ID, action)
+			firstErr = cmp.Or(firstErr, err)
 		}
 	}
-	return err
+	return firstErr
 }
 
 // controlRollout pauses, resumes, forces or undoes a rollout.
@@ -126,14 +143,17 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 	case "pause":
 		_, err = s.PauseRollout(w.ctx, ref, api.RolloutRequest{})
 	case "undo":
-		w.invariants.safety.undone = w.invariants.safety.undone || ref == "access"
+		if ref == "access" {
+			w.invariants.safety.undone = true
+		}
 		err = acceptImpacts(func(confirm []string) error {
 			_, err := s.UndoRollout(w.ctx, ref, api.RolloutRequest{Confirm: confirm})
 			return err
 		})
 	case "resume", "force":
 		err = acceptImpacts(func(confirm []string) error {
-			_, err := s.ResumeRollout(w.ctx, ref, api.ResumeRolloutRequest{Force: action == "force", Reason: "scenario step", Confirm: confirm})
+			request := api.ResumeRolloutRequest{Force: action == "force", Reason: "scenario step", Confirm: confirm}
+			_, err := s.ResumeRollout(w.ctx, ref, request)
 			return err
 		})
 	default:
@@ -142,7 +162,8 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 	return err
 }
 
-// acceptImpacts sends a request, and repeats it with a confirmation if it has impacts.
+// acceptImpacts calls send without confirmations. If the control plane refuses because the request
+// would harm some modules, it calls send again with the names of those modules.
 func acceptImpacts(send func(confirm []string) error) error {
 	err := send(nil)
 	var confirm []string
@@ -170,8 +191,11 @@ func (w *simulation) sendCommand(m *machine, kind api.CommandKind) error {
 		_, err := s.ForceReboot(w.ctx, api.ForceRebootRequest{NodeIDs: []string{m.nodeID}, Confirm: confirm})
 		return err
 	})
-	m.forcedReboot = m.forcedReboot || err == nil
-	return err
+	if err != nil {
+		return err
+	}
+	m.forcedReboot = true
+	return nil
 }
 
 // trackRollouts notes which modules have a version to fall back on, and which versions an
@@ -189,11 +213,14 @@ func (b *invariants) trackRollouts(w *simulation, target *api.Blueprint) {
 		if r.State == api.RolloutCompleted && b.desired[r.Module] != nil {
 			b.stable[r.Module] = true
 		}
-		v.confined = v.confined && !r.Forced
+		if r.Forced {
+			v.confined = false
+		}
 	}
 }
 
-// Limits of repairRollouts.
+// repairRollouts makes at most maxRepairs rounds of repairs, and runs the simulation for repairTime
+// after each.
 const (
 	maxRepairs = 3
 	repairTime = 2 * time.Hour
@@ -204,39 +231,23 @@ const (
 // retries reverted removals, abandons reboots that the budget can never allow, gives up files that
 // cannot be removed, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
-	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
-		_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
-		if w.must(err); target == nil {
+	for range maxRepairs {
+		if len(w.failures) > 0 || w.plane.c == nil {
 			return
 		}
-		var steps []string
-		for _, r := range target.Rollouts {
-			switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
-			case v != nil && v.defect != "":
-				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
-			case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
-				steps = append(steps, "rollout reboot undo")
-			case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
-				steps = append(steps, "rollout "+rolloutName(r)+" resume")
-			}
+		_, target, err := w.plane.observer.Planning.LoadTarget(w.ctx)
+		w.must(err)
+		if target == nil {
+			return
 		}
-		report, _ := w.plane.c.Planning.LastPlan()
-		for _, l := range report.Waits {
-			mustRetry := l.Attention == api.AttentionApplyFailed && l.Reason == api.PlanChangeReverted
-			if mustRetry || l.Attention == api.AttentionPlanWaiting { // the latter is a disk whose release failed
-				steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
-			}
-		}
-		for _, m := range w.machines {
-			if !m.gone && m.awaitsGivingUp() {
-				steps = append(steps, "give_up "+m.name)
-			}
-		}
+		steps := w.findRepairSteps(target)
 		released := false
-		for _, d := range blueprint.LeftBehind(target.Nodes...) { // it may block a removal
+		for _, d := range blueprint.LeftBehind(target.Nodes...) { // unreleased data can block a removal
 			w.invariants.noteActivity(w)
 			result, err := w.plane.as(operator).ReleaseData(w.ctx, d.Module, api.ReleaseDataRequest{})
-			released = released || err == nil && len(result.Released) > 0
+			if err == nil && len(result.Released) > 0 {
+				released = true
+			}
 		}
 		if len(steps) == 0 && !released {
 			return
@@ -248,8 +259,37 @@ func (w *simulation) repairRollouts() {
 	}
 }
 
-// wasReverted reports whether a node has reverted a change to the module, as it does if a fault cuts
-// it off just then.
+// findRepairSteps returns the scenario steps with which an operator would unblock the rollouts and
+// nodes that cannot make progress by themselves.
+func (w *simulation) findRepairSteps(target *api.Blueprint) (steps []string) {
+	for _, r := range target.Rollouts {
+		switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
+		case v != nil && v.defect != "":
+			steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
+		case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
+			steps = append(steps, "rollout reboot undo")
+		case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
+			steps = append(steps, "rollout "+rolloutName(r)+" resume")
+		}
+	}
+	report, _ := w.plane.c.Planning.LastPlan()
+	for _, l := range report.Waits {
+		changeWasReverted := l.Attention == api.AttentionApplyFailed && l.Reason == api.PlanChangeReverted
+		diskReleaseFailed := l.Attention == api.AttentionPlanWaiting
+		if changeWasReverted || diskReleaseFailed {
+			steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
+		}
+	}
+	for _, m := range w.machines {
+		if !m.hasLeftFleet && m.awaitsGivingUp() {
+			steps = append(steps, "give_up "+m.name)
+		}
+	}
+	return steps
+}
+
+// wasReverted reports whether a node has reverted a change to the module. A node does that even for a
+// sound version, if a fault disconnects the node before it can confirm the change.
 func (w *simulation) wasReverted(module string) bool {
 	report, _ := w.plane.c.Planning.LastPlan()
 	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
@@ -257,8 +297,8 @@ func (w *simulation) wasReverted(module string) bool {
 	})
 }
 
-// isIndispensable reports whether a node that has yet to reboot has so many of a module's
-// placements that the others are fewer than its minimum.
+// isIndispensable reports whether a node still waits for its reboot, but the budget can never allow
+// it: some module that runs on the node has fewer than its minimum of placements on the other nodes.
 func (w *simulation) isIndispensable(n api.RolloutNode) bool {
 	m := w.nodes[n.ID]
 	return !n.Step.Finished() && slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool {
@@ -281,7 +321,8 @@ func (w *simulation) newestVersion(name string) (newest int64) {
 func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.PlanReport) {
 	for _, r := range target.Rollouts {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == r.Module })
-		if r.State == api.RolloutHalted || !r.State.Ended() && !refused && len(r.Deferred) == 0 {
+		isStuck := !r.State.Ended() && !refused && len(r.Deferred) == 0
+		if r.State == api.RolloutHalted || isStuck {
 			w.fail("the %s is %s: %s", r.Title(), r.State, r.Reason)
 		}
 		if refused {
@@ -299,9 +340,10 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 	}
 }
 
-// moduleNames returns the sorted names of the modules that generated scenarios deploy. They leave
-// out shard, because the invariants do not expect a removal to wait for an application, and pinned,
-// wholeDiskModule and missingModule, which are drawn separately.
+// moduleNames returns the sorted names of the modules from which the generator picks at random. It
+// leaves out "shard", because the invariants do not expect a removal to wait for an evacuation, and
+// the modules that read a shared set. It also leaves out "pinned", wholeDiskModule and missingModule,
+// which have their own generator steps.
 func moduleNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
 		return slices.Contains([]string{"shard", "pinned", wholeDiskModule, missingModule}, name) || sharedSets[name] != ""

@@ -2,7 +2,6 @@ package scenario
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -70,12 +69,12 @@ func (s Scenario) String() string {
 //	accept MACHINE                         accept a held node before its turn
 //	lie MACHINE                            claim every guest, and a generation that was never issued
 //	reboot MACHINE...                      start a rolling reboot
-//	patch MACHINE...                       offer them updates, and start a patch
+//	patch MACHINE...                       offer the machines updates, and start a patch
 //	patch_no_reboot MACHINE...             the same, but decline the reboot
 //	window D                               open a daily window now, with a recurring patch of rack r1; 0s removes both
-//	declare MACHINE nothing|file|DISK      replace its own declaration
-//	jam MACHINE write|read                 from now on, that file cannot be changed, or not even read
-//	give_up MACHINE                        give up that file
+//	declare MACHINE nothing|file|DISK      replace the node's own declaration
+//	jam MACHINE write|read                 make the declared file unwritable, or also unreadable
+//	give_up MACHINE                        tell the agent to stop managing the declared file
 //	rollout MODULE|reboot ACTION           pause, resume, force or undo
 //	secret VALUE                           rotate the secret that the catalog's modules use
 //	budget AMOUNT                          set how many nodes may be unavailable at once
@@ -85,7 +84,7 @@ func (s Scenario) String() string {
 //	duplicate_uuid MACHINE                 enroll another machine with the same UUID
 //	duplicate_nic MACHINE                  enroll another machine with the same MAC address
 //	command MACHINE KIND                   report_now, rekey, reboot or reboot_drained
-//	power MACHINE on|off|cycle [now]       ask its BMC; now overrides the disruption budget
+//	power MACHINE on|off|cycle [now]       request a power action; "now" overrides the disruption budget
 //	claim MACHINE D                        an external scheduler claims the node
 //	net [loss=P] [duplicate=P] [delay=D]   set network faults; no arguments clears them
 //	partition MACHINE D                    drop all its messages
@@ -101,14 +100,14 @@ func (s Scenario) String() string {
 //	blank MACHINE DISK                     erase a disk
 //	disk MACHINE DISK EVENT                adopt, remove, keep or expunge
 //	clock N                                restart the control plane with a clock that is N days ahead; 0 corrects it
-//	confirm_clock                          confirm that clock
+//	confirm_clock                          confirm that the control plane's clock is right
 //	kill D                                 kill the control plane
-//	kill_on_commit D                       kill it between a commit and the response
+//	kill_on_commit D                       kill the control plane between a commit and the response
 func Parse(text io.Reader) (s Scenario, err error) {
 	in := bufio.NewScanner(text)
 	for n := 1; in.Scan(); n++ {
 		words := strings.Fields(in.Text())
-		lineError := func(name string) error { return fmt.Errorf("line %d: %q: %s", n, in.Text(), name) }
+		lineError := func(problem string) error { return fmt.Errorf("line %d: %q: %s", n, in.Text(), problem) }
 		switch {
 		case len(words) == 0, strings.HasPrefix(in.Text(), " "):
 		case strings.HasPrefix(in.Text(), "#"):
@@ -143,39 +142,51 @@ var stepSyntax = map[string]struct {
 	least int
 	last  string
 }{
-	"adopt": {2, ""}, "label": {3, ""}, "deploy": {3, ""}, "undeploy": {2, ""}, "node": {3, ""}, "readd": {2, ""}, "duplicate_uuid": {2, ""}, "net": {1, ""},
-	"partition": {3, "time"}, "off": {3, "time"}, "power_cut": {3, "number"}, "fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"}, "pull": {3, ""}, "plug": {3, ""},
-	"blank": {3, ""}, "disk": {4, ""},
-	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
-	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""}, "reboot": {2, ""},
-	"pin": {3, "number"}, "key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""}, "lie": {2, ""},
-	"patch": {2, ""}, "patch_no_reboot": {2, ""}, "window": {2, "time"}, "declare": {3, ""}, "jam": {3, ""}, "give_up": {2, ""},
-	"power": {3, ""}, "clock": {2, "number"}, "confirm_clock": {1, ""},
+	// Nodes.
+	"adopt": {2, ""}, "label": {3, ""}, "node": {3, ""}, "readd": {2, ""}, "command": {3, ""}, "power": {3, ""},
+	"claim": {3, "time"}, "declare": {3, ""}, "give_up": {2, ""}, "duplicate_uuid": {2, ""}, "duplicate_nic": {2, ""},
+	// Modules and rollouts.
+	"deploy": {3, ""}, "undeploy": {2, ""}, "pin": {3, "number"}, "secret": {2, ""}, "rollout": {3, ""},
+	"budget": {2, ""}, "window": {2, "time"}, "reboot": {2, ""}, "patch": {2, ""}, "patch_no_reboot": {2, ""},
+	// Disks.
+	"disk": {4, ""}, "pull": {3, ""}, "plug": {3, ""}, "blank": {3, ""},
+	// Faults of the network and of machines.
+	"net": {1, ""}, "partition": {3, "time"}, "slow": {4, "time"}, "off": {3, "time"}, "power_cut": {3, "number"},
+	"fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"},
+	"lose_state": {2, ""}, "jam": {3, ""}, "lie": {2, ""},
+	// The control plane.
+	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "clock": {2, "number"}, "confirm_clock": {1, ""},
+	"key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""},
 }
 
 func (s Step) checkSyntax() error {
-	w, known := stepSyntax[s.Words[0]]
+	syntax, known := stepSyntax[s.Words[0]]
 	last := s.Words[len(s.Words)-1]
 	switch {
 	case !known:
 		return fmt.Errorf("unknown step %q", s.Words[0])
-	case len(s.Words) < w.least:
-		return fmt.Errorf("step %s needs at least %d words", s.Words[0], w.least)
-	case w.last == "number":
+	case len(s.Words) < syntax.least:
+		return fmt.Errorf("step %s needs at least %d words", s.Words[0], syntax.least)
+	case syntax.last == "number":
 		_, err := strconv.Atoi(last)
 		return err
-	case w.last == "time":
+	case syntax.last == "time":
 		_, err := time.ParseDuration(last)
 		return err
 	case s.Words[0] == "net":
 		_, err := parseNetwork(s.Words[1:])
 		return err
 	case s.Words[0] == "deploy":
-		_, err := strconv.Atoi(s.Words[2])
-		if err == nil && len(s.Words) > 3 {
-			_, err = defect(strings.Join(s.Words[3:], " ")).lifetime()
+		if err := checkModule(s.Words[1]); err != nil {
+			return err
 		}
-		return cmp.Or(checkModule(s.Words[1]), err)
+		if _, err := strconv.Atoi(s.Words[2]); err != nil {
+			return err
+		}
+		if len(s.Words) > 3 {
+			_, err := defect(strings.Join(s.Words[3:], " ")).lifetime()
+			return err
+		}
 	}
 	return nil
 }

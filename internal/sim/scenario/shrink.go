@@ -10,15 +10,19 @@ import (
 // its result.
 func Shrink(ctx context.Context, s Scenario, maxRuns int) (Scenario, Result, error) {
 	smallest, err := Run(ctx, s)
-	if err != nil || len(smallest.Failures) == 0 {
+	if err != nil {
 		return s, smallest, err
 	}
+	if len(smallest.Failures) == 0 {
+		return s, smallest, nil
+	}
+	// Try to remove each run of size consecutive steps, and halve size after each pass.
 	for size := (len(s.Steps) + 1) / 2; size > 0; size /= 2 {
 		for from := 0; from < len(s.Steps) && maxRuns > 0 && ctx.Err() == nil; {
-			less := s
-			less.Steps = slices.Concat(s.Steps[:from], s.Steps[min(from+size, len(s.Steps)):])
+			candidate := s
+			candidate.Steps = slices.Concat(s.Steps[:from], s.Steps[min(from+size, len(s.Steps)):])
 			maxRuns--
-			r, err := Run(ctx, less)
+			r, err := Run(ctx, candidate)
 			if err != nil {
 				return s, smallest, err
 			}
@@ -26,7 +30,7 @@ func Shrink(ctx context.Context, s Scenario, maxRuns int) (Scenario, Result, err
 				from += size
 				continue
 			}
-			s, smallest = less, r
+			s, smallest = candidate, r
 		}
 	}
 	return s, smallest, nil

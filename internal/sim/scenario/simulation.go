@@ -44,16 +44,16 @@ type simulation struct {
 	dir         string
 	network     network
 	plane       controlPlane
-	machines    []*machine // in order of creation
-	names       map[string]*machine
+	machines    []*machine          // in order of creation
+	names       map[string]*machine // by machine name
 	nodes       map[string]*machine // by node ID; a machine that rejoined has several
 	drives      map[string]*drive   // by name
 	versions    map[string]*version // by image
 	secret      string              // current value of secretName
-	pinned      string              // ID of the node to which the module pinned is deployed
+	pinned      string              // ID of the node to which the module "pinned" is deployed
 	invariants  invariants
-	backup      *backup // nil until the first
-	recovering  bool    // the database went back in time or a node lied, and the operator has not finished
+	backup      *backup // nil until the first step "backup"
+	recovering  bool    // the operator is still reviewing a restore of the database, or a node's false claims
 	load        Load
 	explain     bool
 	transcript  []string
@@ -67,12 +67,12 @@ type simulation struct {
 // Load counts the work done during a run.
 type Load struct {
 	Events, Calls, Plans, Blueprints int
-	Starts, Disruptions              int // processes started, and stopped within the disruption budget
-	PeakCalls                        int // peak calls per second
-	RecoveryPeakCalls                int // peak calls per second in the 30 minutes after a fleet-wide power outage
-	second                           int64
-	inSecond                         int
-	recoveryEnd                      int64 // end of those 30 minutes, in Unix seconds
+	Starts, Disruptions              int   // processes started, and stopped within the disruption budget
+	PeakCalls                        int   // peak calls per second
+	RecoveryPeakCalls                int   // peak calls per second in the 30 minutes after a fleet-wide power outage
+	second                           int64 // the current second, in Unix time
+	inSecond                         int   // calls so far in that second
+	recoveryEnd                      int64 // when RecoveryPeakCalls stops counting, in Unix time
 }
 
 // A Result is the outcome of a run.
@@ -92,7 +92,19 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	w := &simulation{ctx: context.WithoutCancel(ctx), interrupted: ctx.Err, dir: dir, explain: s.Explain, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
+	w := &simulation{
+		ctx:         context.WithoutCancel(ctx),
+		interrupted: ctx.Err,
+		rng:         rand.New(rand.NewPCG(s.Seed, 7)),
+		now:         startTime,
+		dir:         dir,
+		names:       map[string]*machine{},
+		nodes:       map[string]*machine{},
+		drives:      map[string]*drive{},
+		versions:    map[string]*version{},
+		invariants:  newInvariants(),
+		explain:     s.Explain,
+	}
 	if err := w.plane.create(w, s.Seed); err != nil {
 		return r, err
 	}
@@ -123,7 +135,10 @@ func (w *simulation) close() {
 
 // run processes events until the given time or the first failure.
 func (w *simulation) run(until time.Time) {
-	for len(w.failures) == 0 && w.interrupted() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
+	for len(w.failures) == 0 && w.interrupted() == nil {
+		if len(w.queue) == 0 || w.queue[0].at.After(until) {
+			break
+		}
 		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
 		w.load.Events++
@@ -185,7 +200,8 @@ func formatElapsed(d time.Duration) string {
 // replaceIDs replaces node IDs, UUIDs and disk IDs in text with their scenario names.
 func (w *simulation) replaceIDs(text string) string {
 	for id, m := range w.nodes {
-		text = strings.ReplaceAll(strings.ReplaceAll(text, id, m.name), " ("+api.ShortID(id)+")", "")
+		text = strings.ReplaceAll(text, id, m.name)
+		text = strings.ReplaceAll(text, " ("+api.ShortID(id)+")", "")
 	}
 	for _, m := range w.machines {
 		text = strings.ReplaceAll(text, m.node.Facts.UUID, m.name)
@@ -200,24 +216,28 @@ func (w *simulation) replaceIDs(text string) string {
 var operator = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}
 
 type event struct {
-	at time.Time
-	n  int
-	do func()
+	at  time.Time
+	seq int // orders events with the same time by when they were scheduled
+	do  func()
 }
 
+// An eventQueue implements heap.Interface, with the earliest event first.
 type eventQueue []event
 
 func (q eventQueue) Len() int { return len(q) }
 func (q eventQueue) Less(i, k int) bool {
-	return q[i].at.Before(q[k].at) || q[i].at.Equal(q[k].at) && q[i].n < q[k].n
+	if q[i].at.Equal(q[k].at) {
+		return q[i].seq < q[k].seq
+	}
+	return q[i].at.Before(q[k].at)
 }
 func (q eventQueue) Swap(i, k int) { q[i], q[k] = q[k], q[i] }
 func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
 func (q *eventQueue) Pop() any {
-	x := (*q)[len(*q)-1]
-	(*q)[len(*q)-1] = event{}
-	*q = (*q)[:len(*q)-1]
-	return x
+	last := len(*q) - 1
+	e := (*q)[last]
+	*q = slices.Delete(*q, last, last+1)
+	return e
 }
 
 // String formats the transcript as it appears in a scenario file.

@@ -17,15 +17,21 @@ import (
 )
 
 // operatorSteps are the steps that need the control plane.
-var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot",
-	"pin", "key", "backup", "restore", "accept", "lie", "patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock"}
+var operatorSteps = []string{
+	"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim",
+	"disk", "secret", "budget", "rollout", "reboot", "pin", "key", "backup", "restore", "accept", "lie",
+	"patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock",
+}
 
 // playStep executes a step. An operator's step waits for the control plane and for the
 // operator's earlier steps, so that a resume cannot overtake its quiesce.
 func (w *simulation) playStep(s Step) {
 	if !slices.Contains(operatorSteps, s.Words[0]) {
 		w.executeStep(s)
-	} else if w.pendingSteps = append(w.pendingSteps, s); len(w.pendingSteps) == 1 {
+		return
+	}
+	w.pendingSteps = append(w.pendingSteps, s)
+	if len(w.pendingSteps) == 1 { // with earlier steps in the queue, playPendingSteps is already scheduled
 		w.playPendingSteps()
 	}
 }
@@ -38,74 +44,77 @@ func (w *simulation) playPendingSteps() {
 		return
 	}
 	w.executeStep(w.pendingSteps[0])
-	if w.pendingSteps = w.pendingSteps[1:]; len(w.pendingSteps) > 0 {
+	w.pendingSteps = w.pendingSteps[1:]
+	if len(w.pendingSteps) > 0 {
 		w.scheduleAfter(0, w.playPendingSteps)
 	}
 }
 
 // executeStep executes one step. Rejected operator requests are recorded in the transcript.
 func (w *simulation) executeStep(s Step) {
-	verb, rest := s.Words[0], s.Words[1:]
+	verb, args := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
 	switch verb {
 	case "adopt":
-		m := w.names[rest[0]]
+		m := w.names[args[0]]
 		if m == nil {
-			m = w.addMachine(rest[0])
+			m = w.addMachine(args[0])
 		}
-		w.logRejection(m.adopt(parseLabels(rest[1:])))
+		w.logRejection(m.adopt(parseLabels(args[1:])))
 	case "deploy":
-		w.logRejection(w.deployModule(rest[0], parseInt(rest[1]), defect(strings.Join(rest[2:], " "))))
+		w.logRejection(w.deployModule(args[0], parseInt(args[1]), defect(strings.Join(args[2:], " "))))
 	case "key":
-		w.logRejection(w.playKey(rest[0]))
+		w.logRejection(w.playKey(args[0]))
 	case "backup":
 		w.must(w.backUp())
 	case "restore":
 		w.must(w.restore())
 	case "undeploy":
-		w.logRejection(w.removeModule(rest[0]))
+		w.logRejection(w.removeModule(args[0]))
 	case "secret":
-		w.logRejection(w.setSecret(rest[0]))
+		w.logRejection(w.setSecret(args[0]))
 	case "budget":
-		w.logRejection(w.setBudget(module.Amount(rest[0])))
+		w.logRejection(w.changeBudget(api.BudgetChange{MaxUnavailable: new(module.Amount(args[0]))}))
 	case "rollout":
-		w.logRejection(w.controlRollouts(rest[0], rest[1]))
+		w.logRejection(w.controlRollouts(args[0], args[1]))
 	case "reboot":
-		w.logRejection(w.rebootNodes(rest))
+		w.logRejection(w.rebootNodes(args))
 	case "patch", "patch_no_reboot":
-		w.logRejection(w.patchNodes(rest, api.Patch{NoReboot: verb == "patch_no_reboot"}))
+		w.logRejection(w.patchNodes(args, api.Patch{NoReboot: verb == "patch_no_reboot"}))
 	case "window":
-		w.logRejection(w.setWindow(parseDuration(rest[0])))
+		w.logRejection(w.setWindow(parseDuration(args[0])))
 	case "net":
-		n, err := parseNetwork(rest)
+		n, err := parseNetwork(args)
 		w.must(err)
 		w.network = n
 	case "clock":
-		w.plane.setClock(parseInt(rest[0]))
+		w.plane.setClock(parseInt(args[0]))
 	case "confirm_clock":
 		w.logRejection(w.plane.confirmClock())
 	case "kill":
-		w.plane.crash(parseDuration(rest[0]))
+		w.plane.crash(parseDuration(args[0]))
 	case "kill_on_commit":
-		w.plane.killOnCommit = parseDuration(rest[0])
+		w.plane.killOnCommit = parseDuration(args[0])
 	case "off":
-		if rest[0] == "all" {
-			w.load.recoveryEnd = w.now.Add(parseDuration(rest[1]) + 30*time.Minute).Unix()
+		if args[0] == "all" {
+			w.load.recoveryEnd = w.now.Add(parseDuration(args[1]) + 30*time.Minute).Unix()
 		}
 		for _, m := range w.machines {
-			if rest[0] == "all" || rest[0] == m.name {
+			if args[0] == "all" || args[0] == m.name {
 				m.powerOff()
-				w.scheduleAfter(parseDuration(rest[1])+w.randomDuration(time.Minute, 3*time.Minute), m.powerOn)
+				w.scheduleAfter(parseDuration(args[1])+w.randomDuration(time.Minute, 3*time.Minute), m.powerOn)
 			}
 		}
 	default:
-		if m := w.names[rest[0]]; m != nil && m.nodeID != "" {
-			m.playStep(verb, rest[1:])
+		if m := w.names[args[0]]; m != nil && m.nodeID != "" {
+			m.playStep(verb, args[1:])
 		}
 	}
 }
 
+// logRejection adds err to the transcript, unless it is nil. A rejected request is not a failure of
+// the scenario.
 func (w *simulation) logRejection(err error) {
 	if err != nil {
 		w.logf("rejected: %s", w.replaceIDs(err.Error()))
@@ -116,58 +125,58 @@ func parseInt(text string) int                { n, _ := strconv.Atoi(text); retu
 func parseDuration(text string) time.Duration { d, _ := time.ParseDuration(text); return d }
 
 // playStep executes a step that concerns one machine.
-func (m *machine) playStep(verb string, rest []string) {
+func (m *machine) playStep(verb string, args []string) {
 	w := m.w
 	switch verb {
 	case "label":
-		_, err := w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{
-			IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: parseLabels(rest), Confirm: slices.Collect(maps.Keys(w.invariants.desired))},
-		})
+		// The operator confirms the impact on all modules in advance.
+		labels := api.LabelChange{Set: parseLabels(args), Confirm: slices.Collect(maps.Keys(w.invariants.desired))}
+		_, err := w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{m.nodeID}, Labels: labels})
 		w.logRejection(err)
 	case "node":
-		w.logRejection(m.setPolicy(rest[0]))
+		w.logRejection(m.setPolicy(args[0]))
 	case "pin":
 		w.pinned = m.nodeID
-		w.logRejection(w.deployModule("pinned", parseInt(rest[0]), ""))
+		w.logRejection(w.deployModule("pinned", parseInt(args[0]), ""))
 	case "accept":
 		w.logRejection(m.accept())
 	case "lie":
 		m.lie()
 	case "declare":
-		w.logRejection(m.declare(rest[0]))
+		w.logRejection(m.declare(args[0]))
 	case "jam":
-		m.jam(rest[0])
+		m.jam(args[0])
 	case "give_up":
 		w.logRejection(m.giveUp())
 	case "power":
-		w.logRejection(m.requestPower(api.PowerAction(rest[0]), slices.Contains(rest, "now")))
+		w.logRejection(m.requestPower(api.PowerAction(args[0]), slices.Contains(args, "now")))
 	case "readd":
-		w.logRejection(m.readd(parseLabels(rest)))
+		w.logRejection(m.readd(parseLabels(args)))
 	case "duplicate_uuid":
 		m.enrollDuplicateUUID()
 	case "duplicate_nic":
 		m.enrollDuplicateNIC()
 	case "command":
-		w.logRejection(w.sendCommand(m, api.CommandKind(rest[0])))
+		w.logRejection(w.sendCommand(m, api.CommandKind(args[0])))
 	case "claim":
-		w.logRejection(m.addClaim(parseDuration(rest[0])))
+		w.logRejection(m.addClaim(parseDuration(args[0])))
 	case "slow":
-		m.addLatency(parseDuration(rest[0]), parseDuration(rest[1]))
+		m.addLatency(parseDuration(args[0]), parseDuration(args[1]))
 	case "lose_state":
 		m.loseAgentState()
 	case "partition":
-		m.partition(parseDuration(rest[0]))
+		m.partition(parseDuration(args[0]))
 	case "power_cut":
-		m.node.Resources.Faults.PowerCutAt = parseInt(rest[0])
+		m.node.Resources.Faults.PowerCutAt = parseInt(args[0])
 	case "fail_silently":
-		m.node.Resources.Faults.SilentFailures = parseInt(rest[0])
+		m.node.Resources.Faults.SilentFailures = parseInt(args[0])
 	case "shift_clock":
-		m.skew += parseDuration(rest[0])
+		m.skew += parseDuration(args[0])
 	case "unhealthy":
-		w.logRejection(m.makeUnhealthy(rest[0], parseDuration(rest[1])))
+		w.logRejection(m.makeUnhealthy(args[0], parseDuration(args[1])))
 	case "pull", "plug", "blank", "disk":
-		if d := m.findDrive(rest[0]); d != nil {
-			w.logRejection(m.playDisk(verb, d, rest[1:]))
+		if d := m.findDrive(args[0]); d != nil {
+			w.logRejection(m.playDisk(verb, d, args[1:]))
 		}
 	}
 }
@@ -182,10 +191,12 @@ func (m *machine) adopt(labels map[string]string) error {
 	if err != nil {
 		return err
 	}
-	m.nodeID, m.key, m.gone = reply.NodeID, reply.APIKey, false
+	m.nodeID, m.key = reply.NodeID, reply.APIKey
+	m.hasLeftFleet = false
 	w.nodes[m.nodeID] = m
 	if len(labels) > 0 {
-		if _, err = w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: labels}}); err != nil {
+		change := api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: labels}}
+		if _, err := w.plane.as(operator).ChangeMachines(w.ctx, change); err != nil {
 			return err
 		}
 	}
@@ -205,40 +216,50 @@ func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply,
 		return r, err
 	}
 	facts := m.node.Facts
-	facts.UUID, facts.Serial, facts.MACs, facts.AdminMAC = uuid, serial, macs, macs[0]
+	facts.UUID, facts.Serial = uuid, serial
+	facts.MACs, facts.AdminMAC = macs, macs[0]
 	return w.plane.as(api.Caller{Source: m.node.Address}).Enroll(w.ctx, api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", w.rng.Uint64()),
 		ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
 
+// setPolicy has the operator change the policy of the machine's node. event is the last word of the
+// step "node".
 func (m *machine) setPolicy(event string) error {
 	s := m.w.plane.as(operator)
-	if m.resumed = event == "resume"; event == "force_quiesce" {
+	m.resumed = event == "resume"
+	if event == "force_quiesce" {
 		_, err := s.DrainNode(m.w.ctx, m.nodeID, api.Override{Force: true, Reason: "scenario step"})
-		if m.w.plane.processAudit(); err == nil && m.drain != nil {
+		m.w.plane.processAudit() // the audit entry of the drain sets m.drain
+		if err != nil {
+			return err
+		}
+		if m.drain != nil {
 			m.drain.forced = true
 		}
-		return err
+		return nil
 	}
 	if event != "expunge" {
 		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
 		return err
 	}
 	err := acceptImpacts(func(abandon []string) error {
-		_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step", AbandonData: abandon})
+		request := api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step", AbandonData: abandon}
+		_, err := s.ExpungeNode(m.w.ctx, m.nodeID, request)
 		return err
 	})
-	if err == nil {
-		m.markGone()
-		id := m.nodeID
-		m.w.scheduleAfter(operatorPatience, func() { m.fenceIfAwaited(id) })
+	if err != nil {
+		return err
 	}
-	return err
+	m.markLeftFleet()
+	id := m.nodeID // the machine may be another node by the time of the fence
+	m.w.scheduleAfter(manualFenceDelay, func() { m.fenceIfAwaited(id) })
+	return nil
 }
 
-// markGone stops counting the machine's replicas after an operator has expunged it.
-func (m *machine) markGone() {
-	m.injectFault(func() { m.gone = true })
+// markLeftFleet stops counting the machine's replicas after an operator has expunged it.
+func (m *machine) markLeftFleet() {
+	m.injectFault(func() { m.hasLeftFleet = true })
 	m.w.invariants.onPower(m)
 }
 
@@ -265,16 +286,24 @@ func (m *machine) readd(labels map[string]string) error {
 	}
 	m.powerOff()
 	m.wipe()
-	m.nodeID, m.identity.Certificate, m.nextKey, m.partitioned, m.claims = "", nil, "", false, nil
+	m.nodeID = ""
+	m.identity.Certificate = nil
+	m.nextKey = ""
+	m.partitioned = false
+	m.claims = nil
 	return m.adopt(labels)
 }
 
 // enrollDuplicateUUID enrolls another machine with this machine's UUID. It must not
 // take over this machine's node.
 func (m *machine) enrollDuplicateUUID() {
-	r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)})
-	m.w.logRejection(err)
-	if err == nil && r.NodeID == m.nodeID && !m.gone {
+	otherMAC := strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)
+	r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{otherMAC})
+	if err != nil {
+		m.w.logRejection(err)
+		return
+	}
+	if r.NodeID == m.nodeID && !m.hasLeftFleet {
 		m.w.fail("a machine with the UUID of %s was enrolled as its node", m.name)
 	}
 }
@@ -288,10 +317,10 @@ func (m *machine) partition(d time.Duration) {
 	m.injectFault(func() { m.partitioned = true })
 	h := m.hypervisor()
 	h.SetCutOff(true)
-	turn := m.turn
+	waitID := m.waitID
 	if m.poll != nil {
 		m.abandonPoll()
-		w.scheduleTimeout(m, turn, request{call: sim.CallNext})
+		w.scheduleTimeout(m, waitID, request{call: sim.CallNext})
 	}
 	w.scheduleAfter(d, func() {
 		m.partitioned = false

@@ -15,15 +15,15 @@ import (
 // A transport implements sim.Transport over the simulated network.
 type transport struct{ *machine }
 
-// callCertificate requests a certificate, authenticating with the agent key.
+// callCertificate names the call that requests a certificate, authenticating with the agent key.
 const callCertificate = "certificate"
 
-// callKey requests the next agent key.
+// callKey names the call that requests the next agent key.
 const callKey = "key"
 
 func (l transport) Call(name string, in, out any) error {
 	if name == sim.CallDigests && l.lying {
-		return nil
+		return nil // the agent's true digests must not replace the false ones
 	}
 	credentials := httpapi.Credentials{Certificate: l.identity.Certificate}
 	if name == sim.CallRefresh {
@@ -32,26 +32,33 @@ func (l transport) Call(name string, in, out any) error {
 	return l.call(name, in, out, credentials)
 }
 
+// call sends a request over the simulated network, and blocks the agent until the reply arrives or
+// times out. It decodes the reply into out, unless out is nil.
 func (m *machine) call(name string, in, out any, credentials httpapi.Credentials) error {
 	text, err := json.Marshal(in)
 	if err != nil {
 		return err
 	}
 	r := m.wait(request{call: name, body: text, credentials: credentials})
-	if r.err != nil || out == nil {
+	if r.err != nil {
 		return r.err
+	}
+	if out == nil {
+		return nil
 	}
 	return json.Unmarshal(r.body, out)
 }
 
-func (l transport) Certify(anew, rekey bool) error {
+// Certify implements sim.Transport. It first finishes a key rotation that was interrupted.
+func (l transport) Certify(renew, rekey bool) error {
 	m := l.machine
 	now := m.w.now.Add(m.skew)
-	if !anew && !rekey && m.nextKey == "" && m.identity.Fresh(now) {
-		return nil
-	}
 	if m.nextKey != "" {
 		return l.activateNextKey()
+	}
+	isForced := renew || rekey
+	if !isForced && m.identity.Fresh(now) {
+		return nil
 	}
 	if rekey && m.identity.Valid(now) {
 		return l.rekey()
@@ -64,8 +71,8 @@ func (l transport) Certify(anew, rekey bool) error {
 		}
 	}
 	err := l.requestCertificate(id, m.key)
-	if err != nil && m.identity.Valid(now) && !anew && !rekey {
-		return nil // the renewal is retried later
+	if err != nil && m.identity.Valid(now) && !isForced {
+		return nil // the old certificate is still valid, so the renewal can be retried later
 	}
 	return err
 }
@@ -76,7 +83,7 @@ func (l transport) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
 }
 
-// callStopped confirms that an expunged machine's workloads have stopped.
+// callStopped names the call that confirms that an expunged machine's workloads have stopped.
 const callStopped = "stopped"
 
 func (l transport) ConfirmStopped() (r api.StopReceipt, err error) {
@@ -113,10 +120,13 @@ func (l transport) Reboot() error {
 	return nil
 }
 
-func (l transport) Sleep(d time.Duration) error { l.wait(request{sleep: d}); return nil }
+func (l transport) Sleep(d time.Duration) error {
+	l.wait(request{sleep: d})
+	return nil
+}
 
 func (l transport) Moment() agent.Moment {
-	return agent.Moment{Wall: l.w.now.Add(l.skew), Boot: fmt.Sprint(l.name, " ", l.boots), Up: l.w.now.Sub(l.since)}
+	return agent.Moment{Wall: l.w.now.Add(l.skew), Boot: fmt.Sprint(l.name, " ", l.boots), Up: l.w.now.Sub(l.poweredOnAt)}
 }
 
 func (l transport) Rand() float64 { return l.w.rng.Float64() }
