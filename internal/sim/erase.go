@@ -34,7 +34,7 @@ func (m *Machine) EraseDisk(req api.ErasureRequest, started, now time.Time) (api
 	if r.Failure != nil {
 		return r, nil
 	}
-	m.Disks[i].Contents = nil
+	m.diskByPath(disks[i].Path).Contents = nil
 	for k := range m.Pools {
 		p := &m.Pools[k]
 		if slices.ContainsFunc(p.Members, disks[i].AnswersTo) {

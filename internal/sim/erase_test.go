@@ -1,0 +1,26 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestEraseDiskWhileAnEarlierDiskIsRemoved(t *testing.T) {
+	m := Hardware(3) // two disks, with a file system on the second
+	m.Faults.Disks = map[string]DiskFault{m.Disks[0].Serial: DiskRemoved}
+	if err := m.PowerOn(); err != nil {
+		t.Fatal(err)
+	}
+	result, err := m.EraseDisk(api.ErasureRequest{Disk: m.Disks[1]}, time.Time{}, time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if result.Failure != nil {
+		t.Fatalf("the erasure failed: %+v", result.Failure)
+	}
+	if contents := m.Disks[1].Contents; len(contents) > 0 {
+		t.Errorf("the erased disk still has %v", contents)
+	}
+}
