@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/hypervisor"
 )
 
 // A Milestone is a stage that a machine reaches between its power-on and its first poll as a node.
@@ -38,6 +39,7 @@ type HallConfig struct {
 type Hall struct {
 	machines []*machine
 	peers    quorumpeer.Switch
+	guests   hypervisor.Network
 	cut      context.CancelFunc
 	running  sync.WaitGroup
 }
@@ -48,7 +50,7 @@ func NewHall(cfg HallConfig) *Hall {
 	for n := 1; n <= cfg.Machines; n++ {
 		m := &machine{
 			hw: sim.Hardware(n), log: slog.New(slog.DiscardHandler), emit: func(Event) {},
-			linked: true, peers: &h.peers, romTimeouts: sim.PXETimeouts,
+			linked: true, peers: &h.peers, guests: &h.guests, romTimeouts: sim.PXETimeouts,
 		}
 		m.hw.TrueTime = time.Now
 		m.probe = m.probeWorkload
