@@ -31,7 +31,7 @@ const (
 
 var (
 	joinedErrorCheck = denseForm{"error checks joined by ||", "check the error first, by itself", 0}
-	longCondition    = denseForm{"conditions with three or more && or ||", "name the parts, or return early", 0}
+	longCondition    = denseForm{"conditions with three or more && or ||", "name the parts, or return early", 2}
 	hiddenStep       = denseForm{"steps hidden in an if", "make the step a statement of its own", 0}
 	wideLine         = denseForm{"lines over 160 columns", "break the line", 0}
 )
