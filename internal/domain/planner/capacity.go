@@ -142,7 +142,7 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
 	if reason := n.overlayRequirement(m); reason != nil {
 		return reason
 	}
-	if m.Place.Spread != "" && n.input.Labels[m.Place.Spread] == "" {
+	if m.Place.Spread != "" && n.spreadGroup(m.Place.Spread) == "" {
 		return labelMissing.with(m.Place.Spread)
 	}
 	if reason := p.inputsOf(m).missingVariable(n); reason != nil {

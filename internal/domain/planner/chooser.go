@@ -125,7 +125,7 @@ func (c *chooser) replicaCounts() []int {
 func (c *chooser) groupOf(n *node) *group {
 	label := ""
 	if s := c.mod.desired.Place.Spread; s != "" && n.input != nil {
-		label = n.input.Labels[s]
+		label = n.spreadGroup(s)
 	}
 	g := c.byLabel[label]
 	if g == nil {

@@ -108,6 +108,8 @@ type node struct {
 	forcedReboot   bool // that rollout is exempt from the budget
 	unavailable    bool // the node uses the fleet's disruption budget
 	avoided        bool // it gets no new placements because of a critical hardware condition
+
+	spreadLabel, spreadValue string // the label that spreadGroup has looked up last, and its value
 }
 
 // A moduleState is a module and all its placements during planning.

@@ -174,7 +174,7 @@ func (s *replicaSet) removalOrder(replicas []placementRef) []placementRef {
 	for i := range all {
 		label := ""
 		if n := &s.p.nodes[all[i].node]; s.mod.desired.Place.Spread != "" && n.input != nil {
-			label = n.input.Labels[s.mod.desired.Place.Spread]
+			label = n.spreadGroup(s.mod.desired.Place.Spread)
 		}
 		perGroup[label]++
 		all[i].inGroup = perGroup[label]

@@ -62,7 +62,7 @@ func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions
 		if m.Place.ControlPlane && !n.input.KeyHolder {
 			continue
 		}
-		if value := n.input.Labels[m.Place.Spread]; value != "" && module.Selects(m.Place.Where, n.input.Labels) {
+		if value := n.spreadGroup(m.Place.Spread); value != "" && module.Selects(m.Place.Where, n.input.Labels) {
 			values[value] = true
 			options.nodes++
 		}
@@ -77,7 +77,7 @@ func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions
 // move, if a move would help.
 func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[string]*spreadOptions) {
 	label := mod.desired.Place.Spread
-	valueOf := func(r placementRef) string { return p.nodes[r.node].input.Labels[label] }
+	valueOf := func(r placementRef) string { return p.nodes[r.node].spreadGroup(label) }
 	inGroup := map[string]int{}
 	for _, r := range staying {
 		inGroup[valueOf(r)]++
@@ -144,4 +144,14 @@ func (c *chooser) improvesOn(n *node, staying int) bool {
 	}
 	best := c.groups[0]
 	return cmp.Or(cmp.Compare(best.staying, c.groupOf(n).staying), cmp.Compare(best.nodes[0].staying, staying)) < 0
+}
+
+// spreadGroup returns the node's value of a label over which replicas are spread, such as its rack.
+// A pass asks each node for the same label several times, and in a large fleet each lookup in the
+// node's labels misses the CPU's cache. So the node remembers the last answer.
+func (n *node) spreadGroup(label string) string {
+	if n.spreadLabel != label {
+		n.spreadLabel, n.spreadValue = label, n.input.Labels[label]
+	}
+	return n.spreadValue
 }
