@@ -42,7 +42,7 @@ var (
 	x64Secure = board{arch: "amd64", qemu: "qemu-system-x86_64",
 		options: []string{"-machine", "q35,smm=on", "-cpu", "max",
 			"-global", "driver=cfi.pflash01,property=secure,value=on", "-global", "ICH9-LPC.disable_s3=1"},
-		code: "/usr/share/OVMF/OVMF_CODE_4M.missing.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.missing.fd"}
+		code: "/usr/share/OVMF/OVMF_CODE_4M.ms.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"}
 	// Without graphics, SeaBIOS and iPXE use the serial console. reboot-timeout makes SeaBIOS try again
 	// after a failed network boot, instead of halting.
 	pc = board{arch: "amd64", qemu: "qemu-system-x86_64",
