@@ -123,14 +123,13 @@ func (d *Dev) approveSetups(ctx context.Context, f api.Fleet, attempts map[strin
 			continue
 		}
 		req := api.SetupRequest{Hostname: name, Exclude: d.demo.spareDisks(name)}
+		attempts[r.ServerUUID]++
 		plan, err := f.PlanSetup(ctx, r.ServerUUID, req)
 		if err == nil {
-			attempts[r.ServerUUID]++
 			approval := api.SetupApproval{SetupRequest: req, Plan: plan.Digest, Confirm: cmp.Or(plan.Serial, plan.ServerUUID)}
 			_, err = f.ApproveSetup(ctx, r.ServerUUID, approval)
 		}
 		if err != nil && ctx.Err() == nil {
-			attempts[r.ServerUUID]++
 			d.emitEvent(Event{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
 		}
 	}
