@@ -33,8 +33,10 @@ func smartOSDiskName(i int) string { return fmt.Sprintf("c1t%dd0", i) }
 // names, and without WWNs.
 func (m *Machine) SmartOSSurvey() ([]api.Disk, error) {
 	disks, err := m.Survey()
-	for i := range disks {
-		disks[i].Path, disks[i].WWN = "/dev/dsk/"+smartOSDiskName(i), ""
+	for i, d := range disks {
+		// The survey omits removed disks, but the others keep the names of their bays.
+		bay := slices.IndexFunc(m.Disks, func(installed api.Disk) bool { return installed.Path == d.Path })
+		disks[i].Path, disks[i].WWN = "/dev/dsk/"+smartOSDiskName(bay), ""
 	}
 	return disks, err
 }
@@ -100,7 +102,11 @@ func (m *Machine) smartOSPlan(env map[string]string) (api.SetupPlan, error) {
 			plan.VDevs = []api.VDev{{}}
 		}
 		last := &plan.VDevs[len(plan.VDevs)-1]
-		last.Disks = append(last.Disks, m.Disks[i])
+		for bay, d := range m.Disks {
+			if smartOSDiskName(bay) == word {
+				last.Disks = append(last.Disks, d)
+			}
+		}
 	}
 	return plan, nil
 }
