@@ -109,6 +109,8 @@ type node struct {
 	forcedReboot   bool // the rollout that reboots the node is exempt from the disruption budget
 	unavailable    bool // the node counts against the fleet's disruption budget
 	avoided        bool // it gets no new placements because of a critical hardware condition
+
+	spreadLabel, spreadValue string // the label that spreadGroup has looked up last, and its value
 }
 
 // A moduleState is a module and all its placements during planning.
