@@ -78,16 +78,16 @@ type WindowKind string
 const (
 	// AutoApproveWindow approves self-registering machines without a code.
 	AutoApproveWindow WindowKind = "auto-approve"
-	// EnrollmentWindow lets new machines announce themselves while the boot policy's
-	// auto_enroll is off. It does not approve them.
+	// EnrollmentWindow lets new machines boot from the network and register even though the boot
+	// policy's auto_enroll setting is off. The machines still need an operator's approval.
 	EnrollmentWindow WindowKind = "enrollment"
 )
 
 // WindowKinds lists every kind.
 var WindowKinds = []WindowKind{AutoApproveWindow, EnrollmentWindow}
 
-// MaxWindowDuration is the longest time an enrollment window stays open. Longer
-// requests are clamped.
+// MaxWindowDuration is the longest time an enrollment window stays open. A request for a longer
+// window gets this duration.
 const MaxWindowDuration = 24 * time.Hour
 
 // An OpenWindowRequest opens an enrollment window for Duration seconds. If Count is
@@ -105,14 +105,14 @@ type Window struct {
 	OpenedBy string     `json:"opened_by,omitempty"`
 	OpenedAt *time.Time `json:"opened_at,omitempty"`
 	ClosesAt *time.Time `json:"closes_at,omitempty"`
-	// Duration is the effective duration in seconds. Clamped is set if the request asked for more
-	// than MaxWindowDuration.
+	// Duration is the number of seconds for which the window was opened. Clamped is set if the
+	// operator asked for more than MaxWindowDuration, and the duration was cut to that limit.
 	Duration  int         `json:"duration_seconds,omitempty"`
 	Clamped   bool        `json:"clamped,omitempty"`
-	Count     *int        `json:"count,omitempty"`     // nil means unlimited
-	Remaining *int        `json:"remaining,omitempty"` // unused part of Count
+	Count     *int        `json:"count,omitempty"`     // the most machines to admit; nil means unlimited
+	Remaining *int        `json:"remaining,omitempty"` // how many more machines may be admitted
 	Used      int         `json:"used,omitempty"`      // number of machines admitted
-	Ended     WindowEnded `json:"ended,omitempty"`     // set once the window is closed
+	Ended     WindowEnded `json:"ended,omitempty"`     // why the window closed; empty while it is open
 	EndedAt   *time.Time  `json:"ended_at,omitempty"`
 }
 
@@ -122,7 +122,7 @@ type WindowEnded string
 const (
 	WindowClosed  WindowEnded = "closed"  // by an operator
 	WindowExpired WindowEnded = "expired" // its duration elapsed
-	WindowUsedUp  WindowEnded = "used_up" // it admitted Count machines
+	WindowUsedUp  WindowEnded = "used_up" // it admitted as many machines as Window.Count allows
 )
 
 // Enrollment token lifetimes.
@@ -130,7 +130,7 @@ const (
 	DefaultEnrollmentTokenTTL = time.Hour
 	MaxEnrollmentTokenTTL     = 30 * 24 * time.Hour
 	// EnrollmentRetryWindow is how long the machine that redeemed a token may repeat
-	// the request after losing the response.
+	// its EnrollRequest, in case the response was lost.
 	EnrollmentRetryWindow = 10 * time.Minute
 )
 
@@ -151,8 +151,9 @@ type IssueEnrollmentTokenRequest struct {
 	Comment   string `json:"comment,omitempty"`
 	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0 means one hour
 	AsNode    string `json:"as_node,omitempty"`
-	// ConfirmOff asserts that the previous machine of AsNode is off. It is required if different
-	// hardware is to take over a placement that must not run twice.
+	// ConfirmOff is the operator's assurance that the machine that has been the node AsNode so far is
+	// powered off. It is required if different hardware is to take over the node, and the node has a
+	// placement that must never run on two machines at once.
 	ConfirmOff bool `json:"confirm_off,omitempty"`
 }
 
@@ -184,11 +185,12 @@ type IssuedEnrollmentToken struct {
 type EnrollmentOutcome struct {
 	Outcome string `json:"outcome"` // new_node, same_node, replaces_hardware, refused_live, refused_expunged
 	NodeID  string `json:"node_id,omitempty"`
-	// Reason is a human-readable explanation. For a rejection it includes the remedies.
+	// Reason explains Outcome to a person. For a rejection it also says what the operator can do.
 	Reason string `json:"why"`
 	// DroppedLabels lists, as KEY=VALUE words, the labels that the machine had as a former node and
-	// does not get back. Only a setup offers such labels again; enrollment by token, window or
-	// approval code drops them. A list of registrations omits this field.
+	// does not get back. Only the disk setup of a network-booted machine offers to restore old labels;
+	// enrollment by token, window or approval code drops them. The field is left empty in responses
+	// that list registrations.
 	DroppedLabels string `json:"dropped_labels,omitempty"`
 }
 
@@ -206,8 +208,9 @@ type EnrollRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// An EnrollReply carries the agent key. The key is created in the transaction that
-// enrolls the machine, and its secret is not stored.
+// An EnrollReply is the response to an EnrollRequest. It carries the API key for the machine's agent.
+// The control plane creates that key in the transaction that enrolls the machine, and does not store
+// the key's secret.
 type EnrollReply struct {
 	ServerUUID        string             `json:"server_uuid"`
 	State             RegistrationState  `json:"state"`

@@ -17,8 +17,8 @@ type SetupStep struct {
 	Text    string    `json:"text,omitempty"`
 }
 
-// A SetupProgress is a batch of install log lines, oldest first. Session must be the
-// boot bus session that the setup's approval is bound to.
+// A SetupProgress is a batch of install log lines, oldest first. Session identifies the machine's
+// connection to its booter, and must name the connection for which the setup was approved.
 type SetupProgress struct {
 	Attempt int64       `json:"setup_attempt"`
 	Session string      `json:"session"`
@@ -42,8 +42,8 @@ type InstallLine struct {
 	SetupStep
 }
 
-// An InstallLog is the record of one approved setup. It is retained after success and
-// after failure.
+// An InstallLog is the log of one approved attempt to set up a machine. It is kept after the attempt
+// has ended, whether that succeeded or failed.
 type InstallLog struct {
 	OperationID string         `json:"operation_id"`
 	ServerUUID  string         `json:"server_uuid"`
@@ -57,7 +57,7 @@ type InstallLog struct {
 	Percent     int            `json:"percent"`
 	Last        int64          `json:"last"` // number of the last line
 	Lines       []InstallLine  `json:"lines" nullable:"false"`
-	Stdout      string         `json:"stdout,omitempty"` // tail of the script's output, with secrets redacted
+	Stdout      string         `json:"stdout,omitempty"` // tail of the setup script's output, with secrets redacted
 	Stderr      string         `json:"stderr,omitempty"`
 }
 

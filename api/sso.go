@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// SSOService logs operators in through the site's OpenID Connect provider (single sign-on). It
-// needs no credentials. A login may start on one replica of musterd and finish on another.
+// SSOService logs operators in through the site's OpenID Connect provider (single sign-on). Its
+// methods can be called without credentials. A login may start on one replica of musterd and finish
+// on another.
 type SSOService interface {
 	// LoginMethods returns the ways to log in. It does not contact the identity provider.
 	LoginMethods(ctx context.Context) (LoginMethods, error)
@@ -60,7 +61,8 @@ type LoginMethods struct {
 // An SSOMethod describes the single sign-on configuration.
 type SSOMethod struct {
 	Issuer string `json:"issuer"`
-	// ConsoleURL is the origin to which the identity provider redirects browsers.
+	// ConsoleURL is the scheme, host and port of the web console, to which the identity provider
+	// redirects browsers.
 	ConsoleURL string `json:"console_url"`
 }
 
@@ -90,8 +92,8 @@ type SSOLogin struct {
 	// URL is the identity provider's page that the person must open.
 	URL       string    `json:"url"`
 	ExpiresAt time.Time `json:"expires_at"`
-	// UserCode is the code to enter or confirm on that page, and Interval the time to
-	// wait before each call of FinishSSOLogin. Only the device flow has them.
+	// UserCode is the code to enter or confirm on the page at URL. Interval is the number of seconds
+	// to wait before each call of FinishSSOLogin. Both fields are set only in the device flow.
 	UserCode string `json:"user_code,omitempty"`
 	Interval int    `json:"interval_seconds,omitempty"`
 }

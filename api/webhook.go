@@ -9,7 +9,7 @@ import (
 )
 
 // WebhookService manages event webhooks, which post changes from the audit log to other systems. It
-// does not cover the calls of modules' on_expunge hooks; see HookCall for those.
+// does not cover the HTTP requests that are sent for a module's on_expunge hook; see HookCall for those.
 type WebhookService interface {
 	// Webhooks returns all webhooks, sorted by name. There are at most MaxWebhooks.
 	Webhooks(ctx context.Context) ([]Webhook, error)
@@ -18,7 +18,7 @@ type WebhookService interface {
 	AddWebhook(ctx context.Context, r AddWebhookRequest) (CreatedWebhook, error)
 	// RemoveWebhook deletes a webhook and its deliveries, including pending ones.
 	RemoveWebhook(ctx context.Context, name string) error
-	// TestWebhook queues a WebhookTestKind event for one webhook, regardless of its filter.
+	// TestWebhook queues a WebhookTestKind event for one webhook, whichever kinds it subscribes to.
 	// The delivery is attempted once.
 	TestWebhook(ctx context.Context, name string) (WebhookDelivery, error)
 	// WebhookDeliveries returns one page of a webhook's deliveries, newest first.
@@ -76,8 +76,8 @@ const (
 	MaxWebhooks      = 32
 	MaxWebhookKinds  = 32
 	MaxWebhookURLLen = 2048
-	// WebhookQueueLimit is the number of pending deliveries at which a webhook stops queuing.
-	// Later events wait in the audit log until there is room.
+	// WebhookQueueLimit is the number of pending deliveries at which no more events are queued for a
+	// webhook. Later events wait in the audit log until the queue has room.
 	WebhookQueueLimit = 500
 )
 
@@ -93,7 +93,8 @@ type Webhook struct {
 	Kinds     []string  `json:"kinds,omitempty"` // event kinds or prefixes; empty means all
 	CreatedAt time.Time `json:"created_at"`
 	CreatedBy string    `json:"created_by"`
-	// Pending and Failed count the deliveries in those states. Failed excludes tests.
+	// Pending and Failed count the webhook's pending and failed deliveries. Failed does not count the
+	// deliveries of test events.
 	Pending int `json:"pending"`
 	Failed  int `json:"failed"`
 	// Failures counts the failed attempts since the last successful attempt, and Error is the cause
@@ -133,7 +134,8 @@ var (
 )
 
 // Validate returns a CodeInvalid problem if the name or a kind is invalid, or the URL is too
-// long. The message quotes no value, in case the caller put the URL in the wrong field.
+// long. The message quotes no value, because the caller may have put the URL, which can contain
+// credentials, in the wrong field.
 func (r AddWebhookRequest) Validate() error {
 	switch {
 	case !webhookName.MatchString(r.Name):
@@ -151,7 +153,7 @@ func (r AddWebhookRequest) Validate() error {
 // A CreatedWebhook is a webhook with its signing secret, which cannot be retrieved again.
 type CreatedWebhook struct {
 	Webhook
-	Secret string `json:"secret"` // whsec_ and base64, as Standard Webhooks defines
+	Secret string `json:"secret"` // "whsec_" followed by base64, as in the Standard Webhooks specification
 }
 
 // DeliveryState is the state of a webhook delivery.
@@ -170,7 +172,7 @@ var DeliveryStates = []DeliveryState{DeliveryPending, DeliveryDelivered, Deliver
 type WebhookDelivery struct {
 	Number    int64         `json:"number"`     // counts from 1 for each webhook
 	MessageID string        `json:"message_id"` // the webhook-id header, the same in every attempt
-	EventID   int64         `json:"event_id"`   // the audit sequence number
+	EventID   int64         `json:"event_id"`   // the sequence number of the event's audit entry
 	Kind      string        `json:"kind"`
 	Subject   string        `json:"subject"`
 	State     DeliveryState `json:"state"`
@@ -183,7 +185,7 @@ type WebhookDelivery struct {
 	Duration    int64      `json:"duration_ms,omitempty"`
 	Error       string     `json:"error,omitempty"`
 	RetryAt     *time.Time `json:"retry_at,omitempty"` // the earliest time of the next attempt
-	// Payload is the request body. Lists omit it.
+	// Payload is the request body that is sent to the receiver. It is nil in a list of deliveries.
 	Payload *WebhookPayload `json:"payload,omitempty"`
 }
 
@@ -195,7 +197,7 @@ type WebhookPayload struct {
 	Data      FeedEvent `json:"data"`
 }
 
-// A WebhookDeliveryFilter selects a webhook's deliveries. The cursor is a delivery number.
+// A WebhookDeliveryFilter selects a webhook's deliveries. Its paging cursor is a delivery's Number.
 type WebhookDeliveryFilter struct {
 	Paging
 	Webhook string        `path:"name" maxLength:"64"`

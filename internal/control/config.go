@@ -26,7 +26,7 @@ import (
 // Config configures a control plane. Only Dir is required.
 type Config struct {
 	Dir       string   // state directory: master key, images and the SQLite file
-	Store     string   // see db.ParseLocation; default DIR/muster.db
+	Store     string   // the database's location, as for db.ParseLocation; default DIR/muster.db
 	Blobs     string   // s3://BUCKET[/PREFIX] for images and audit archives; default in Dir
 	Listen    string   // host:port; default 127.0.0.1:8443
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
@@ -35,11 +35,12 @@ type Config struct {
 	// MasterKeyFile is an existing file that holds the master key. If it is empty, DIR/master.key is
 	// used, and created if necessary.
 	MasterKeyFile string
-	// BootID is the kernel's boot ID, by which the control plane recognizes the node on which it
-	// runs. If it is empty, the control plane assumes that it does not run on any of its nodes.
+	// BootID is the kernel's boot ID on this server. The control plane uses it to recognize which node
+	// of the fleet it is running on. If BootID is empty, it assumes that it runs outside the fleet.
 	BootID string
-	// Now replaces the control plane's clock, for simulations. If Now is nil, the clock starts at the
-	// time of SystemClock and then ignores any jumps of SystemClock, whose default is time.Now.
+	// Now replaces the control plane's clock, for simulations. If Now is nil, the control plane's clock
+	// starts at the time that SystemClock gives, and does not follow later jumps of SystemClock.
+	// SystemClock defaults to time.Now.
 	Now, SystemClock func() time.Time
 	// Site configures the certificate and address for browsers.
 	Site SiteConfig
@@ -56,18 +57,18 @@ type Config struct {
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.
 	Budget *api.Budget
-	// Provider returns the driver that creates and revokes nodes' credentials
-	// (grants). The default is provider.New.
+	// Provider returns the driver for the external service at url, in which the control plane creates
+	// and revokes credentials for nodes. The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	// AuditRetention is how long audit entries stay in the database before they are archived.
 	// The default is store.DefaultAuditRetention.
 	AuditRetention time.Duration
-	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
-	// nevertheless connect to.
+	// WebhookAllow lists exceptions to the rule that webhooks may not connect to loopback, link-local
+	// or cloud metadata addresses.
 	WebhookAllow []netip.Prefix
 	// BMCAllow is like WebhookAllow, for the addresses of BMCs.
 	BMCAllow []netip.Prefix
-	// ProviderAllow is like WebhookAllow, for providers that are managed over HTTP.
+	// ProviderAllow is like WebhookAllow, for the credential providers that are reached over HTTP.
 	ProviderAllow []netip.Prefix
 	// ProxyFrom lists the networks of load balancers. Their connections must begin with a
 	// PROXY protocol header, which gives the client's address.
@@ -90,16 +91,18 @@ func (c Config) storeURL() string {
 	if c.Store == "" {
 		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
 	}
+	// If the database has moved, the hosts that were last saved in Dir replace the configured ones.
 	return selfhost.FollowedURL(c.Dir, c.Store)
 }
 
-// CheckStore returns an error if Store is malformed. The error does not quote it.
+// CheckStore returns an error if Store is malformed. The error does not quote Store, which may contain
+// a password.
 func (c Config) CheckStore() error {
 	_, err := db.ParseLocation(c.storeURL())
 	return err
 }
 
-// storeLocation returns where the database is. Call CheckStore first.
+// storeLocation returns where the database is. It ignores a parse error, so call CheckStore first.
 func (c Config) storeLocation() db.Location {
 	at, _ := db.ParseLocation(c.storeURL())
 	return at

@@ -24,7 +24,8 @@ import (
 )
 
 // restoreMarker is a file that is in the state directory from the start of a restore to its
-// end. The database has a marker of its own, because it may later be used with another directory.
+// end. The database has a separate marker, because a half-restored database could later be used with
+// another state directory.
 const restoreMarker = "restore-in-progress"
 
 // checkRestored returns an error if a restore into dir has not finished.
@@ -36,9 +37,9 @@ func checkRestored(dir string) error {
 	return nil
 }
 
-// Restore fills an empty state directory and database, of either engine, from an archive. It
-// migrates the database and leaves it in recovery mode. It reads the whole archive before it
-// writes anything, and musterd refuses to start on the result of a restore that did not finish.
+// Restore fills an empty state directory and an empty SQLite or PostgreSQL database from a backup
+// archive. It migrates the database and leaves it in recovery mode. It verifies the whole archive before
+// it writes anything. If a restore does not finish, musterd refuses to start on the result.
 func Restore(ctx context.Context, cfg Config, file string, identities []age.Identity) (BackupSummary, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -64,8 +65,8 @@ type restoreJob struct {
 	files   map[string][]byte // the contents of the archive's files, by the path to write them to
 }
 
-// check verifies that the target is empty and the archive is intact, without writing anything. It loads
-// the archive's small files into r.files.
+// check verifies, without writing anything, that the state directory and the database are empty and the
+// archive is intact. It loads the archive's small files, such as the master key, into r.files.
 func (r *restoreJob) check(ctx context.Context, f *os.File, identities []age.Identity) error {
 	if err := r.checkTarget(ctx); err != nil {
 		return err
@@ -120,7 +121,7 @@ func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 	if r.storage, err = blob.Open(r.cfg.Dir, r.cfg.Blobs); err != nil {
 		return err
 	}
-	_, err = r.storage.Images.List(ctx)
+	_, err = r.storage.Images.List(ctx) // only tests that the storage is reachable
 	return err
 }
 
@@ -137,7 +138,8 @@ func (r *restoreJob) keepFile(name string, content []byte) error {
 }
 
 // checkMasterKey checks that the archive has a master key. A key file outside the state directory may
-// already exist. It is never replaced, so it must already have all of the archive's keys.
+// already exist. Such a file is never replaced, so it must already have all of the archive's keys, and
+// is then dropped from the files to write.
 func (r *restoreJob) checkMasterKey() error {
 	path := r.cfg.keyFile()
 	if r.files[path] == nil {
@@ -198,7 +200,8 @@ func (r *restoreJob) write(ctx context.Context) error {
 	return errors.Join(os.Remove(marker), atomicfile.SyncDir(r.cfg.Dir))
 }
 
-// enterRecovery migrates the database, puts it in recovery mode and records the backup.
+// enterRecovery migrates the database, puts it in recovery mode, and records in it that the
+// restored archive exists as a backup.
 func (r *restoreJob) enterRecovery(ctx context.Context) (err error) {
 	s, err := openStore(ctx, r.cfg, store.Options{Importing: true})
 	if err != nil {

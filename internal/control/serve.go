@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// drainTimeout is the time for requests to finish at shutdown.
+// drainTimeout is how long a shutdown waits for the HTTP requests in progress to finish.
 const drainTimeout = 10 * time.Second
 
 // A server holds the HTTPS listener and background tasks of a started control plane.
@@ -28,7 +28,7 @@ type server struct {
 	api          *httpapi.API
 	console      *console.Console
 	http         *http.Server
-	site         *http.Server // serves the site certificate; may be nil
+	site         *http.Server // serves browsers with the certificate from Config.Site; may be nil
 	localConsole *http.Server // nil unless ServeLocalConsole was called
 	listener     net.Listener
 	quit         context.CancelFunc
@@ -73,8 +73,9 @@ func (c *Control) Start() error {
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
 
-	// Learn the fleet's size before the first connection, and this replica's node before its first report.
-	// Errors are ignored, because background tasks repeat both.
+	// Count the nodes before accepting connections, so that the connection limit fits the fleet. Find the
+	// node on which this replica runs before the replica first writes its row in the database. Errors are
+	// ignored, because background tasks repeat both steps.
 	_ = c.updateFleetSize(ctx)
 	if own, err := c.Selfhost.RecordOwnNode(ctx, c.Core.Now()); err == nil {
 		c.Replicas.SetNode(own)
@@ -96,7 +97,7 @@ func (c *Control) Start() error {
 	return nil
 }
 
-// addTasks adds the background tasks that belong to no feature.
+// addTasks adds the background tasks that none of the control plane's services adds for itself.
 func (c *Control) addTasks() {
 	c.Core.Tasks.Add(task.Task{
 		Name: "fleet-size", Interval: time.Minute, Run: c.updateFleetSize,
@@ -116,7 +117,8 @@ func (c *Control) addTasks() {
 	}
 }
 
-// measureQueues records how long agents wait for a handshake, or for a request to be handled.
+// measureQueues records the longest time that agents have waited for a TLS handshake, or for a request to
+// be handled. A long wait marks the control plane as being behind with its work.
 func (c *Control) measureQueues(a *httpapi.API) {
 	wait := max(c.conns.LongestWait(), c.Core.FleetQueue.LongestWait(), a.LongestWait())
 	if !c.Core.Clock.Simulated() { // the queues measure real time
@@ -175,8 +177,8 @@ func shutDown(ctx context.Context, s *http.Server) {
 }
 
 // Run opens and serves a control plane until ctx ends, then closes it.
-// If the database goes back in time, it starts over, which drops every cache and enters recovery
-// mode.
+// If the database loses committed changes, as after a failover to a lagging standby, Run closes the
+// control plane and opens it again. That drops every cache and starts recovery mode.
 func Run(ctx context.Context, cfg Config) error {
 	for {
 		if err := runOnce(ctx, cfg); err != errWentBack {
@@ -188,7 +190,7 @@ func Run(ctx context.Context, cfg Config) error {
 var errWentBack = errors.New("the database went back in time")
 
 // runOnce opens and serves a control plane until ctx ends or a listener fails. It returns errWentBack if the
-// database loses changes meanwhile.
+// database loses committed changes while the control plane is running.
 func runOnce(ctx context.Context, cfg Config) error {
 	c, err := Open(ctx, cfg)
 	if err != nil {
@@ -208,7 +210,8 @@ func runOnce(ctx context.Context, cfg Config) error {
 	case <-c.Core.Store.WentBack():
 		c.cfg.Log.Error("the database lost changes while musterd was running; restarting in recovery mode")
 		c.Close() // the error is expected, because buffered writes cannot be flushed to this database
-		// The next start enters recovery mode only if it finds a checkpoint that the database lacks.
+		// Save the newest audit position that this process has seen in the state directory. The next start
+		// enters recovery mode only if it finds a saved position that the database lacks.
 		if err := c.Recovery.SaveCheckpoint(); err != nil {
 			return fmt.Errorf("%w, and the evidence cannot be saved in the state directory: %w", errWentBack, err)
 		}

@@ -68,13 +68,14 @@ func microcodeArchive(firmware tree) ([]byte, error) {
 	}
 }
 
-// appendIntelUpdates splits a microcode file into its updates, and appends those that list lacks. There are
-// duplicates because an update for several processors is in each processor's file. The header is described
-// in Intel's Software Developer's Manual, volume 3A, "Microcode Update Facilities".
+// appendIntelUpdates splits a microcode file into its updates, and appends those that are not in the given
+// list yet. There are duplicates because an update for several processors is in each processor's file. An
+// update's header is described in Intel's Software Developer's Manual, volume 3A, "Microcode Update
+// Facilities".
 func appendIntelUpdates(list [][]byte, file []byte) ([][]byte, error) {
 	const headerSize, dataSizeOffset, totalSizeOffset, defaultSize = 48, 28, 32, 2048
 	for len(file) > 0 {
-		size := defaultSize
+		size := defaultSize // applies if the header's data size is zero
 		if len(file) >= headerSize && binary.LittleEndian.Uint32(file[dataSizeOffset:]) != 0 {
 			size = int(binary.LittleEndian.Uint32(file[totalSizeOffset:]))
 		}

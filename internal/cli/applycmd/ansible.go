@@ -71,15 +71,15 @@ type ansibleInventory struct {
 // from the hosts of other inventories.
 const ansibleAllNodes = "muster"
 
-// newAnsibleInventory puts each node into a group for its state, its policy, and each of its labels
-// and modules. It returns an error if two labels or modules map to the same group name, because a
-// play would then reach hosts that it was not meant for.
+// newAnsibleInventory builds an inventory in which each node is a member of one group for its state,
+// one for its policy, and one for each of its labels and modules. It returns an error if two labels or
+// modules map to the same group name, because a play would then reach hosts that it was not meant for.
 func newAnsibleInventory(nodes []api.NodeEndpoint) (*ansibleInventory, error) {
 	inventory := &ansibleInventory{hosts: map[string]ansibleVars{}, groups: map[string]*ansibleGroup{}}
 	names := ansibleHostNames(nodes)
 	for i, n := range nodes {
 		if n.Held != "" {
-			// The machine's registration is not approved, and a play could send secrets to the machine.
+			// Leave out a node whose registration is not approved, because a play could send secrets to it.
 			continue
 		}
 		vars := ansibleVars{
@@ -130,8 +130,8 @@ func (v *ansibleInventory) addToGroup(source, host string) error {
 	return nil
 }
 
-// document returns the response to --list. It includes all hosts' variables under _meta, so that
-// Ansible does not run the inventory script again with --host for each host.
+// document returns what an Ansible inventory script must print for --list. It includes all hosts'
+// variables under _meta, so that Ansible does not run the script again with --host for each host.
 func (v *ansibleInventory) document() map[string]any {
 	document := map[string]any{"_meta": map[string]any{"hostvars": v.hosts}}
 	for name, g := range v.groups {
@@ -154,6 +154,8 @@ var numericHostName = regexp.MustCompile(`^([0-9]+|0x[0-9a-f]*)$`)
 // and Ansible offers no way to mark an inventory name as unsafe. A valid hostname has no underscore,
 // so it cannot collide with the group of a state, policy, label or module.
 func ansibleHostNames(nodes []api.NodeEndpoint) []string {
+	// Count the uses of each name. Reserved names and node IDs count too, so that a hostname that
+	// equals one of them is not unique.
 	uses := map[string]int{}
 	for _, name := range reservedHostNames {
 		uses[name]++

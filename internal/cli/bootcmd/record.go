@@ -164,7 +164,8 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			forOneNIC := slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname", "uuid"}, c.Flags().Changed)
-			// A machine's name stands for any of its NICs only if the change applies to all of them.
+			// The mode, image and kernel arguments change for all NICs of a machine. For those, a machine's
+			// name may resolve to any of its NICs. The other settings need an argument that identifies one NIC.
 			mac, err := find.ResolveNIC(c.Context(), f, args[0], !forOneNIC)
 			if err != nil {
 				return err
@@ -205,9 +206,10 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	return a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNICs, ""), "NIC")
 }
 
-// buildChange returns the change that the given flags ask for. A change replaces the networking as
-// a whole, so the settings without a flag are copied from was, the current record. The change then
-// carries that record's Seq, so that it fails if the record has changed since it was read.
+// buildChange returns the change that the flags of c ask for. The argument was is the current record.
+// The API replaces a record's network settings as a whole, so if a flag changes one of them, the others
+// are copied from the current record. The change then carries the record's sequence number, so that it
+// fails if the record has changed since it was read.
 func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
 	set := c.Flags().Changed
 	var b api.BootChange
@@ -224,6 +226,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		b.AssignedImage = &o.image
 	}
 	if set("kernel-arg") {
+		// Empty arguments are dropped, so --kernel-arg "" yields an empty list, which clears the arguments.
 		b.KernelArgs = new(slices.DeleteFunc(append([]string{}, o.args...), func(arg string) bool { return arg == "" }))
 	}
 	if slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname"}, set) {

@@ -50,9 +50,9 @@ func (a *App) ReadFile(path string) ([]byte, error) {
 	return b, nil
 }
 
-// ReadInput reads file, or standard input if file is "-", and returns the name to use
-// in errors. It reads one byte beyond the limit from standard input, so that the caller
-// can detect oversized input.
+// ReadInput reads the given file, or standard input for "-". It also returns a name for the input, to
+// use in error messages. A file is read whole. From standard input it reads at most limit+1 bytes, so
+// that the caller can detect oversized input.
 func (a *App) ReadInput(file string, limit int64) (name string, text []byte, err error) {
 	if file == "-" {
 		text, err = textfile.ReadAll(a.Stdin, limit)
@@ -95,7 +95,8 @@ func (a *App) ReadSSHKeys(path string) ([]string, error) {
 }
 
 // ReadSecretValue reads the value of the named secret from file, or from standard input if file is
-// empty or "-". On a terminal it prompts for the value. A value of one line loses its line ending.
+// empty or "-". On a terminal it prompts for the value. If the value is a single line, its line ending
+// is removed.
 func (a *App) ReadSecretValue(ctx context.Context, name, file string) (string, error) {
 	file = cmp.Or(file, "-")
 	if file == "-" && a.Interactive {
@@ -107,13 +108,13 @@ func (a *App) ReadSecretValue(ctx context.Context, name, file string) (string, e
 	}
 	defer from.Close()
 	return ReadInterruptibly(ctx, func() (string, error) {
-		// Read one byte more than the largest value with its line ending, so that an oversized value is
-		// rejected later instead of being truncated here.
+		// Read up to the largest allowed value, two bytes for "\r\n", and one byte more, so that an
+		// oversized value is rejected later instead of being truncated to a valid size here.
 		const limit = api.MaxSecret + 3
 		b, err := io.ReadAll(io.LimitReader(from, limit))
 
-		// A single line, such as a password, is converted from UTF-16 and loses its byte order mark. Any
-		// other value may be a binary file, and keeps its exact bytes.
+		// A single line, such as a password, loses any byte order mark, and is converted to UTF-8 if it is
+		// UTF-16. Any other value may be a binary file, and keeps its exact bytes.
 		decoded := textfile.Decode(b)
 		if len(b) < limit && api.Printable(strings.TrimRight(string(decoded), "\r\n")) {
 			b = decoded
@@ -125,8 +126,9 @@ func (a *App) ReadSecretValue(ctx context.Context, name, file string) (string, e
 	})
 }
 
-// SourceReader returns a reader for the files that a module.yaml refers to, or nil if file
-// has another name. If used is not nil, it records the absolute path of each source.
+// SourceReader returns a function that reads the files to which the given module.yaml refers. It returns
+// nil if the given file is not named module.yaml. If the map used is not nil, the function adds to it
+// the absolute path of each file that it is asked for, other than a module.yaml.
 func (a *App) SourceReader(file string, used map[string]bool) module.SourceReader {
 	if filepath.Base(file) != module.DirectoryFile {
 		return nil
@@ -145,7 +147,8 @@ func (a *App) SourceReader(file string, used map[string]bool) module.SourceReade
 	}
 }
 
-// readBelow reads at most limit bytes of a regular file, without leaving dir.
+// readBelow reads at most limit bytes of the named regular file in dir. It fails if the name, or a
+// symbolic link, leads outside dir.
 func readBelow(dir, name string, limit int64) ([]byte, error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -196,8 +199,8 @@ func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	return m, d, d.Locate(err)
 }
 
-// unwrapModuleVersion returns the definition inside the output of "module show -o json"
-// or "-o yaml". It returns any other text unchanged.
+// unwrapModuleVersion returns the module definition in d. If d holds the output of "module show -o json"
+// or "-o yaml", the definition is its "document" field. Otherwise it is the whole text of d.
 func unwrapModuleVersion(d *Document) ([]byte, error) {
 	var shown struct {
 		Document json.RawMessage `json:"document"`

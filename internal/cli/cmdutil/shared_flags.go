@@ -24,10 +24,11 @@ type sharedFlags struct {
 
 	AbandonData []string // modules whose data the user agrees to abandon
 
-	Selection *selection // the matches of --selector, once they are known
+	Selection *selection // the objects that --selector matches; nil until they have been looked up
 }
 
-// addSharedFlags gives c and all commands below it the flags and the help that their traits call for.
+// addSharedFlags adds shared flags, such as --yes and --dry-run, and shared help text to c and all its
+// subcommands. Which of them a command gets depends on the traits in its annotations; see package trait.
 func (a *App) addSharedFlags(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.addSharedFlags(sub)
@@ -50,6 +51,7 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 	}
 	if traits.Has(trait.Previewable) {
 		f.BoolVar(&a.Flags.DryRun, "dry-run", false, "print what would be done and change nothing")
+		// A command returns errDryRun to stop after it has printed its preview. Turn that into success.
 		run := c.RunE
 		c.RunE = func(c *cobra.Command, args []string) error {
 			if err := run(c, args); !errors.Is(err, errDryRun) {
@@ -94,7 +96,8 @@ func (a *App) validateSharedFlags(c *cobra.Command) error {
 	case s.Yes && trait.Has(c, trait.Permanent) && hasSelector:
 		return Usagef("--yes cannot be combined with --selector here: the removal is permanent, so name the machines or confirm at the prompt")
 	case s.Serial != "" && hasSelector && !c.Flags().Changed("confirm"):
-		// --confirm is the exception, because its digest determines exactly which machines are changed.
+		// The combination is allowed with --confirm, whose value is a digest that determines exactly which
+		// machines are changed.
 		return Usagef("--serial applies to a single target and cannot be used with --selector")
 	case needsSerialFlag && s.Serial == "" && !s.DryRun:
 		return Usagef("--yes requires --serial here, so that a typo cannot destroy data on the wrong hardware")
@@ -108,7 +111,7 @@ func AcceptsSerial(c *cobra.Command) bool {
 }
 
 // AcceptsYes reports whether c has the --yes flag. A command has it if it can ask the user to confirm
-// either its change or the matches of --selector.
+// either the change that it makes, or the list of objects that --selector has matched.
 func AcceptsYes(c *cobra.Command) bool {
 	traits := trait.Of(c)
 	// In a list command, --selector is only a filter.

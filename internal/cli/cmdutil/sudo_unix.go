@@ -12,7 +12,7 @@ import (
 
 // LeaveSudoUsersHome resets HOME and similar variables that "sudo -E" has kept from the invoking user.
 // Otherwise this process, and the programs that it runs, would create files owned by root in that
-// user's directories. The user's home is kept in SUDO_HOME, which newer versions of sudo set too.
+// user's directories. It saves the user's home in SUDO_HOME, as newer versions of sudo do.
 func LeaveSudoUsersHome() {
 	if os.Geteuid() != 0 || os.Getenv("SUDO_USER") == "" {
 		return
@@ -24,6 +24,7 @@ func LeaveSudoUsersHome() {
 	if u, err := user.Lookup(os.Getenv("SUDO_USER")); err == nil && u.Uid != "0" {
 		usersHome = u.HomeDir
 	}
+	// A directory counts as the invoking user's if it is in that user's home, or root does not own it.
 	leaveDirectories(rootsHome, func(dir string) bool {
 		inHome := usersHome != "" && strings.HasPrefix(dir+"/", usersHome+"/")
 		return inHome || !belongsToRoot(dir)
@@ -46,7 +47,8 @@ func leaveDirectories(rootsHome string, isUsers func(dir string) bool) {
 	}
 }
 
-// belongsToRoot reports whether root owns an absolute path or, if that does not exist, its nearest parent.
+// belongsToRoot reports whether root owns the file at an absolute path. If the file does not exist, it
+// checks the nearest parent directory that does.
 func belongsToRoot(path string) bool {
 	var st syscall.Stat_t
 	for syscall.Stat(path, &st) != nil && path != "/" {

@@ -70,6 +70,7 @@ func (t nftTable) rules(statements []map[string]any) (all []rule) {
 			case "vmap":
 				all = append(all, t.verdictMapRules(body, r.conditions)...)
 			case "xt": // an iptables match or target, of which nft shows only the name
+				// An empty condition stands for a test that is not understood, and may or may not match.
 				if jsonAt(body, "name") == "REJECT" {
 					r.verdict = "reject"
 				} else if jsonAt(body, "name") != "comment" {
@@ -83,8 +84,8 @@ func (t nftTable) rules(statements []map[string]any) (all []rule) {
 	return append(all, r)
 }
 
-// verdictMapRules returns one rule for each entry of a vmap statement. preceding holds the conditions
-// that come before the statement in its rule.
+// verdictMapRules returns one rule for each entry of an nftables vmap statement. The argument preceding
+// holds the conditions that come before the statement in its nftables rule.
 func (t nftTable) verdictMapRules(vmap any, preceding []condition) (all []rule) {
 	entries, _ := jsonAt(vmap, "data", "set").([]any)
 	if entries == nil {
@@ -104,7 +105,8 @@ func (t nftTable) verdictMapRules(vmap any, preceding []condition) (all []rule) 
 }
 
 // conditions translates an nftables comparison. Comparing a header's field, as in "tcp dport 80", implies a
-// second condition: that the packet has that header. An unsupported comparison gets an empty field name.
+// second condition: that the packet has that header. An unsupported comparison becomes a condition
+// with an empty field name, which may or may not match a packet.
 func (t nftTable) conditions(left, operator, right any) (all []condition) {
 	field, _ := cmp.Or(jsonAt(left, "meta", "key"), jsonAt(left, "ct", "key"), jsonAt(left, "payload", "field")).(string)
 	switch header, _ := jsonAt(left, "payload", "protocol").(string); header {
@@ -163,7 +165,8 @@ func jsonAt(v any, path ...string) any {
 }
 
 var (
-	// iptablesOption matches an option with its negation and its first value.
+	// iptablesOption matches one option in an iptables rule. Its groups are the "! " that may negate the
+	// option, the option's name, and its first value, if any.
 	iptablesOption = regexp.MustCompile(`(! )?(--?[A-Za-z][\w-]*)(?: ("(?:[^"\\]|\\.)*"|[^-!\s]\S*))?`)
 	// iptablesFields maps iptables options to the fields of a packet.
 	iptablesFields = map[string]string{
@@ -195,13 +198,13 @@ func (w firewall) addIPTables(family, output string) {
 	}
 }
 
-// parseIPTablesRule translates one "-A" line of iptables-save. table is the prefix of the names of the
-// table's chains, "FAMILY TABLE ".
+// parseIPTablesRule translates one "-A" line of iptables-save. The argument table has the form
+// "FAMILY TABLE ", and is the prefix of the keys under which w.chains holds that table's chains.
 func (w firewall) parseIPTablesRule(table, line string) (r rule) {
 	for _, m := range iptablesOption.FindAllStringSubmatch(line, -1) {
 		negated, option, value := m[1] != "", m[2], m[3]
 		switch option {
-		case "-A", "-m", "--comment": // these test nothing
+		case "-A", "-m", "--comment": // these options put no condition on the packet
 		case "-j", "-g": // the rest of the line holds only the target's own options
 			r.verdict, r.target = strings.ToLower(value), table+value
 			if _, isChain := w.chains[r.target]; isChain {

@@ -27,14 +27,14 @@ import (
 )
 
 // workDir holds temporary files, and is deleted when "muster init" succeeds. After an interruption, the
-// next run reuses the downloads in it, and overwrites the image.
+// next run reuses the files in downloadsDir, and overwrites the Debian image that was built in imageDir.
 const (
 	workDir      = "/var/cache/muster-init"
 	imageDir     = workDir + "/image"
 	downloadsDir = workDir + "/downloads"
 )
 
-// A setup carries out a plan.
+// A setup holds the state of "muster init" while it makes and carries out one plan for this server.
 type setup struct {
 	app   *cmdutil.App
 	opts  options
@@ -45,12 +45,13 @@ type setup struct {
 	replaceKeys     bool // an existing booter's keys are revoked or missing
 }
 
-// A step is one numbered action of the plan. Its function checks its own effect before it returns.
+// A step is one numbered action of the plan. Its do function performs the action, and checks that
+// it has worked before returning.
 type step struct {
 	title string
 	do    func(context.Context) error
-	// offlineFlag is set for a step that needs a Debian mirror. It is the flag with which the user can
-	// supply the step's result instead.
+	// offlineFlag is set for a step that downloads from a Debian mirror. It names the command-line flag,
+	// such as "--image DIR", with which the user can supply local files instead.
 	offlineFlag string
 }
 
@@ -59,7 +60,8 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 	if err := checkServer(a); err != nil {
 		return err
 	}
-	// A dry run takes no lock. It changes nothing, and must work before the package has created configDir.
+	// A dry run takes no lock. It changes nothing, and must work even before muster's installation
+	// package has created configDir.
 	if !a.Flags.DryRun {
 		dir, err := os.Open(configDir)
 		if err != nil {
@@ -79,7 +81,9 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 			return err
 		}
 		if s.partial {
-			continue // musterd runs now, so plan the remaining steps from its boot policy
+			// That plan only started musterd. The remaining steps depend on the boot policy, which can be
+			// read now, so make a second plan.
+			continue
 		}
 		if err := os.RemoveAll(workDir); err != nil {
 			return err
@@ -105,7 +109,8 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	}
 	if s.addBooter && !s.facts.noCarrier {
 		// Looking for other DHCP servers takes seconds, so it comes after the checks that catch mistakes in
-		// the flags. The result can change the booter's role, so decide again.
+		// the flags. The result can change whether the booter assigns addresses or acts as a DHCP
+		// proxy, so make the plan again.
 		if err := s.facts.readOffers(ctx, a, s.opts); err != nil {
 			return err
 		}
@@ -243,8 +248,9 @@ func (s *setup) printPlan(w io.Writer, steps []step) {
 	}
 }
 
-// runControl starts musterd. On a new server it applies the first-node bundle, which also installs
-// PostgreSQL if that was chosen.
+// runControl starts musterd, and checks that it is ready. On a new server it does so by having
+// muster-host apply s.bundle, the resources of a fleet's first node. The bundle also installs PostgreSQL
+// if that was chosen as the database.
 func (s *setup) runControl(ctx context.Context) error {
 	if s.controlEnv != "" {
 		if err := atomicfile.Replace(controlEnv, []byte(s.controlEnv), 0o640); err != nil {

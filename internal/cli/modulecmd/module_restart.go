@@ -56,7 +56,8 @@ func restartModule(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, module str
 	})
 }
 
-// moduleIsRestarted returns the condition that every placement of r has restarted and is verified.
+// moduleIsRestarted returns the condition for which --wait waits: every placement listed in r has
+// restarted and come up again. Until then, the condition names one placement that it waits for.
 func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.Exit{Purpose: "to cancel the rest", Command: "module restart " + r.Module + " --cancel"})
@@ -100,14 +101,15 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 }
 
 // restartFailure returns why a placement will not complete its restart, or "" if it has or still may.
-// asked is the placement when the restart was requested. p is its current state, or nil if it has ended.
+// The argument asked describes the placement as it was when the restart was requested. p is its current
+// state, or nil if the placement has ended.
 func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
 	if p == nil {
 		return "it has ended"
 	}
 	if p.ID != asked.ID {
-		// The guest has migrated. RestartedIn is a generation number of the old node, and cannot be
-		// compared with those of the new node.
+		// The placement is a virtual machine that has migrated to another node. asked.RestartedIn is a
+		// generation of the old node's declaration, and cannot be compared with those of the new node.
 		asked.RestartedIn = 0
 	}
 	switch {
@@ -115,7 +117,7 @@ func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
 		return ""
 	case p.IsSuspended():
 		return "it has been stopped"
-	case p.RestartedIn <= asked.RestartedIn:
+	case p.RestartedIn <= asked.RestartedIn: // no declaration has ordered a restart since the request
 		return "the request was withdrawn"
 	}
 	return cmdutil.OrZero(p.Progress).Overdue

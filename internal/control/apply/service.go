@@ -6,7 +6,7 @@ import (
 	"muster.internal/internal/control/core"
 )
 
-// A Service applies and exports configurations on one replica. It is safe for concurrent use.
+// A Service applies and exports fleet configurations within one musterd process. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 }

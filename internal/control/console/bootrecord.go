@@ -62,7 +62,8 @@ func bootRecordTable(r *request, records []api.BootRecord) *table {
 
 func bootRecordLink(mac string) value { return mono(mac).linkedTo(href("/boot/records", mac)) }
 
-// bootRecordMachine links to the machine, by the best name that the record has.
+// bootRecordMachine returns a link to the machine of a boot record. The link's text is the hostname, or
+// else the serial number, or else the UUID.
 func bootRecordMachine(b api.BootRecord) value {
 	return link(cmp.Or(orZero(b.Networking).Hostname, b.ServiceTag, b.ServerUUID, b.SeenUUID), href("/machines", b.MAC))
 }
@@ -117,7 +118,8 @@ func bootRecordPage(r *request) (*page, error) {
 	return p.add(bootExplanation(r, x)...), nil
 }
 
-// addNetworkBootCards lists a machine's boot records, and explains the record that the machine boots from.
+// addNetworkBootCards adds cards to p that list a machine's boot records, and explain how the network
+// boot of the first record's NIC went.
 func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	if len(m.BootRecords) == 0 {
 		e := empty{
@@ -136,13 +138,14 @@ func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	}
 	t := bootRecordTable(r, m.BootRecords)
 	t.removeColumn("Machine")
-	// The table goes between the verdict, which is the first component, and its evidence.
+	// Put the table after the explanation's conclusion, which is its first component, and before the
+	// list of the NIC's recent requests.
 	p.add(slices.Insert(bootExplanation(r, x), 1, component(newCard("Boot records", t)))...)
 	return nil
 }
 
-// bootAction returns an action on the selected boot records. build is called only if there is at
-// least one record.
+// bootAction completes a as an action on the boot records that the operator has selected. The function
+// build fills in the action's dialog, and is called only if at least one record is selected.
 func bootAction(a action, build func(r *request, d *dialog, s selection[api.BootRecord])) *action {
 	a.Operation = cmp.Or(a.Operation, api.OpSetBootRecord)
 	a.Build = func(r *request, d *dialog) error {
@@ -165,8 +168,9 @@ func bootAction(a action, build func(r *request, d *dialog, s selection[api.Boot
 	return &a
 }
 
-// setBootChange makes a dialog apply c to each selected boot record. done begins the message that
-// reports success, and flags are the equivalent flags of "muster boot set".
+// setBootChange makes the dialog of s apply c to each selected boot record when it is submitted. The
+// argument done is the start of the success message, such as "Changed the image of". The dialog shows
+// the equivalent "muster boot set" command with the given flags.
 func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, flags ...string) {
 	r := s.dialog.request
 	s.setCommand(func(b api.BootRecord) []string { return append([]string{"boot", "set", b.MAC}, flags...) })
@@ -280,7 +284,7 @@ var bootRecordActions = []*action{
 		}
 		c := api.BootChange{Networking: &n}
 		if len(s.items) == 1 {
-			c.Seq = api.ExpectSeq(s.items[0].Seq)
+			c.Seq = api.ExpectSeq(s.items[0].Seq) // fail if the record has changed since it was read
 		}
 		setBootChange(
 			s,
@@ -318,7 +322,7 @@ var bootRecordActions = []*action{
 			}
 			d.Command = command("boot", "explain", orPlaceholder(mac, "MAC"))
 			d.Location = bootRecordLink(mac).Href
-			d.Run = func(context.Context) error { return nil }
+			d.Run = func(context.Context) error { return nil } // submitting only opens the page at d.Location
 			return nil
 		},
 	},

@@ -127,8 +127,8 @@ func noInventory() card {
 	})
 }
 
-// inventoryHistory lists a machine's inventory snapshots, and how the snapshot that the page shows
-// differs from its predecessor.
+// inventoryHistory returns a card that lists a machine's hardware snapshots. The card also says how the
+// snapshot that the page displays (the argument shown) differs from the snapshot before it.
 func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (card, error) {
 	all, err := r.api.NodeInventories(r.ctx, m.ServerUUID)
 	if err != nil {
@@ -143,7 +143,7 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 			Aside: at(c.CollectedAt),
 		}
 		if c.Number == shown.Number {
-			s.Tone, s.Title.Href = display.Busy, ""
+			s.Tone, s.Title.Href = display.Busy, "" // highlight the displayed snapshot, and do not link to it
 		}
 		list = append(list, s)
 		// The list is newest first, so the predecessor is the next item, and the last item has none.

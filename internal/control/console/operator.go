@@ -40,7 +40,8 @@ const (
 		"An admin can erase disks and run anything on any node."
 )
 
-// limitField adds the field for an operator's selector, and warns if it matches no node.
+// limitField adds to the dialog the field for the label selector that limits an operator to some nodes,
+// and returns the field's value. It adds a warning if the selector matches no node.
 func (d *dialog) limitField(initial string) string {
 	selector := d.text(field{
 		Name:        "selector",

@@ -16,7 +16,7 @@ func (c *Console) routeOf(u *url.URL) (route, string) {
 }
 
 // canOpen reports whether a caller has the permission that the page at href needs. The console uses this
-// only to choose which links to show. The API enforces the permission.
+// only to choose which links to show; it is the API that enforces the permission.
 func (c *Console) canOpen(by api.Caller, href string) bool {
 	u, err := url.Parse(href)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 )
 
 func recoveryPage(r *request) (*page, error) {
-	// The page does not reload by itself, because the API compares the declaration of every held node.
+	// The page does not reload by itself, because the Recovery call is expensive. For every node whose
+	// declaration the database has lost (a held node), it compares that declaration with the database's.
 	p := &page{Title: "Recovery", Static: true}
 	state, err := r.api.Recovery(r.ctx)
 	if err != nil {
@@ -78,8 +79,9 @@ func revocationWarning(state api.Recovery) []component {
 	}}
 }
 
-// shownTime returns the time that the dialog asks the operator to confirm. When the dialog opens, that
-// is the control plane's current time. Later requests of the dialog get the same time from the form.
+// shownTime returns the time that the "Confirm the clock" dialog asks the operator to confirm. When the
+// dialog opens, that is the control plane's current time. When the form is posted, it is read from the
+// form, so that the operator confirms the time that was displayed.
 func shownTime(r *request) (time.Time, error) {
 	if r.Method == http.MethodPost {
 		shown, err := time.Parse(time.DateTime, r.PostForm.Get(shownTimeField))
@@ -147,6 +149,7 @@ var recoveryActions = []*action{{
 		n := state.Held[i]
 		d.Subject = api.NodeTitle(n.NodeID, n.Hostname, "")
 		d.impact = new(api.RollbackImpact(n))
+		// Refuse the submission if the effects have changed since the operator saw them.
 		d.Revision += strings.Join(n.Effects(), "\n")
 		d.Text = "The node applies the database's declaration at once, without regard to the disruption budget."
 		d.Command = command("admin", "recovery", "accept", n.NodeID)

@@ -21,12 +21,13 @@ type Position struct {
 }
 
 // history holds the newest audit position that this process has seen. If the database later lacks that
-// entry, it has gone back in time, and nothing that the process has cached can be trusted.
+// entry, the database has gone back in time, as after a restore or a failover to a lagging standby.
+// Nothing that the process has cached can be trusted then.
 type history struct {
 	mu      sync.Mutex
 	newest  Position
 	sealKey checkpoint.Verifier
-	lost    chan struct{} // closed once newest was found missing
+	lost    chan struct{} // closed once the database is found to lack an entry that this process has seen
 }
 
 func (h *history) position() Position {
@@ -43,9 +44,10 @@ func (h *history) advance(p Position) {
 	}
 }
 
-// check returns an error if the audit log that ends at head lacks the position seen. It then closes
-// h.lost, so that every later operation fails too. The caller must have read seen from h before it
-// read head from the database.
+// check returns an error if the audit log, whose last entry is head, lacks the entry given as seen. It
+// then closes h.lost, so that every later operation fails too. The caller must call h.position for the
+// argument seen before it reads head from the database. In the other order, a concurrent commit could
+// put seen ahead of head, which would look like lost entries.
 func (h *history) check(from Querier, head, seen Position) error {
 	found, err := h.contains(from, head, seen)
 	if err != nil {
@@ -75,9 +77,10 @@ func (h *history) err() error {
 	}
 }
 
-// contains reports whether the audit log that ends at head includes p. A position within a sealed
-// archive counts as included without a comparison of its hash, because the log had passed this check
-// when the archive was sealed.
+// contains reports whether the audit log, whose last entry is head, includes p. Old entries are moved
+// to archives, which musterd signs (seals). A position within a correctly signed archive counts as
+// included without a comparison of its hash, because musterd had verified that the log lacked no entry
+// when it signed the archive.
 func (h *history) contains(from Querier, head, p Position) (bool, error) {
 	if p.Seq == 0 || p.Seq >= head.Seq {
 		return p.Seq == 0 || p == head, nil
@@ -101,8 +104,8 @@ func (h *history) contains(from Querier, head, p Position) (bool, error) {
 	return isArchived && archive.Sealed(key), nil
 }
 
-// TrustSeals sets the key that verifies the seals of archives. Until it is called, Contains reports
-// false for every archived position.
+// TrustSeals sets the key that verifies the signatures of audit archives. Until it is called,
+// Contains reports false for every archived position.
 func (d *DB) TrustSeals(key checkpoint.Verifier) {
 	d.history.mu.Lock()
 	defer d.history.mu.Unlock()
@@ -151,10 +154,10 @@ func (d *DB) Contains(ctx context.Context, p Position) (found bool, err error) {
 // open it again.
 func (d *DB) WentBack() <-chan struct{} { return d.history.lost }
 
-// LastSeenPosition returns the newest position that this process has read or written.
+// LastSeenPosition returns the newest position in the audit log that this process has read or written.
 func (d *DB) LastSeenPosition() Position { return d.history.position() }
 
-// checkUsable returns an error if, since it was opened, the database has gone back in time, was
+// checkUsable returns an error if, since d was opened, the database has gone back in time, was
 // migrated by a newer musterd, or was replaced or became unreachable.
 func (d *DB) checkUsable() error {
 	if err := cmp.Or(d.history.err(), d.Outdated()); err != nil {

@@ -35,12 +35,12 @@ func (r *notifier) nextChange() <-chan struct{} {
 func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
 // Committed returns a channel that is closed by this process's next commit that adds audit entries.
-// Unlike for Changed, entries for refused requests count, and a commit without entries does not. It is
-// for readers of the audit log.
+// It is for readers of the audit log. Unlike the channel of Changed, this one is closed by a commit that
+// only records refused requests, and is not closed by a commit that adds no audit entry.
 func (d *DB) Committed() <-chan struct{} { return d.commits.nextChange() }
 
-// Wait blocks until ChangeHead advances past position after or ctx ends, which is
-// not an error. It also detects changes by other processes on the same database.
+// Wait blocks until ChangeHead exceeds the given audit sequence number, or until ctx ends. It returns
+// nil in both cases. It also detects changes by other processes on the same database.
 func (d *DB) Wait(ctx context.Context, after int64) error {
 	for {
 		changed := d.Changed()
@@ -64,7 +64,7 @@ func (d *DB) Wait(ctx context.Context, after int64) error {
 }
 
 // PollTimer returns a channel that fires when it is time to poll for changes by other
-// processes. It returns nil if the database is not shared.
+// processes. It returns nil, which never fires, if no other process can use the database.
 func (d *DB) PollTimer() <-chan time.Time {
 	if d.engine.isShared() {
 		return time.After(sharedPollInterval)

@@ -28,8 +28,8 @@ const (
 	// jobTimeout limits each statement of a job, and also the start and the end of a batch. A job as a
 	// whole has no limit, because a large plan would then never commit on a slow machine.
 	jobTimeout = 30 * time.Second
-	// lockTimeout limits each wait for a lock on PostgreSQL. A frozen replica loses its locks much
-	// sooner; see stalledAfter.
+	// lockTimeout limits each wait for a lock on PostgreSQL. If the lock's holder is a frozen replica of
+	// musterd, the wait ends much sooner, because that replica's session is terminated; see stalledAfter.
 	lockTimeout = 20 * time.Second
 )
 
@@ -44,10 +44,10 @@ type groupWriter struct {
 	stopped          chan struct{}
 	once             sync.Once
 	conn             *writeConn       // nil before first use and after an error
-	pending          atomic.Int64     // see PendingWrites
+	pending          atomic.Int64     // the number of calls of Write that are waiting for their result
 	audited          []api.AuditEntry // audit entries of the current attempt to commit
-	stats            CommitStats      // of the current batch
-	disk             diskState        // see checkDisk
+	stats            CommitStats      // statistics of the current batch
+	disk             diskState        // whether the database's disk is full; see checkDisk
 	failedOnFullDisk bool             // a commit failed on a full disk; see makeRoom
 	slow             bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
@@ -114,8 +114,8 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 
 type skipKey struct{}
 
-// SkipDryRunsIf returns a context in which Write ends a dry run successfully without running its
-// transaction, whenever skips returns true.
+// SkipDryRunsIf returns a context in which a dry run of Write first calls the function skips. If that
+// returns true, Write reports a successful dry run (api.ErrDryRun) without running the transaction.
 func SkipDryRunsIf(ctx context.Context, skips func() bool) context.Context {
 	return context.WithValue(ctx, skipKey{}, skips)
 }
@@ -146,8 +146,8 @@ func (w *groupWriter) loop() {
 	}
 }
 
-// nextBatch yields once so that runnable callers can enqueue, then takes up to a full
-// batch of jobs without blocking.
+// nextBatch returns the given job followed by the queued jobs, up to maxBatchJobs in all. It does not
+// wait for jobs, but yields the processor once, so that goroutines that are about to queue one can do so.
 func (w *groupWriter) nextBatch(first *job) []*job {
 	runtime.Gosched()
 	batch := []*job{first}
@@ -201,7 +201,8 @@ func (w *groupWriter) runBatch(batch []*job) {
 	}
 }
 
-// complete reports the result of a commit to its jobs and to the observers.
+// complete reports the result of a commit to the onCommit callback, to the goroutines that wait for
+// changes, and to the jobs of the batch.
 func (w *groupWriter) complete(batch []*job, err error) {
 	w.stats.Failed = slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
 	if err != nil {
@@ -214,8 +215,8 @@ func (w *groupWriter) complete(batch []*job, err error) {
 		}
 		w.db.onCommit(w.stats)
 	}
-	// Wake watchers first, so that a revoked key is no longer cached when the
-	// revocation returns.
+	// Signal the change before completing the jobs. If a job revoked an API key, the key is then no
+	// longer served from a cache by the time that the job's caller gets its result.
 	if !onlyRefusals(len(batch), w.audited) {
 		w.db.feed.wakeAll()
 	}
@@ -226,8 +227,8 @@ func (w *groupWriter) complete(batch []*job, err error) {
 	}
 	for _, j := range batch {
 		if err != nil {
-			// Unlike publicError, problemFor also converts an exceeded deadline. Here that is always the
-			// writer's own timeout, and never the caller's.
+			// Use problemFor and not publicError, which would return context.DeadlineExceeded unchanged.
+			// Here an exceeded deadline is always the writer's own timeout, and never the caller's.
 			j.err = w.db.problemFor(j.name, err)
 		}
 		close(j.done)
@@ -235,9 +236,9 @@ func (w *groupWriter) complete(batch []*job, err error) {
 }
 
 // mayBeOneJob reports whether a single job may have caused err, so that the failed batch should be run
-// again job by job. That is wrong after a commit with an unknown outcome, because each change could be
-// made twice. It is also wrong during an outage or behind a lock, because each job would wait for its
-// own timeout.
+// again job by job. It returns false after a commit with an unknown outcome, because a rerun could make
+// each change twice. It also returns false if a shared database is unavailable or locked, because each
+// job would then wait for a timeout of its own.
 func (w *groupWriter) mayBeOneJob(err error) bool {
 	if errors.Is(err, ErrInjectedCrash) || errors.Is(err, errCommitUnknown) {
 		return false
@@ -259,12 +260,14 @@ func (w *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 		w.failedOnFullDisk = w.db.IsDiskFull()
 		switch class := w.db.engine.classifyError(err); {
 		case err == errSlowJob:
-		// The next attempt leaves the slow job out.
+		// Try again. The job that timed out is marked, and the next attempt skips it.
 		case (class == retryable || class == uniqueViolation) && try < maxCommitAttempts:
 			w.stats.Retries++
+			// Wait for a random time, whose upper bound doubles with each attempt, so that the conflicting
+			// processes do not collide again.
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
 		case class == outOfSpace && try < maxFullAttempts && w.failedOnFullDisk:
-		// The next attempt frees a piece of the ballast; see makeRoom.
+		// The next attempt frees space by deleting a filler file that is kept for this purpose; see makeRoom.
 		case class == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
@@ -283,8 +286,8 @@ var (
 )
 
 // tryCommit runs as many jobs of a batch as fit in maxBatchTime in one database transaction, and
-// returns those jobs. With savepoints, a job that fails is rolled back alone. After an error nothing
-// was committed, unless outcomeUnknown is set.
+// returns those jobs. If the argument savepoints is true, each job gets a savepoint, so that a job that
+// fails is rolled back alone. After an error nothing was committed, unless outcomeUnknown is set.
 func (w *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, outcomeUnknown bool, err error) {
 	defer func() {
 		if err != nil && !w.rollBackConflict(err) {
@@ -292,15 +295,16 @@ func (w *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 		}
 	}()
 	w.audited = w.audited[:0]
-	// Start timing before begin, because another replica can end a stalled session before begin
-	// returns.
+	// Note in w.slow whether this attempt takes so long that other replicas would treat this one as
+	// frozen. The timer starts before w.begin, because another replica can terminate this database
+	// session as stalled even before w.begin returns.
 	began := time.Now()
 	defer func() { w.slow = time.Since(began) >= stalledAfter }()
 	if err = w.begin(); err != nil {
 		return batch, false, err
 	}
 	c := w.conn
-	began = time.Now()
+	began = time.Now() // the wait for the write lock does not count toward maxBatchTime
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	c.timeout = safego.After(w.db.jobTimeout, cancel)
@@ -372,8 +376,8 @@ func (w *groupWriter) begin() error {
 	return w.db.checkSchema(&Tx{ctx: ctx, conn: c})
 }
 
-// end commits the transaction, or rolls it back if no job wrote. chain is the new head of the audit
-// log, and changed says that a job wrote more than bookkeeping.
+// end commits the transaction, or rolls it back if no job wrote. The argument chain is the new head of
+// the audit log. The argument changed is true if a job wrote more than bookkeeping such as last-seen times.
 func (w *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
@@ -394,14 +398,14 @@ func (w *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 	}
 	err = c.execSimple(ctx, "COMMIT")
 	if changed {
-		w.db.changes.Add(1) // count it even on error: the commit may have succeeded
+		w.db.changes.Add(1) // count the change even after an error: the commit may have succeeded
 	}
 	if err != nil {
 		return w.db.engine.classifyError(err) == unavailable, err
 	}
 	w.db.history.advance(Position{chain.seq, chain.hash})
 	w.reuseLog(ctx)
-	if w.db.fault != nil {
+	if w.db.fault != nil { // a test may simulate a crash just after the commit
 		if err = w.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, ErrInjectedCrash
 		}
@@ -423,6 +427,7 @@ func (w *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	}
 	if t.wrote {
 		if w.disk.full {
+			// On a full disk, refuse all writes except essential ones, such as a login.
 			err = cmp.Or(err, t.checkEssential())
 		}
 		canRollBackAlone := savepoints || onlyJob
@@ -442,9 +447,9 @@ func (w *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	return t.conn.execSimple(t.ctx, "RELEASE SAVEPOINT job")
 }
 
-// rollBackConflict rolls the transaction back if cause is a conflict with another process, and reports
-// whether it did. That keeps the connection usable; a new connection would have to prepare every
-// statement again.
+// rollBackConflict rolls the transaction back if the given error is a conflict with another process, and
+// reports whether it did. Rolling back is cheaper than discarding the connection, because a new
+// connection would have to prepare every statement again.
 func (w *groupWriter) rollBackConflict(cause error) bool {
 	if w.conn == nil || !w.db.engine.isShared() || w.db.engine.classifyError(cause) != retryable {
 		return false

@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// checkPanics reports the bugs that this replica has survived, which would otherwise show only in its log.
+// checkPanics reports the panics from which this musterd process has recovered. They would otherwise
+// show only in its log.
 func (*Service) checkPanics(context.Context) (api.DoctorCheck, error) {
 	return describePanics(safego.Recovered(), time.Now()), nil
 }

@@ -34,8 +34,8 @@ var (
 	OverdueErasuresQuery = db.Define("expiry/erasures", `SELECT erasure_id FROM erasures WHERE deadline <= $1 ORDER BY deadline`)
 )
 
-// PlanErasure returns the plan for erasing one attached disk of a node, for a person to review. name is
-// the disk's ID, serial number, WWN or path.
+// PlanErasure returns the plan for erasing one attached disk of a node, for a person to review. The
+// argument name is the disk's ID, serial number, WWN or path.
 func (s *Service) PlanErasure(ctx context.Context, nodeID, name string) (p api.ErasurePlan, err error) {
 	err = s.Snapshot(ctx, "planning an erasure", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -63,8 +63,9 @@ func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d
 	return p, d, err
 }
 
-// planDiskErasure returns the plan for erasing d. The plan's digest covers the disk's contents and the
-// number of the attempt, so an approval can be used only once, and only for the disk as it was reviewed.
+// planDiskErasure returns the plan for erasing d. The plan's digest covers the disk's contents, and a
+// number that grows with each erasure of this disk on this node. An approval must quote the digest, so
+// it can be used only once, and only for the disk as it was reviewed.
 func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.ErasurePlan, error) {
 	p := api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
 	if _, err := from.Get(hardware.ErasureAttemptQuery, []any{d.PreciseIdentity(), n.ID}, &p.Attempt); err != nil {
@@ -75,15 +76,17 @@ func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.Er
 	return p, err
 }
 
-// erasurePlanDigest hashes the values to which an approval is bound.
+// erasurePlanDigest returns the digest of an erasure plan. The given values are those that must not
+// change between the review of the plan and its approval.
 func erasurePlanDigest(values ...any) (string, error) {
 	text, err := json.Marshal(values)
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:]), err
 }
 
-// EraseDisk approves the erasure of a disk. If the request also expunges the disk, it is refused when
-// that would lose the last copy of a module's data, unless r.AbandonData names the module.
+// EraseDisk approves the erasure of a disk. The request may also expunge the disk, which gives up its
+// data without moving it. Such a request is refused if the disk has the last copy of a module's data,
+// unless r.AbandonData names the module.
 func (op Operations) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRequest) (api.Erasure, error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.Erasure{}, err
@@ -102,7 +105,8 @@ func (op Operations) EraseDisk(ctx context.Context, nodeID string, r api.EraseDi
 	return op.ApproveDiskErasure(guarded, op.Now(), op.by, nodeID, r)
 }
 
-// ApproveDiskErasure records a person's approval to erase a disk, and starts its removal if r asks for it.
+// ApproveDiskErasure records a person's approval to erase a disk. If the disk is still in service, it
+// also starts the removal of the disk that r.Removal asks for.
 func (s *Service) ApproveDiskErasure(
 	ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest,
 ) (e api.Erasure, err error) {
@@ -154,6 +158,7 @@ func (s *Service) ApproveDiskErasure(
 				confirm = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}
 				loss = lifecycle.Expunge
 			}
+			// Describe the removal, so that a dry run can preview its impact on workloads.
 			core.Assume(ctx, planner.WhatIf{Event: loss, Disks: []string{e.DiskID}})
 			if _, err := hardware.ApplyDiskEvent(t, e.DiskID, r.Removal, confirm); err != nil {
 				return err
@@ -195,8 +200,8 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	if reason != "" {
 		return reason, nil
 	}
-	// The node's own resources must not use the disk. If it is to be removed first, the removal has its
-	// own checks for that.
+	// No resource that is declared directly on the node may use the disk. If the disk is to be removed
+	// before the erasure, the removal checks this instead.
 	if !removing {
 		reason, err := t.DescribeOwnUse(m.Node.ID, d.Disk)
 		if err != nil {
@@ -220,12 +225,14 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	if len(open) >= api.MaxOpenErasures {
 		return fmt.Sprintf("the node already has %d erasures; wait until one has ended", len(open)), nil
 	}
+	// The last possible reason is that the disk already has an open erasure, on any node.
 	erasing, err := hardware.DescribeErasures(t, d.Disk)
 	return erasing[d.PreciseIdentity()], err
 }
 
 // erasureBlocker returns the reason why d must not be erased, or "". It runs at the approval,
-// and again whenever the agent starts or resumes. If removing is set, d may still be in service.
+// and again whenever the agent starts or resumes the erasure. The argument removing is true if the
+// approval also removes the disk from service; it is then no obstacle that d is still in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {
 		return "the node has left the fleet, so no agent can erase it; " +

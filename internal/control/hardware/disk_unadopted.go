@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	// inventoryList has each node with its newest hardware inventory. The inventory is NULL if it did not
-	// come from the node's agent, as is the case just after enrollment.
+	// inventoryList selects each node with its machine's newest hardware inventory. The inventory is NULL
+	// if it did not come from the node's agent, as is the case just after enrollment.
 	inventoryList = db.DefineList(&db.List{
 		Name:   "collections/now",
 		Key:    []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
@@ -34,8 +34,8 @@ SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, cr
 		Select: `SELECT machine_id, uuid, '', product, serial, '', state, last_seen FROM machines`})
 )
 
-// A cursor of the unadopted disks is the position of the next page's first disk: the key of
-// its node, and its path.
+// unadoptedDiskCursor names the paging cursors of UnadoptedDisks. Such a cursor identifies the first
+// disk of the next page by its node's creation time, its node's ID and its device path.
 const unadoptedDiskCursor = "disks/unadopted"
 
 var unadoptedDiskKey = []db.Key{db.IntKey("created_at"), db.TextKey("node_id"), db.TextKey("path")}
@@ -57,8 +57,8 @@ func scanNodeInventory(scan db.Scan) (n nodeInventory, err error) {
 }
 
 // UnadoptedDisks returns one page of the disks that are attached to nodes but are not part
-// of the fleet. They exist only inside inventories, so to bound its cost a page reads at most
-// f.Limit nodes.
+// of the fleet. Such disks have no database rows, and must be found in the nodes' hardware inventories.
+// To bound the cost, one call reads at most f.Limit nodes, so a page may be short although more follow.
 func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (page api.Page[api.UnadoptedDisk], err error) {
 	limit, err := db.PageSize(f.Paging)
 	if err != nil {
@@ -77,7 +77,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
 	}
 	var nodes api.Page[nodeInventory]
-	matches := func(api.NodeDisk) bool { return true } // the filter's selector, if it has one
+	matches := func(api.NodeDisk) bool { return true } // replaced below if f has a selector
 	known, err := db.Load(ctx, s.Snapshot, "listing unadopted disks", func(r *db.ReadTx) (_ knownDisks, err error) {
 		if f.Selector != "" {
 			if matches, _, err = store.DiskMatcher(r, f.Selector); err != nil {
@@ -104,7 +104,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		}
 		disks = append(disks, slices.DeleteFunc(known.unadoptedOf(n), isOmitted)...)
 		if len(disks) > limit && disks[limit-1].NodeID != disks[len(disks)-1].NodeID {
-			break // the page ends before this node
+			break // the page was full before this node's disks, and one of them can serve as the cursor
 		}
 	}
 	page = cutUnadoptedDisks(disks, nodes, limit)
@@ -112,8 +112,9 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 	return page, err
 }
 
-// cutUnadoptedDisks returns a page with the first limit of disks, which were found on the given page of
-// nodes. If all disks fit but more nodes follow, the page's cursor points behind the last of the nodes.
+// cutUnadoptedDisks cuts the given disks down to a page of limit items, and sets the cursor of the next
+// page. The argument nodes is the page of nodes on which the disks were found. If all disks fit but more
+// nodes follow, the cursor points just after the last of the given nodes.
 func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory], limit int) api.Page[api.UnadoptedDisk] {
 	for i := limit; i < len(disks); i++ {
 		next, last := disks[i], disks[i-1]
@@ -208,8 +209,9 @@ var nextEnrollmentStep = map[api.RegistrationState]string{
 }
 
 // UnadoptedMachines returns one page of the machines that are known but are not part of the
-// fleet: first the registered ones, then those in conflict. The cursor tells which of the two
-// lists continues. Neither engine can page their union without sorting all of it.
+// fleet: first the registered ones, then those whose identity conflicts with that of another
+// machine. The cursor tells which of the two lists continues. They are queried separately, because
+// neither SQLite nor PostgreSQL can return one page of their union without sorting all of it.
 func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (page api.Page[api.UnadoptedMachine], err error) {
 	limit, err := db.PageSize(f.Paging)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 type BootRecordChange struct {
 	Tx      *store.Tx
 	Machine *store.Machine
-	Index   int // of Record in Machine.BootRecords
+	Index   int // the index of Record in Machine.BootRecords
 	Record  *store.BootRecord
 	Changed bool // whether Record has changed, and so needs to be saved
 }
@@ -41,7 +41,8 @@ func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 	if !c.Changed {
 		return nil
 	}
-	// A record that an operator has changed no longer expires, and its conflict counts as resolved.
+	// A record that an operator has changed no longer expires. The change also counts as the answer to
+	// any boot request that contradicted the record, so that conflict is cleared.
 	if c.Tx.Caller != api.SystemCaller {
 		c.Record.Touched, c.Record.Conflict = true, nil
 	}
@@ -61,8 +62,8 @@ func (c *BootRecordChange) Enroll() error {
 	}
 	a := &admission{Tx: c.Tx, Policy: policy}
 
-	// The NIC's network is the one in its record, or else the one from which a conflicting request came,
-	// or else the policy's only network.
+	// Find the NIC's network: the one in its record, or else the one from which a boot request came that
+	// contradicted the record, or else the policy's only network.
 	var net *api.AdminNetwork
 	if len(policy.Networks) == 1 {
 		net = &policy.Networks[0]
@@ -126,8 +127,8 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 		if c.Record.AssignedUUID != "" {
 			c.Record.AwaitsUUID = false
 			c.Record.ClearNote()
-			// By assigning a UUID, the operator confirms that a conflicting request came from this machine.
-			// Its firmware's UUID is therefore accepted from now on.
+			// If a boot request has contradicted the record, the operator confirms by assigning a UUID that
+			// it did come from this machine. The firmware UUID in that request is accepted from now on.
 			if conflict := c.Record.Conflict; conflict != nil {
 				c.Record.SeenUUID = cmp.Or(conflict.UUID, c.Record.SeenUUID)
 			}
@@ -139,7 +140,8 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 	return nil
 }
 
-// setMode turns rescue mode on or off. seconds is how long rescue mode lasts, or nil for the default.
+// setMode turns rescue mode on or off. Rescue mode lasts for the given number of seconds, or for the
+// default duration if that is nil.
 func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
 	if mode == api.NormalMode {
 		_, err := c.Transition(lifecycle.RescueOff, lifecycle.Facts{})
@@ -223,9 +225,9 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	return nil
 }
 
-// checkChosenAddress validates an address that an operator chose to replace the reserved one. It
-// must be an unused host address in net, which is nil if no network contains it. The unique index
-// on addresses is the final safeguard.
+// checkChosenAddress validates an address that an operator chose to replace the record's reserved one.
+// net is the boot policy's network that contains the address, or nil if there is none. The address must
+// be an unused host address in that network. A unique index in the database also rejects duplicates.
 func (c *BootRecordChange) checkChosenAddress(net *api.AdminNetwork, want netip.Prefix) error {
 	if net == nil {
 		return api.Invalid("networking.address", "%s is in none of the boot policy's networks; muster boot networks lists them", want)

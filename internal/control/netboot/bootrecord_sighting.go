@@ -18,7 +18,8 @@ import (
 )
 
 // ReportSightings records the boot requests that a booter saw, applies the boot policy, and
-// returns the resulting boot records. One invalid sighting rejects the whole batch.
+// returns the resulting boot records. Each sighting describes one request. If any sighting is invalid,
+// the whole batch is rejected.
 func (op Operations) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	canonical, err := parseSightings(seen)
 	if err != nil {
@@ -29,16 +30,16 @@ func (op Operations) ReportSightings(ctx context.Context, booter string, seen []
 	}
 	var found []api.BootRecord
 	err = op.Write(ctx, "recording sightings", op.Now(), op.by, func(t *store.Tx) error {
-		found = found[:0]
+		found = found[:0] // the transaction may be retried
 		policy, err := store.FindBootPolicy(t)
 		if err != nil {
 			return err
 		}
-		sh, err := t.SharedEvidence()
+		sharedIdentifiers, err := t.SharedEvidence()
 		if err != nil {
 			return err
 		}
-		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
+		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sharedIdentifiers}
 		for _, v := range canonical {
 			r, err := a.recordSighting(v)
 			if err != nil {
@@ -54,6 +55,7 @@ func (op Operations) ReportSightings(ctx context.Context, booter string, seen []
 	if err != nil {
 		return nil, err
 	}
+	// Tell the booter which of the records have a root password to fetch.
 	return found, op.markPasswords(ctx, found)
 }
 
@@ -96,9 +98,9 @@ type admission struct {
 	Policy      api.BootPolicy
 	Booter      string
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
-	Shared      *inventory.Shared
-	unannounced *unannouncedCounts // loaded on first use
-	booterAddrs []string           // the booters' own addresses, loaded on first use
+	Shared      *inventory.Shared   // the UUIDs, serial numbers and MAC addresses that many machines share
+	unannounced *unannouncedCounts  // counts of the NICs of unidentified machines, loaded on first use
+	booterAddrs []string            // the booters' own addresses, loaded on first use
 }
 
 // recordSighting applies one network boot request that a booter saw, and advances the NIC's boot record
@@ -138,8 +140,9 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	r.State = next.State
 	if owner != nil {
 		v.At = at
-		// A record without a network belongs to the booter in Origin. That is cleared, so that a booter
-		// cannot keep the others from serving an admitted machine's NIC by reporting it first.
+		// The NIC belongs to a machine that is a node, or is being set up or erased. A record without a
+		// network is served only by the booter named in Origin. Clear Origin, so that one booter cannot
+		// keep the others from serving this NIC by being the first to report it.
 		r.Origin = ""
 		return r, a.recordClaim(owner, r, v)
 	}
@@ -176,8 +179,9 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	return r, a.saveRecord(r, cmp.Or(event, lifecycle.Sight))
 }
 
-// rememberNetwork records in which of several networks a NIC without an address was seen, so that an
-// operator can enable the NIC without naming the network. net may be nil.
+// rememberNetwork stores in r the network in which its NIC was seen, so that an operator can enable the
+// NIC without naming the network. It does nothing if net is nil, the NIC already has an address, or the
+// boot policy has only one network.
 func (a *admission) rememberNetwork(r *store.BootRecord, net *api.AdminNetwork, v api.Sighting) {
 	if net == nil || r.Address != "" || len(a.Policy.Networks) == 1 {
 		return
@@ -202,9 +206,10 @@ func (a *admission) saveRecord(r *store.BootRecord, e api.Event) error {
 	return a.Tx.PutBootRecord(r, seq)
 }
 
-// applyPolicy tries the boot policy's transitions on a discovered boot record, in
-// order. It returns the event that was applied, or "". If only the reason for not
-// serving the NIC changed, it returns the event for a plain sighting.
+// applyPolicy lets the boot policy decide whether to serve the NIC of a record in the state discovered,
+// and updates r in memory. net is the NIC's network, or nil if that is unknown. It returns the lifecycle
+// event that was applied, or "" if r is unchanged. If only the note that says why the NIC is not served
+// has changed, it returns lifecycle.Sight.
 func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
@@ -218,8 +223,9 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		f.AddressFree = free.IsValid()
 	}
 
-	// Admit is tried first. If it is refused, the fallback starts a probe, which is a first boot that
-	// only reports the NIC's service tag, or dismisses a NIC whose probe has ended.
+	// Try to admit the NIC. If that is refused, try to start a probe: a first boot whose only purpose is
+	// to report the machine's service tag (serial number) for the allowlist. If the NIC has already been
+	// probed, dismiss it instead.
 	var cause api.NoteCause
 	note := "" // why the NIC was not admitted
 	fallback := lifecycle.StartProbe
@@ -262,9 +268,9 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 	return lifecycle.Sight, nil
 }
 
-// applyTransition puts a boot record into the state next, which results from the event e. If that state
-// needs an address, the record gets the address free in net. It keeps the transaction's cached addresses
-// and counts up to date.
+// applyTransition puts a boot record into the given state, which results from the event e. If that state
+// needs an address and the record has none, it reserves the argument free, an unused address in net. It
+// keeps the caches a.reserved and a.unannounced up to date.
 func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr) {
 	oldAddress := r.Address
 	r.ApplyState(next, "", nil)
@@ -348,8 +354,8 @@ func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 	return wasAwaiting != r.AwaitsUUID || oldNote != r.Note || assigned != "", nil
 }
 
-// machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
-// or has no single owner.
+// machineForNIC returns the UUID of the registered machine that has reported a MAC address. It returns ""
+// if the address is known to be shared by many machines, or if not exactly one machine has reported it.
 func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 	if _, ok := a.Shared.MAC(mac); ok {
 		return "", nil

@@ -15,21 +15,22 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// maxCheckedNodes keeps the dry run of a large selection from blocking other writers. Once the requests
-// have named this many nodes, each further request that has described its change is previewed without
-// running its transaction. The transaction would only show whether the request is refused.
+// maxCheckedNodes keeps a dry run that covers many nodes from blocking other database writers. Once the
+// requests of a dry run have named this many nodes, the transactions of further requests are skipped,
+// provided that they have already described their change with core.Assume. Their impact is still
+// previewed; the transaction would only have shown whether the request is refused.
 const maxCheckedNodes = 200
 
 // refusalCodes are the errors for which a dry run leaves one request out and continues. Any other error
-// ends the dry run. After an internal failure, the preview would lack a request that may well succeed,
-// and each denied permission costs a write to the audit log.
+// ends the dry run. Continuing after an internal error would give a preview that lacks a request that may
+// well succeed. Continuing after a denied permission would write an audit entry for every denied request.
 var refusalCodes = []api.Code{api.CodeInvalid, api.CodeNotFound, api.CodeConflict, api.CodeGone}
 
 // A rehearsal collects what the requests of a dry run would do.
 type rehearsal struct {
 	changes  []planner.WhatIf
-	nodes    int               // how many nodes are named by those changes that have an Event
-	gated    api.ImpactPreview // the impacts that need a confirmation
+	nodes    int               // total number of nodes and machines in the changes that have an Event, such as a drain
+	gated    api.ImpactPreview // the impacts on modules that the operator would have to confirm
 	refusals []error           // the errors of the requests that would be refused
 }
 
@@ -55,8 +56,9 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 			return result, err
 		}
 		if limited {
-			// The IDs of other nodes are hidden in responses to an operator with a selector. If the refusal
-			// quoted an ID from the request, hiding it would confirm that another node has that ID.
+			// This operator is limited to the nodes that match a selector, and the IDs of all other nodes are
+			// masked in responses. If the refusal quoted an ID from the request, the masking would reveal that
+			// a node with that ID exists. So replace the message.
 			refusal = api.Problemf(refusal.Code, "a request would be refused; send it by itself with dry_run=true to see why")
 		}
 		r.refusals = append(r.refusals, refusal)
@@ -113,7 +115,8 @@ func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) er
 	return nil
 }
 
-// isMaintenance reports whether w is a change that an operator with a selector may preview.
+// isMaintenance reports whether w is a request for placements, or a cordon, drain, uncordon or reboot that
+// is not forced and changes no image. An operator who is limited to some nodes may preview only those.
 func isMaintenance(w planner.WhatIf) bool {
 	if len(w.Placements) > 0 {
 		return true
@@ -174,8 +177,8 @@ func (s *Service) resolveMachines(ctx context.Context, w *planner.WhatIf) error 
 	return nil
 }
 
-// leaveOutUpToDate removes from a patch in w the nodes that, as last reported, have no matching updates
-// and need no reboot. It returns their names.
+// leaveOutUpToDate applies only if w installs package updates once. It removes from w.Nodes the nodes
+// that, by their last report, have no matching updates and need no reboot, and returns their names.
 func (s *Service) leaveOutUpToDate(ctx context.Context, w *planner.WhatIf) (names []string, err error) {
 	// A recurring patch will also install future updates, so it affects nodes that are up to date today.
 	isRecurring := w.Window != nil
@@ -208,8 +211,9 @@ func recurringTurns(p *api.RecurringPatch) planner.WhatIf {
 	return planner.WhatIf{Event: planner.WhatIfReboot, Nodes: p.NodeIDs, Patch: &api.Patch{NoReboot: p.NoReboot}}
 }
 
-// addPatchTurns extends the preview p of a change of labels that adds nodes to the recurring patch. It
-// adds the impact of patching and rebooting those nodes.
+// addPatchTurns completes the preview p if it is for a change of labels that makes more nodes subject to
+// the recurring patch, the scheduled installation of package updates. It adds to p the impact of
+// patching and rebooting those nodes.
 func (s *Service) addPatchTurns(ctx context.Context, p *api.ImpactPreview) error {
 	at := slices.IndexFunc(p.Modules, func(i api.Impact) bool { return i.Patch != nil })
 	if at < 0 {
@@ -249,7 +253,8 @@ func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 		assumeVersion(ctx, v)
 		return nil
 	}
-	// A rollback does not wait for maintenance windows, and the zero WindowStatus means that there are none.
+	// Undoing a reboot rollout reboots the nodes whose image it changed. That does not wait for maintenance
+	// windows, so preview it with the zero WindowStatus, which means that no windows are configured.
 	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus)}
 	for _, n := range r.Nodes {
 		if n.ChangedImage() {

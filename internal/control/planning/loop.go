@@ -15,16 +15,16 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Timing of the planning loop. Large fleets are planned less often: reading and
-// planning may use about a tenth of the time, or a quarter while the target is
-// changing, so that rollouts keep moving. Time spent saving and delivering a plan does
-// not lengthen the pause.
+// Timing of the planning loop, which pauses after each pass. The pause is proportional to the time that
+// the pass spent reading the fleet and planning, so large fleets are planned less often. That work takes
+// up about a tenth of the loop's time, or a quarter while the target blueprint is changing, so that
+// rollouts keep moving. Time spent saving and delivering a plan does not lengthen the pause.
 const (
 	minPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
 	planInterval     = 10 * time.Second       // replan this often even without a change
 	maxPlanPause     = 30 * time.Second       // upper bound on the pause
-	EvidenceInterval = time.Second            // replan this often while waiting for probes
-	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking for probes
+	EvidenceInterval = time.Second            // replan this often while waiting for agents' health probes
+	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking agents for health probes
 
 	// The pause is one of these multiples of the time that reading and planning took.
 	idlePauseFactor   = 10
@@ -65,9 +65,9 @@ type planLoop struct {
 	evidence evidenceTimer
 
 	replan bool  // the next pass must not be skipped
-	readTo int64 // position of the last commit that the last pass saw
-	// sharedReport is the report that this replica last stored in last_pass. It is nil if another replica
-	// may have overwritten that report.
+	readTo int64 // position of the newest database commit that the last pass read
+	// sharedReport is the plan report that this replica last stored for the other replicas, in the table
+	// last_pass. It is nil if another replica may have overwritten that report.
 	sharedReport *sharedReport
 
 	// Only the scheduler's goroutine uses these.
@@ -77,8 +77,8 @@ type planLoop struct {
 	pause atomic.Int64 // the time.Duration to pause after the last pass; read without holding Pass
 
 	interrupted atomic.Bool   // another replica has run a pass since this one's last
-	replaced    atomic.Bool   // another replica has taken over from the running pass
-	reports     atomic.Uint64 // number of reports so far
+	replaced    atomic.Bool   // another replica has taken over planning during this one's current pass
+	reports     atomic.Uint64 // number of plan reports so far
 	progress    atomic.Uint64 // number of attempts to publish a declaration so far
 
 	// mu guards the result of the last plan.
@@ -105,9 +105,9 @@ func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
 }
 
 // RunPlanner runs one planning pass: it reads the fleet, sets a new target blueprint if the
-// plan changes anything, and executes the target. Losing the race to another replica is
-// not an error; the next pass starts from that replica's target. A pass is skipped if
-// the last one had nothing to do and nothing has changed since.
+// plan changes anything, and publishes the target's declarations to the nodes. If another replica sets
+// a target first, that is not an error; the next pass starts from that replica's target. A pass is
+// skipped if the last one had nothing to do and nothing has changed since.
 func (s *Service) RunPlanner(ctx context.Context) error {
 	p := s.loop
 	p.Pass.Lock()
@@ -122,13 +122,14 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	p.reading.Lock()
 	defer p.reading.Unlock()
 	if !s.Clock.Simulated() {
+		// Time the pass, so that slow planning is recorded as the control plane being behind.
 		defer s.Presence.Lag.TimePass(s.Now)()
 	}
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // took is still zero if the pass ended before planning
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
 		if !p.evidence.askingSince.IsZero() {
-			// The plan waits for health probes, whose answers expire within seconds.
+			// The plan waits for health probes. Their answers expire within seconds, so keep the pause short.
 			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
@@ -149,7 +150,8 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	p.setSeed(state.Seed)
 	previous := state.Blueprint
 
-	// Just after startup, the pass only revokes access and publishes the existing target.
+	// Just after startup, while agents are still reconnecting, make no new plan. Only remove disabled and
+	// expunged nodes from the WireGuard overlay, and publish the existing target.
 	if awaited := p.awaitedNode(&state); awaited != "" {
 		const text = "planning has not started: the control plane has just started and is waiting for agents to reconnect"
 		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: text}}})
@@ -164,7 +166,8 @@ func (p *planLoop) runPass(ctx context.Context) error {
 		return err
 	}
 	p.targetChanged = previous != state.Blueprint
-	// idleVersion is set before publishing, so that a preview that resets it meanwhile is not overwritten.
+	// Set idleVersion now, and clear it below if work remains. publish releases p.reading, and a preview
+	// may then reset idleVersion; setting it after publish would undo that reset.
 	p.idleVersion = state.Version
 	busy, err := p.publish(ctx, state)
 	report, _ := s.LastPlan()
@@ -180,8 +183,9 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	return nil
 }
 
-// publish executes the target blueprint. The caller holds p.reading, which is released meanwhile so that
-// previews can read the fleet. busy reports whether there was work to do or a retry is pending.
+// publish carries out the target blueprint by publishing the nodes' declarations. The caller holds
+// p.reading; publish releases that lock while it works, so that previews can read the fleet. The result
+// busy reports whether there was work to do or a retry is pending.
 func (p *planLoop) publish(ctx context.Context, state FleetState) (busy bool, err error) {
 	p.reading.Unlock()
 	defer p.reading.Lock()
@@ -207,8 +211,8 @@ func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks b
 	return state, sameLinks, nil
 }
 
-// RequestProbes asks this replica's agents for the probes that the last plan needs.
-// Every replica has the plan's report, so each asks its own agents.
+// RequestProbes asks the agents that are connected to this replica for the health probes that the last
+// plan waits for. Every replica has the plan's report, so the other replicas ask the remaining agents.
 func (s *Service) RequestProbes() {
 	report, _ := s.LastPlan()
 	for _, node := range report.Probes {
@@ -219,13 +223,13 @@ func (s *Service) RequestProbes() {
 // requestProbe asks a node's agent to probe the health of its placements, and wakes its long poll.
 func (s *Service) requestProbe(node string) {
 	if s.Presence.RequestProbe(s.Now(), node) {
-		s.FleetQueue.Prefer(node)
+		s.FleetQueue.Prefer(node) // if the agent has a request waiting in the queue, handle it next
 		s.Watcher.Wake(node)
 	}
 }
 
-// NextPlan returns how soon the fleet must be planned again even if nothing changes. due
-// is false if the last plan waits neither for probes nor for time to pass.
+// NextPlan returns how soon the fleet must be planned again even if nothing changes. The result due
+// is false if there is no such need: the last plan waits neither for health probes nor for time to pass.
 func (s *Service) NextPlan() (wait time.Duration, due bool) {
 	report, _ := s.LastPlan()
 	due = !report.RetryAt.IsZero()
@@ -269,8 +273,8 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 // plane has started, or "" if there is none. Planning must wait for such a node. Assuming that it is down
 // would remove its placements, and assuming that it is up could remove those of other nodes.
 //
-// A node is not awaited if it is known to be down: its own connection broke, or it did not move to another
-// replica in time after losing its replica.
+// A node is not awaited if it is known to be down: its agent's connection broke, or the agent did not
+// reconnect to another musterd replica in time after the replica that it used had gone.
 func (p *planLoop) awaitedNode(state *FleetState) string {
 	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= api.NodeSilence {
 		return ""
@@ -294,15 +298,17 @@ func (p *planLoop) awaitedNode(state *FleetState) string {
 }
 
 // planNext runs the planner and records its report. If the plan changes anything, it becomes the target
-// and state.Blueprint. If the plan is rejected with a conflict, state.Blueprint becomes nil. began is when
-// the pass started.
+// and state.Blueprint. If saving the plan fails with a conflict, state.Blueprint becomes nil. The argument
+// began is the time at which the planning pass started.
 func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.Time) error {
 	in, now := p.buildInput(*state), p.service.Now()
+	// Tell the planner how old each node's health probes may be. expires is when the first acceptable probe
+	// becomes too old, and late lists the nodes whose new answers are too old already.
 	expires, late := p.evidence.setLeeways(&in, state.Nodes, now)
 	b, report := p.planner.Plan(in)
 	if len(report.Probes) > 0 {
-		// Nodes whose answers came too late are asked again, even if this plan asks only other nodes. Their
-		// evidence gets more time only once a second answer has shown that the delay persists.
+		// Probe the nodes whose answers came too late again, even if this plan asks only other nodes. Older
+		// answers are accepted from such a node only once a second answer has shown that the delay persists.
 		report.Probes = append(report.Probes, late...)
 	}
 	p.took = time.Since(began)
@@ -331,7 +337,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	}
 
 	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report, expires)
-	p.evidence.commit.record(now, p.service.Now())
+	p.evidence.commit.record(now, p.service.Now()) // how long planning and saving the plan took
 	if api.IsCode(err, api.CodeConflict) {
 		p.service.Log.Debug("discarded a plan", "reason", err)
 		state.Blueprint = nil // the current target is now unknown
@@ -352,14 +358,16 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 // buildInputWith returns the planner's input for state. r renders the target blueprint, and is nil if
 // there is none.
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
-	// The ages of evidence count from Input.CreatedAt, so this time must have the same precision.
+	// The planner measures the age of health probes against Input.CreatedAt, so round this time to the
+	// microsecond precision of that field.
 	now := p.timeOf(&state).Truncate(time.Microsecond)
 	in := p.reader.BuildInput(state, r, now)
 	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
 	return in
 }
 
-// setReport makes r the report of the last plan, and notes since when each of its waits has lasted.
+// setReport makes r the report of the last plan. In each of the report's waits and notes, it sets the
+// time at which that line first appeared.
 func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -404,8 +412,9 @@ func (s *Service) LastPlan() (api.PlanReport, time.Time) {
 // PlanCount returns a number that increases with each plan.
 func (s *Service) PlanCount() uint64 { return s.loop.reports.Load() }
 
-// wait blocks until the next pass is due: first for the pause, and then until something changes. While
-// another replica plans, it blocks only until it is time to check on that replica again.
+// wait blocks until the next planning pass is due. It sleeps for the pause that the last pass set, and
+// then calls waitForChange. While planning is left to another replica, it blocks only until it is time
+// to check on that replica again.
 func (p *planLoop) wait(ctx context.Context) {
 	if p.other.followed {
 		select {
@@ -418,7 +427,7 @@ func (p *planLoop) wait(ctx context.Context) {
 	p.waitForChange(ctx)
 }
 
-// dueIn returns how long after the pause the next pass starts if nothing changes.
+// dueIn returns how long to wait for a change in the database before planning again anyway.
 func (p *planLoop) dueIn() time.Duration {
 	if wait, due := p.service.NextPlan(); due {
 		return min(planInterval, wait)
@@ -447,12 +456,13 @@ func (p *planLoop) waitForChange(ctx context.Context) {
 	}
 }
 
-// waitTimes holds when each wait and note of the last plan was first seen. A restart loses these times,
-// which only means that the fleet status reports a long wait later.
+// waitTimes holds the time at which each line in the Waits and Notes of the last plan's report first
+// appeared. A restart loses these times, which only delays the fleet status's warning about a long wait.
 type waitTimes map[api.PlanLine]time.Time
 
-// stamp sets Since in the waits and notes of r: to the time in before if the previous plan had the same
-// line, and otherwise to now. It returns the times for the next plan.
+// stamp sets the Since field of each wait and note in r. The receiver holds the times of the previous
+// plan's lines. A line that was in the previous plan keeps its time, and a new line gets the time now.
+// stamp returns the times of the lines in r, to be used for the next plan.
 func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 	times := make(waitTimes, len(r.Waits)+len(r.Notes))
 	eachTimedLine(r, func(l *api.PlanLine, key api.PlanLine) {

@@ -8,7 +8,7 @@ import (
 )
 
 // checkBootersKnowErasure refuses to power on an expunged machine for its erasure until all its booters know
-// of the erasure. A booter that is behind could boot the machine as the expunged node again.
+// of the erasure. A booter that does not know of it yet could boot the machine as the expunged node again.
 func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction) error {
 	if !p.erasing || !action.PowersOn() || p.registered.Tombstone == nil {
 		return nil
@@ -28,9 +28,10 @@ func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction)
 	return nil
 }
 
-// applyPowerToErasure records, on a machine's due erasure, whether an operator has switched the machine off or
-// on again. o is the operation that was just carried out. The BMC's record cannot serve for this, because it
-// keeps only the latest operation.
+// applyPowerToErasure is called after the power operation o was carried out on the machine with the given
+// UUID. If the erasure of that machine is due, and an operator has switched the machine off, it stores the
+// operator's name in the erasure's KeptOffBy. Switching the machine on clears the name. The BMC's record
+// could not tell this later, because it keeps only the latest operation.
 func applyPowerToErasure(t *store.Tx, uuid string, o *api.PowerOperation) error {
 	switchesPower := o.Action.PowersOn() || o.Action.CutsPower()
 	if !switchesPower || o.RequestedBy == api.SystemCaller.String() {
@@ -50,7 +51,8 @@ func applyPowerToErasure(t *store.Tx, uuid string, o *api.PowerOperation) error 
 	return t.PutMachineErasure(x)
 }
 
-// FindBootersBehind returns the booters that have yet to learn that an erasure is due.
+// FindBootersBehind returns the booters that have yet to learn that the erasure x is due. It ignores
+// the booters that serve none of the machine's networks.
 func FindBootersBehind(s *store.Store, from db.Querier, x *store.MachineErasure) (names []string, err error) {
 	elsewhere, err := store.FindBootersElsewhere(from, x.ServerUUID)
 	if err != nil {

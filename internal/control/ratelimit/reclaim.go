@@ -8,16 +8,18 @@ import (
 const (
 	// hugeDocument is the size in bytes above which a document's garbage is worth a forced collection.
 	hugeDocument = 1 << 20
-	// The collection is skipped if the live heap is at least reclaimRatio times the document. Its cost
-	// grows with the heap and would exceed that of decoding the document, and the garbage matters little then.
+	// reclaimRatio makes Reclaim skip the garbage collection if the live heap is at least this many times
+	// the size of the document. Collecting such a heap would cost more than decoding the document did, and
+	// the document's garbage is only a small part of the heap.
 	reclaimRatio = 32
 )
 
-// Reclaim returns the garbage left by handling a document of size bytes to the system, if the
-// document is huge. Otherwise the collector takes the copies that it last saw in use as the
-// normal size of the heap, and lets the heap grow to twice that.
+// Reclaim is called after handling a document of the given size in bytes. If the document was huge, it
+// forces a garbage collection and returns the freed memory to the operating system. Without that, Go's
+// collector would count the document's temporary copies, which were in use during its last cycle, as part
+// of the normal heap size, and let the heap grow to twice that size.
 //
-// The code that admits requests calls it. Add another call only if TestFloods fails without it.
+// The code that admits requests calls Reclaim. Add another call only if TestFloods fails without it.
 func Reclaim(size int) {
 	if size <= hugeDocument {
 		return

@@ -10,9 +10,10 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// ObserveCheckpoint implements httpapi.RecoveryGate. It enters recovery mode if a client presents a
-// checkpoint of an audit entry that the database lacks. It ignores a checkpoint that this installation
-// did not sign, so a client cannot force the mode with a forgery.
+// ObserveCheckpoint implements httpapi.RecoveryGate. A checkpoint is a position in the audit log that the
+// control plane has signed and given to an agent or booter. If the client at the address source presents
+// one whose entry the database lacks, the database has lost changes, and recovery mode starts. A
+// checkpoint that this installation did not sign is ignored, so a forgery cannot force recovery mode.
 func (s *Service) ObserveCheckpoint(ctx context.Context, signed, source string) error {
 	sum := sha256.Sum256([]byte(signed))
 	if s.History.IsKnown(sum) {
@@ -36,7 +37,8 @@ func (s *Service) ObserveCheckpoint(ctx context.Context, signed, source string) 
 	return nil
 }
 
-// enterRecovery calls EnterRecovery for this replica, logs the result, and refreshes the cached mode.
+// enterRecovery calls EnterRecovery for this replica, and logs it if recovery mode has started.
+// It then refreshes this replica's cached state of recovery mode.
 func (s *Service) enterRecovery(ctx context.Context, e Evidence) error {
 	e.OpenedAt = s.History.Opened()
 	entered, err := s.EnterRecovery(ctx, s.Now(), api.SystemCaller, e)
@@ -51,8 +53,9 @@ func (s *Service) enterRecovery(ctx context.Context, e Evidence) error {
 }
 
 // Admit implements httpapi.RecoveryGate. In recovery mode any key or certificate may have been
-// revoked by a lost change, so it admits only operators, monitoring, and the reports of agents.
-// Polls are refused later, once they have shown which declaration the node has.
+// revoked by a change that the database has lost, so Admit lets through only operators, logins,
+// monitoring, and the reports and polls of agents. An agent's poll is refused at a later stage, after it
+// has told the control plane which declaration the node has.
 func (s *Service) Admit(ctx context.Context, by api.Caller, actions []api.Action) error {
 	for _, a := range actions {
 		switch a {

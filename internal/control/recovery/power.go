@@ -9,8 +9,9 @@ import (
 
 // withdrawPower discards the power state that a restored database can no longer vouch for. It cancels
 // pending power actions, which may already have been carried out. It clears the observed power states,
-// because fencing takes them as evidence. It also removes the BMC of each expunged machine. A lost change
-// may have readmitted that machine, which would otherwise be powered off as soon as recovery ends.
+// because a stale "off" would be taken as proof that a machine's workloads have stopped. It also removes
+// the BMC of each expunged machine: a change that the database lost may have readmitted the machine, and
+// with a BMC the control plane would power it off as soon as recovery mode ends.
 func withdrawPower(t *store.Tx) error {
 	all, err := store.FindBMCs(t, store.AllBMCsQuery)
 	if err != nil {
@@ -40,7 +41,8 @@ func withdrawPower(t *store.Tx) error {
 	return nil
 }
 
-// removeBMC repeats the lost removal of the BMC of a registered or expected machine.
+// removeBMC repeats the removal of a BMC, after the database has lost that change. The BMC belongs to a
+// registered machine, or to one that an operator has entered in advance of its first boot.
 func removeBMC(c lostChange) (outcome, error) {
 	b, err := store.FindBMC(c.Tx, c.name)
 	if err != nil {
@@ -54,7 +56,8 @@ func removeBMC(c lostChange) (outcome, error) {
 	return repeated(b != nil, "the BMC is removed"), c.RemoveBMC(b, "it was removed by a change that the database lost")
 }
 
-// markShared repeats a lost change that marked a machine as shared, which also removes its BMC.
+// markShared repeats a change that the database has lost, and that marked a machine as shared rather than
+// owned by the fleet. Like the original change, it also removes the machine's BMC.
 func markShared(c lostChange) (outcome, error) {
 	if detailOf[struct{ Ownership api.Ownership }](c).Ownership != api.SharedMachine {
 		return outcome{}, nil

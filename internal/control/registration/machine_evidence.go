@@ -19,10 +19,11 @@ var macHoldersQuery = db.DefineLookup("evidence/mac-holders", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = 'mac' AND e.value IN %s AND m.state = 'known'`)
 
-// findConflict returns the registered machine that conflicts with the evidence that the machine uuid has
-// reported, or nil. It looks for the owners of the reported NICs and disks, and for the machines whose
-// pools are on those disks. It ignores the UUIDs in except, and machines that an operator has declared
-// separate from this one.
+// findConflict returns a registered machine whose identity conflicts with that of the machine with the
+// given UUID, and a description of the conflict. It returns nil if there is none. The argument evidence
+// holds the identifiers that the machine has reported. The candidates are the owners of the reported NICs
+// and disks, and the machines for which the storage pools on those disks were created. It ignores the
+// UUIDs listed in except, and machines that an operator has declared to be different from this one.
 func findConflict(
 	t *store.Tx, uuid string, shared *inventory.Shared, evidence inventory.Evidence, except ...string,
 ) (*store.Machine, inventory.Verdict, error) {
@@ -32,7 +33,8 @@ func findConflict(
 		holders = append(holders, holder)
 		return err
 	}
-	// Check every NIC, because the machine becomes the owner of all that it reports.
+	// Check every NIC, without the limit that applies to disks below, because an accepted machine becomes
+	// the owner of every NIC that it reports.
 	macs := db.ColumnOf(evidence.MACs, func(mac string) string { return mac })
 	if err := t.EachBatch(macHoldersQuery, macs, addHolder); err != nil {
 		return nil, inventory.Verdict{}, err
@@ -74,9 +76,10 @@ func findConflict(
 	return nil, inventory.Verdict{}, nil
 }
 
-// recordConflict records that the machine uuid conflicts with the registered machine incumbent, as verdict
-// describes. The conflicting machine waits for an operator's decision, without a registration. mac is its
-// boot NIC, and source its network address. If a booter relayed the announcement, the conflict is also
+// recordConflict records that the identity of a new machine, which has the given UUID, conflicts with that
+// of an already registered machine (the incumbent). The argument verdict describes the conflict, mac is
+// the new machine's boot NIC, and source is its network address. The new machine gets no registration, and
+// waits for an operator's decision. If the caller has an API key, as a booter does, the conflict is also
 // listed on the incumbent's registration.
 func recordConflict(
 	t *store.Tx, incumbent *store.Machine, uuid string, info store.Sysinfo, verdict inventory.Verdict, mac, source string,
@@ -105,6 +108,7 @@ func recordConflict(
 	if hw != nil {
 		state.Machine = hw.State
 	}
+	// Only check that the lifecycle allows the event. It concerns no boot record, hence the index -1.
 	if _, err := lifecycle.Apply(state, lifecycle.DetectConflict, -1, lifecycle.Facts{}); err != nil {
 		return err
 	}
@@ -132,7 +136,8 @@ func recordConflict(
 	hw.Case, hw.Reason = string(verdict.Case), verdict.Reason
 	hw.Incumbent = incumbent.UUID
 
-	// The machine announces itself every minute, so an unchanged conflict is not audited again.
+	// The machine announces itself every minute, so an unchanged conflict is audited again only if the
+	// machine has been silent for conflictAuditInterval.
 	seq, err := hardwareSeq(t, hw.ID)
 	if err != nil {
 		return err
@@ -156,9 +161,9 @@ func recordConflict(
 	return t.ChargeConflict(hw)
 }
 
-// makeRoomForConflict reports whether another conflicting machine with the boot NIC mac may be stored. At
-// the limit per NIC, it makes room by deleting the machine that was seen least recently. At the overall
-// limit it returns false; the machine is then rejected with the usual reason, but not recorded.
+// makeRoomForConflict reports whether another conflicting machine may be stored for the given boot NIC.
+// At MaxConflictsPerMAC, it makes room by deleting the NIC's machine that was seen least recently. At the
+// fleet-wide limit it returns false; the new machine is then still rejected, but is not recorded.
 func makeRoomForConflict(t *store.Tx, mac string) (bool, error) {
 	same, err := store.ListHardware(t, conflictsByNICQuery, mac)
 	if err != nil {
@@ -177,8 +182,8 @@ func makeRoomForConflict(t *store.Tx, mac string) (bool, error) {
 	return n < store.MaxConflictingMachines, err
 }
 
-// clearOwnConflict deletes the conflict that was recorded for the machine m with the boot NIC mac, if there
-// is one. Call it when the machine is accepted after all.
+// clearOwnConflict deletes the conflict that was recorded for the machine m when it booted from the given
+// NIC, if there is one. Call it when a machine that was rejected as conflicting is accepted after all.
 func clearOwnConflict(t *store.Tx, m *store.Machine, mac string) error {
 	hw, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(m.UUID), mac)
 	if err != nil {
@@ -190,8 +195,8 @@ func clearOwnConflict(t *store.Tx, m *store.Machine, mac string) error {
 	if hw.Incumbent != m.UUID {
 		return deleteConflict(t, hw)
 	}
-	// The conflict was with this same registration, which the caller has loaded and
-	// will save.
+	// The conflict is listed on m's own registration. The caller has loaded that and will save it, so
+	// change it in memory.
 	m.Registration.Conflicts = withoutConflict(m.Registration.Conflicts, hw)
 	return t.DeleteHardware(hw.ID)
 }
@@ -201,8 +206,8 @@ func withoutConflict(cs []api.Conflict, hw *api.Machine) []api.Conflict {
 	return slices.DeleteFunc(slices.Clone(cs), func(c api.Conflict) bool { return c.MAC == hw.BootMAC })
 }
 
-// deleteConflict deletes a conflicting machine and its entry on the existing
-// registration.
+// deleteConflict deletes the conflicting machine hw. It also removes hw from the list of conflicts on
+// the registration with which it conflicted.
 func deleteConflict(t *store.Tx, hw *api.Machine) error {
 	if err := t.DeleteHardware(hw.ID); err != nil {
 		return err

@@ -23,7 +23,7 @@ func (s *Service) Version(context.Context) (api.Version, error) {
 	return api.Version{Time: &now, Version: api.Build, Capability: api.Capability, URL: s.URL, CA: string(s.Authority.PEM())}, nil
 }
 
-// replicaReportInterval is how often a replica updates its own row.
+// replicaReportInterval is how often a musterd replica updates its row in the table replicas.
 const replicaReportInterval = 5 * time.Second
 
 // A replicaSet is this replica's view of all replicas.
@@ -34,8 +34,8 @@ type replicaSet struct {
 	node       string        // the ID of the node on which this replica runs, or ""
 	offset     time.Duration // how far this replica's clock is ahead of the database server's
 	reportedAt time.Time     // when this replica last updated its row, by the monotonic clock
-	addresses  []string      // of all listed replicas
-	header     string        // addresses, as api.AddressesHeader
+	addresses  []string      // the sorted URLs of this replica and the other unexpired ones
+	header     string        // the same URLs joined by commas, as the value of api.AddressesHeader
 	added      chan struct{} // closed when a new address appears
 }
 
@@ -57,7 +57,8 @@ func (s *replicaSet) clockOffset() time.Duration {
 	return s.offset
 }
 
-// SetNode records the node on which this replica runs. A change reaches the database at the next tick.
+// SetNode records the node on which this replica runs. If the node has changed, the next run of
+// syncReplicas saves it in the database.
 func (s *Service) SetNode(id string) {
 	s.set.mu.Lock()
 	defer s.set.mu.Unlock()
@@ -80,14 +81,15 @@ func (s *Service) AddressesHeader() string {
 	return cmp.Or(s.set.header, s.URL)
 }
 
-// describeSelf returns this replica, with times by the database server's clock.
+// describeSelf returns a description of this replica, with times by the database server's clock.
 func (s *Service) describeSelf(status api.ReplicaStatus) api.Replica {
 	offset := s.set.clockOffset()
 	return api.Replica{ID: s.set.id, Host: s.set.host, NodeID: s.set.ownNode(), URL: s.URL, Status: status, Version: api.Build,
 		StartedAt: s.History.Opened().Add(-offset), LastSeen: s.Now().Add(-offset), ClockOffsetMillis: offset.Milliseconds()}
 }
 
-// ReportReplica measures this replica's clock and updates its row.
+// ReportReplica measures how far this replica's clock is from the database server's, and updates this
+// replica's row in the table replicas.
 func (s *Service) ReportReplica(ctx context.Context) error {
 	offset, err := s.ClockOffset(ctx, s.Now)
 	if err != nil {
@@ -107,8 +109,8 @@ func (s *Service) ReportStopped(ctx context.Context) error {
 	return s.SaveReplica(ctx, s.describeSelf(api.ReplicaStopped))
 }
 
-// syncReplicas updates this replica's row when that is due, reads the other replicas' addresses and lag,
-// and deletes the rows of replicas that have expired.
+// syncReplicas updates this replica's row when that is due, reads the other replicas' addresses and the
+// periods in which they were behind with their work, and deletes the rows of replicas that have expired.
 func (s *Service) syncReplicas(ctx context.Context) error {
 	set := s.set
 	set.mu.Lock()
@@ -163,7 +165,8 @@ func (s *Service) describeOthers(all []api.Replica) (others []presence.Replica) 
 	return others
 }
 
-// distinctURLs returns first and the addresses of replicas, up to api.MaxAddresses in all.
+// distinctURLs returns the given URL followed by those of the replicas, without duplicates, and at most
+// api.MaxAddresses in all.
 func distinctURLs(first string, replicas []api.Replica) []string {
 	all := []string{first}
 	for _, r := range replicas {
@@ -175,7 +178,7 @@ func distinctURLs(first string, replicas []api.Replica) []string {
 }
 
 // LoadReplicas returns the other replicas, with times by the database server's clock. A replica is expired
-// if it has not reported for api.ReplicaTTL; live also includes replicas that are stopped or silent.
+// if it has not reported for api.ReplicaTTL. All others count as live, even if they are stopped or silent.
 func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica, err error) {
 	if !s.Shared() {
 		return nil, nil, nil
@@ -197,8 +200,8 @@ func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica
 	return live, expired, nil
 }
 
-// OtherAddresses returns the addresses of the other running replicas, for a machine that
-// cannot learn them before it has a credential.
+// OtherAddresses returns the addresses of the other running replicas. They are for a machine that has no
+// credential yet, and so has no other way to learn them.
 func (s *Service) OtherAddresses(ctx context.Context) ([]string, error) {
 	all, _, err := s.LoadReplicas(ctx)
 	if err != nil {
@@ -230,7 +233,8 @@ func (s *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 
 // ID returns a replica's ID, which is a hash of its host name, its state directory and its own database
 // login, if it has one. The ID is not stored in a file, because copying the directory would duplicate it.
-// The login distinguishes the replicas of the musterd module, whose nodes may all have the same host name.
+// The login distinguishes replicas that run as placements of a module, because their nodes may all have
+// the same host name.
 func ID(dir, login string) string {
 	host, _ := os.Hostname()
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -252,8 +256,8 @@ ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, 
 	dropReplicaQuery = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
 )
 
-// SaveReplica stores r in the list of replicas, together with the periods in which this process was behind.
-// The times in r must be by the database server's clock.
+// SaveReplica stores r in the list of replicas, together with the periods in which this process was behind
+// with its work. The times in r must be by the database server's clock.
 func (s *Service) SaveReplica(ctx context.Context, r api.Replica) error {
 	var behind []byte
 	if periods := s.Presence.Lag.Own(s.Now()); len(periods) > 0 {
@@ -276,7 +280,8 @@ func (s *Service) listReplicas(ctx context.Context, now time.Time) ([]api.Replic
 	})
 }
 
-// FindReplicas is listReplicas within a transaction.
+// FindReplicas returns every stored replica with its status at the given time, which must be by the
+// database server's clock.
 func FindReplicas(from db.Querier, now time.Time) ([]api.Replica, error) {
 	return db.Collect(from, allReplicasQuery, nil, func(scan db.Scan) (r api.Replica, err error) {
 		var stopped bool

@@ -37,8 +37,8 @@ func lastReplicaReason(t *store.Tx, p *layout, nodeID string) (string, error) {
 	return "it runs the last replica of the control plane; " + handOverAdvice, nil
 }
 
-// hasReplicaExcept reports whether a replica of musterd would keep running without the nodes for which lost
-// returns true.
+// hasReplicaExcept reports whether at least one replica of musterd would keep running if the fleet lost
+// every node for which the given function returns true.
 func hasReplicaExcept(t *store.Tx, p *layout, lost func(nodeID string) bool) (bool, error) {
 	for _, id := range p.replicas {
 		if id == "" {
@@ -59,8 +59,8 @@ func hasReplicaExcept(t *store.Tx, p *layout, lost func(nodeID string) bool) (bo
 }
 
 // replicaStays reports whether the replica that runs on a node will keep running. It is not enough
-// that the replica runs now: one that a module started runs on for a while after the module or its placement
-// was removed.
+// that the replica runs now, because a replica that a module started continues to run for a while after
+// the module or its placement was removed.
 func replicaStays(t *store.Tx, p *layout, nodeID string) (stays bool, err error) {
 	n, err := store.FindNodeByID(t, nodeID)
 	if err != nil {
@@ -73,6 +73,7 @@ func replicaStays(t *store.Tx, p *layout, nodeID string) (stays bool, err error)
 	if err != nil {
 		return false, err
 	}
+	// A replica that a module started gets a database login of its own from the control plane.
 	fetchedLogin := h.State == api.HolderAllowed && h.Login != ""
 	if !fetchedLogin && !p.hasPlacedReplica(nodeID) {
 		return true, nil // the replica was installed manually, so it depends on no module

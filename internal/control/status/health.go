@@ -38,7 +38,8 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	s.Outcome, s.AgentRollback = r.Outcome, r.AgentRollback
 	s.Reverted = explain.Reverts(r.Reverts)
 	if n.OwnReverted && s.Reverted == "" {
-		// Later declarations no longer contain the reverted change, so the agent has stopped reporting it.
+		// The agent has reverted a change to the resources that are declared directly on the node. Later
+		// declarations no longer contain that change, so the agent has stopped reporting the revert.
 		s.Reverted = "reverted the change to its own resources"
 	}
 	succeeded := r.Outcome == resource.OutcomeOK || r.Outcome == resource.OutcomeChanged
@@ -62,8 +63,8 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	return s
 }
 
-// ownProblems returns the reason for each unhealthy workload or failing health check in a node's own
-// declaration. It ignores the placements of modules.
+// ownProblems returns the reason for each unhealthy workload or failing health check that is declared
+// directly on the node. It ignores the placements of modules.
 func ownProblems(n *planning.FleetNode) (all []string) {
 	for _, h := range n.Health {
 		if h.Healthy {

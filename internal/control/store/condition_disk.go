@@ -12,11 +12,13 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// The conditions of disks are derived from the tables disks and disk_health, and from the pool that
-// the agent reported. Storing them as conditions adds only their age and acknowledgement.
+// A condition is a hardware problem of a machine. The conditions of disks can be computed at any time
+// from the tables disks and disk_health, and from the storage pool that the agent reported. They are
+// stored only to keep track of how long each has lasted, and whether an operator has acknowledged it.
 
 var (
-	// storageOwnerQuery selects no row for a node that has left the fleet.
+	// storageOwnerQuery selects the UUID of a node's machine, and whether the node's storage pool is marked
+	// as degraded. It selects no row for a node that has left the fleet.
 	storageOwnerQuery = db.Define("conditions/storage-owner", `
 SELECT server_uuid, pool_degraded FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged'`)
 	nodeOfDiskQuery = db.Define("conditions/node-of-disk", `SELECT node_id FROM disks WHERE disk_id = $1`)
@@ -59,7 +61,7 @@ func FindDiskConditions(
 	}
 	slices.SortFunc(s.Unused, func(a, b condition.UnusedDisk) int { return cmp.Compare(a.Identity, b.Identity) })
 	// A machine that was installed from a cloud image has no pool, although its system disk is marked
-	// as a member.
+	// as a member of one.
 	if pool == nil && s.HasPool {
 		reg, err := FindRegistration(from, uuid)
 		if err != nil {
@@ -94,7 +96,7 @@ func (t *Tx) restateDiskConditions() error {
 		if uuid == "" {
 			continue // the node has left the fleet
 		}
-		r.Restated = true
+		r.Restated = true // computed from stored data, so it does not count as a new check of the disks
 		if err := t.ReportConditions(uuid, r); err != nil {
 			return err
 		}

@@ -75,7 +75,8 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 
 func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error {
 	detail["erasure_id"], detail["disk"], detail["to"] = e.ID, e.Disk.Describe(), e.State
-	// Progress is attributed to whoever approved the erasure, but an early end is not.
+	// Attribute the audit entry to the person who approved the erasure, unless the action cancels, abandons
+	// or withdraws the erasure. ActFor takes effect at once; the deferred call undoes it.
 	if action != string(lifecycle.CancelErasure) && action != string(lifecycle.AbandonErasure) && action != string(lifecycle.WithdrawErasure) {
 		defer t.ActFor(api.Cause{By: e.ApprovedBy, Reason: cmp.Or(e.Reason, t.Cause.Reason)})()
 	}
@@ -83,7 +84,8 @@ func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error
 	return err
 }
 
-// PutErasure saves e and restarts its timeout. from is the state in which e is currently stored.
+// PutErasure saves e and restarts its timeout. The argument from must be the state in which e is
+// currently stored.
 func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
 	deadline, document, err := t.encodeErasure(e)
 	if err != nil {
@@ -93,8 +95,8 @@ func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
 }
 
 // RewindErasures corrects the times that were stored while the control plane's clock was ahead. It
-// restarts the timeouts of open erasures that end too late, and moves a machine's due time back to now
-// if it lies in the future.
+// restarts the timeout of each open erasure whose deadline is further away than its timeout allows. If the
+// erasure of a whole machine is recorded as having become due in the future, it moves that time to now.
 func (t *Tx) RewindErasures() error {
 	open, err := findErasures(t, allOpenErasuresQuery)
 	if err != nil {
@@ -124,7 +126,7 @@ func (t *Tx) RewindErasures() error {
 }
 
 // TransitionErasure applies an event to an erasure, and saves and audits the result. If the event ends
-// the erasure without a certificate, problem says why.
+// the erasure in any state but erased, the argument problem says why.
 func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) error {
 	from := e.State
 	next, allowed := lifecycle.ApplyErasure(from, event)
@@ -167,7 +169,8 @@ func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) 
 }
 
 // syncErasures updates a node's open erasures after a change of the node or of its disks. It withdraws
-// an erasure that can no longer run, and releases a waiting erasure once its disk is decommissioned.
+// an erasure that can no longer run. An erasure that waits for the removal of its disk is allowed to start
+// once the disk is decommissioned.
 func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 	open, err := FindOpenErasures(t, n.ID)
 	if err != nil {
@@ -183,7 +186,8 @@ func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 		case disks[i].Policy == api.DiskPolicyInService:
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk's removal was canceled")
 		case disks[i].Policy == api.DiskPolicyExpunged && e.Removal == lifecycle.RemoveDisk:
-			// The disk may hold the only copy of its data.
+			// The erasure was approved to follow a graceful removal, which moves the data first. The disk
+			// was expunged instead, and so may still hold the only copy of that data.
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk was expunged before its data had moved")
 		case disks[i].State == api.DiskDecommissioned:
 			err = t.TransitionErasure(&e, lifecycle.ReleaseErasure, "")

@@ -12,8 +12,8 @@ import (
 var (
 	newestCollectionQuery = db.Define("collections/newest", `
 SELECT number, node_id, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
-	// dropCollectionsQuery spares the hardware snapshots of a machine that was ever a node, as that
-	// node's history.
+	// dropCollectionsQuery deletes a machine's hardware snapshots, unless the machine was ever a node. The
+	// snapshots are then kept as that node's history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 	dropAcceptancesQuery = db.Define("accepted-differences/drop",
@@ -40,16 +40,16 @@ type Collection struct {
 	document string
 }
 
-// FindLatestCollection returns a machine's newest inventory. Its Number is 0 if there
-// is none.
+// FindLatestCollection returns a machine's newest hardware snapshot. The result's Number is 0 if the
+// machine has none.
 func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error) {
 	_, err = from.Get(newestCollectionQuery, []any{uuid}, &n.Number, &n.NodeID, &n.Source, &n.Digest, &n.document)
 	return n, err
 }
 
-// Repeats reports whether a new hardware snapshot with this node, source and digest would only repeat
-// n. An agent's report belongs to its node, so it never repeats the report of the machine's former
-// node.
+// Repeats reports whether a new hardware snapshot with the given node, source and digest would duplicate
+// the stored snapshot n. A snapshot from an agent is not a duplicate if n was stored while the machine
+// was a different node, because each node needs a snapshot from its own agent.
 func (n Collection) Repeats(nodeID string, from api.CollectionSource, digest []byte) bool {
 	isOfOtherNode := from == api.SourceHost && n.NodeID != nodeID
 	return n.Source == from && ConstantTimeEqual(n.Digest, digest) && !isOfOtherNode
@@ -64,8 +64,8 @@ func (n Collection) Hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
-// DiffersOnlyInLinks reports whether the hardware h repeats n, apart from the neighbors and speeds of
-// NICs and the links of PCI devices.
+// DiffersOnlyInLinks reports whether a snapshot of the hardware h would duplicate the stored snapshot n,
+// apart from the NICs' switch ports and speeds, and the PCIe links of PCI devices.
 func (n Collection) DiffersOnlyInLinks(nodeID string, from api.CollectionSource, h api.Hardware) bool {
 	if n.Source != from {
 		return false
@@ -77,6 +77,7 @@ func (n Collection) DiffersOnlyInLinks(nodeID string, from api.CollectionSource,
 	if len(was.NICs) != len(h.NICs) || len(was.PCI) != len(h.PCI) {
 		return false
 	}
+	// Copy the stored values of the ignored fields into h, and then compare the digests.
 	h.NICs, h.PCI = slices.Clone(h.NICs), slices.Clone(h.PCI)
 	for i := range h.NICs {
 		h.NICs[i].Neighbor, h.NICs[i].SpeedMbps = was.NICs[i].Neighbor, was.NICs[i].SpeedMbps

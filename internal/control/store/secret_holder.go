@@ -42,8 +42,9 @@ ORDER BY v.first_version LIMIT 1`)
 	DropSecretHoldersQuery = db.Define("secret-holders/drop", `DELETE FROM secret_holders WHERE name = $1`)
 )
 
-// noteSecretsHeld records that a node is given the secrets of d. It records the newest version of
-// each, because the node receives that version if a pinned version no longer exists.
+// noteSecretsHeld records that a node is given the secrets to which the declaration d refers. It records
+// the newest version of each secret even if d asks for an older one, because the node receives the newest
+// version if the older one no longer exists.
 func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
 	for _, name := range d.SharedSecrets() {
 		if _, err := t.Exec(holdSecretQuery, nodeID, name); err != nil {
@@ -53,9 +54,10 @@ func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
 	return nil
 }
 
-// oldestVersionInUse returns the oldest version of a secret that is still in use, as the current value
-// or pinned by a node, and the version of the current value. A value that was set again unchanged
-// counts as the version that first had it.
+// oldestVersionInUse returns two version numbers of the named secret: that of the oldest value that is
+// still in use, and that of the current value. A value is in use if it is current, or if a node of the
+// fleet is still kept on (pins) its version. If consecutive versions have the same value, the number of
+// the first of them is returned.
 func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err error) {
 	if _, err := from.Get(firstVersionQuery, []any{name}, &newest); err != nil {
 		return 0, 0, err
@@ -65,8 +67,9 @@ func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err
 	return min(oldest, newest), newest, err
 }
 
-// KnownSecrets returns the secrets of which a node was given a value that is still in use. If exposed
-// is set, it counts only what the node had when it lost the fleet's trust.
+// KnownSecrets returns the names of the secrets for which a node was given a value that is still in use.
+// If the argument exposed is true, it considers only the values that ExposeSecret has marked, which are
+// those that the node's machine had when it stopped being trusted.
 func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) ([]string, error) {
 	return db.Load(ctx, s.Snapshot, "listing the secrets that a node knows", func(r *db.ReadTx) (known []string, err error) {
 		held, err := findHeldSecrets(r, nodeID, exposed)
@@ -109,9 +112,9 @@ func (t *Tx) ExposeSecrets(nodeID string) error {
 	return nil
 }
 
-// ExposeSecretsOfReplaced is ExposeSecrets for a machine whose node has been taken over by another
-// machine. The values that were derived for that node stay in use, so it also marks the secrets that
-// those values were derived from.
+// ExposeSecretsOfReplaced is like ExposeSecrets, for a node that has moved to new hardware. The old machine
+// knows the per-node values that were derived from secrets for this node, and the new machine goes on using
+// the same values. So the secrets from which they were derived are marked as exposed too.
 func (t *Tx) ExposeSecretsOfReplaced(nodeID string) error {
 	if _, err := t.Exec(holdUsedSecretsQuery, nodeID); err != nil {
 		return err
@@ -125,7 +128,8 @@ func (t *Tx) ExposeSecret(nodeID string, v resource.SecretVersion) error {
 	return err
 }
 
-// FindSecretExposure returns the untrusted nodes that know a value of a secret that is still in use, or nil.
+// FindSecretExposure returns the untrusted nodes that know a value of the named secret, if that value is
+// still in use. It returns nil if there are no such nodes.
 func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, error) {
 	oldest, newest, err := oldestVersionInUse(from, name)
 	if err != nil {

@@ -13,11 +13,11 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// A failed attempt delays both its delivery and, for less time, the whole webhook. An event
-// that the receiver rejects thus does not hold up the others, and a dead receiver gets one
-// request a minute however many events wait.
+// A failed attempt causes two delays: a long one before that delivery is retried, and a short one before
+// the webhook sends anything at all. So an event that the receiver rejects does not hold up the other
+// events for long, and a dead receiver gets one request a minute however many events wait.
 const (
-	MaxAttempts = 32 // per delivery; they span at least 22 hours
+	MaxAttempts = 32 // per delivery; with their delays, the attempts span at least 22 hours
 
 	firstDeliveryDelay, MaxDeliveryDelay = 5 * time.Second, time.Hour
 	firstWebhookDelay, maxWebhookDelay   = time.Second, time.Minute
@@ -26,8 +26,9 @@ const (
 )
 
 var (
-	// nextDueQuery prefers test events, then the deliveries with the fewest attempts, then the oldest. A retry
-	// time after $3 came from a wrong clock, and counts as due.
+	// nextDueQuery selects the next delivery that the webhook $1 should attempt at the time $2. It prefers
+	// test events, then the deliveries with the fewest attempts, then the oldest. $3 is the latest plausible
+	// retry time; a later one came from a wrong clock, and counts as due.
 	nextDueQuery = db.Define("webhook-deliveries/next-due", `
 SELECT number FROM webhook_deliveries WHERE webhook = $1 AND state = 'pending' AND (attempts = 0 OR retry_at <= $2 OR retry_at > $3)
 ORDER BY kind <> '`+api.WebhookTestKind+`', attempts, number LIMIT 1`)
@@ -40,8 +41,9 @@ UPDATE webhook_deliveries SET state = $3, attempts = $4, retry_at = $5, attempte
 WHERE webhook = $1 AND number = $2`)
 )
 
-// isAhead reports whether at, a stored time in microseconds, is in the future. A correct value is at most
-// longest ahead. A time that is implausibly far ahead came from a wrong clock, and counts as past.
+// isAhead reports whether a stored time, given in microseconds, is in the future. The argument longest is
+// the furthest that a correct time can be ahead of now. A time well beyond that came from a wrong clock,
+// and counts as past.
 func isAhead(at int64, now time.Time, longest time.Duration) bool {
 	return at > db.Micros(now) && at <= db.Micros(clock.Horizon(now, longest))
 }
@@ -55,11 +57,13 @@ func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
 	return number, err
 }
 
-// takesEvents reports whether w follows the audit log, and has room in its queue.
+// takesEvents reports whether more audit events can be queued for w: it is an event webhook rather than
+// the receiver of a module's hook, and its queue has room.
 func (w row) takesEvents() bool { return w.Module == "" && w.Pending < api.WebhookQueueLimit }
 
 // WebhooksDue returns the names of the webhooks that have events to queue or to send. It
-// includes the receivers of hook calls only with withHooks, which must be false in recovery mode.
+// includes the receivers of modules' on_expunge hooks only if withHooks is true. In recovery mode,
+// withHooks must be false.
 func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool) (names []string, err error) {
 	err = s.Snapshot(ctx, "finding due webhooks", func(r *db.ReadTx) error {
 		names = nil
@@ -106,7 +110,8 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 		if !seen.takesEvents() {
 			return nil
 		}
-		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
+		// Read the audit log outside the write transaction. On PostgreSQL, a transaction that read the log
+		// would conflict with every concurrent change, because each change appends to the log.
 		entries, err := s.AuditAfter(ctx, seen.FeedSeq, "", queueBatch)
 		if err != nil {
 			return err
@@ -125,15 +130,15 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 			}
 			if first := entries[0].Seq; first > w.FeedSeq+1 {
 				// Entries were archived before they could be queued. Archiving does not wait for webhooks,
-				// because a dead receiver would stop it forever.
+				// because a dead receiver would block archiving forever.
 				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.FeedSeq + 1, "last": first - 1}); err != nil {
 					return err
 				}
 			}
 			var events []api.FeedEvent
 			for _, entry := range entries {
-				// Refused requests are not sent. A receiver that calls the API could be refused in turn,
-				// which would cause an endless loop of events.
+				// Events about refused API requests are not sent. If the receiver reacted with an API call
+				// that is refused too, each event would cause another, without end.
 				if e := entry.Event(); w.Matches(e.Kind) && !api.IsRefusalSubject(e.Subject) {
 					events = append(events, e)
 				}
@@ -149,19 +154,20 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 	}
 }
 
-// An Attempt is a delivery that the holder of its webhook's lease must send.
+// An Attempt is one try at sending a delivery. LeaseWebhook returns it to the replica that must send it.
 type Attempt struct {
 	Webhook  string
 	Delivery api.WebhookDelivery
-	HookBody []byte // for a hook call, it replaces the delivery's payload
+	HookBody []byte // for a module's hook, the request body to send instead of Delivery.Payload
 
 	hookNodeID string
-	sealed     []byte
-	leaseUntil int64
+	sealed     []byte // the webhook's encrypted URL and signing key
+	leaseUntil int64  // when the lease on the webhook ends, in microseconds
 }
 
-// LeaseWebhook leases a webhook for its next due delivery. It returns nil if none is due or
-// another replica holds the lease. If the caller dies, the lease expires.
+// LeaseWebhook gives this replica the exclusive right (a lease) to send to the named webhook, and returns
+// the delivery to attempt. It returns nil if no delivery is due or another replica holds the lease. The
+// lease expires unless it is renewed, so another replica takes over if this one dies.
 func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) (a *Attempt, err error) {
 	err = s.Write(ctx, "leasing a webhook", now, api.SystemCaller, func(t *store.Tx) error {
 		a = nil // the transaction may be retried
@@ -191,7 +197,7 @@ func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) 
 	return a, err
 }
 
-// RenewWebhookLease extends the lease of an attempt, and reports false if it was lost.
+// RenewWebhookLease extends the lease of an attempt, and reports false if the lease was lost.
 func (s *Service) RenewWebhookLease(ctx context.Context, now time.Time, a *Attempt) (bool, error) {
 	return s.RenewLease(ctx, now, renewQuery, a.Webhook, &a.leaseUntil)
 }
@@ -227,7 +233,8 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 		if w.LeaseUntil != a.leaseUntil {
 			return nil // another replica holds the lease now
 		}
-		// Read the delivery again: an operator may have redelivered it meanwhile.
+		// Read the delivery again: an operator may have queued it anew during the attempt, which resets
+		// its count of attempts.
 		d, err := loadDelivery(t, a.Webhook, a.Delivery.Number)
 		if err != nil {
 			return err
@@ -244,7 +251,8 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 			w.Error = api.OneLine(r.Err.Error())
 			w.RetryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, maxWebhookDelay, w.Failures-1)))
 			d.RetryAt = new(t.Now.Add(backoff.Delay(firstDeliveryDelay, MaxDeliveryDelay, d.Attempts-1)))
-			isArchived := d.Payload == nil && a.HookBody == nil // so there is nothing left to send
+			// Without a payload, the event's audit entry has been archived, and there is nothing left to send.
+			isArchived := d.Payload == nil && a.HookBody == nil
 			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || isArchived {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}

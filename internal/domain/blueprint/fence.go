@@ -9,9 +9,10 @@ import (
 // yet confirmed that it has stopped.
 func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.StopPending() }
 
-// IsExclusive reports whether a placement must not run twice, given the module version that it runs
-// and the desired version. Either may be nil. It is enough that one of them is exclusive, so that
-// adding a version cannot end the wait for a lost copy to stop.
+// IsExclusive reports whether a placement must never run on two machines at once. The arguments are the
+// module version that the placement runs, and the module's desired version; either may be nil. It is
+// enough that one of them is exclusive. Otherwise, adding a non-exclusive version would let a replacement
+// start while the copy on an unreachable node may still be running.
 func IsExclusive(own, desired *module.Module) bool { return own.IsExclusive() || desired.IsExclusive() }
 
 // isExclusiveIn reports whether p, a placement of b, must not run twice. It takes the desired
@@ -45,13 +46,14 @@ func RunningExclusive(b *api.Blueprint, nodeID string) string {
 	return ""
 }
 
-// A copyLimit is how many copies of an exclusive module, or of each of its guests, may run at once.
+// A copyLimit is how many placements of an exclusive module may run at once. For a module of virtual
+// machines, the limit applies to each virtual machine separately.
 type copyLimit struct {
 	copies    int
 	handsOver bool // a replacement may run beside the placement that it replaces, and the two count as one
 }
 
-// limitOf returns the limit of module version m. The limit applies only if exclusive is true.
+// limitOf returns the limit of module version m. The limit applies only if the second result is true.
 func limitOf(m *module.Module) (limit copyLimit, exclusive bool) {
 	limit = copyLimit{copies: m.Copies(), handsOver: m.StartsFirst()}
 	if m.Guest() != nil {
@@ -91,7 +93,8 @@ func exclusiveModules(b *api.Blueprint) map[string]copyLimit {
 	return limits
 }
 
-// A Start is an exclusive placement that a blueprint declares as running, and its parent does not.
+// A Start is an exclusive placement that a blueprint declares as running, and that the previous blueprint
+// (its parent) does not.
 type Start struct {
 	Node      *api.BlueprintNode
 	Placement *api.BlueprintPlacement
@@ -100,15 +103,15 @@ type Start struct {
 	Beside string
 }
 
-// ExclusiveStarts returns the placements that b starts and that must not run twice. parent may be
-// nil. It repeats the planner's check using only the two blueprints, so it applies whatever has
-// produced b.
+// ExclusiveStarts returns the placements that must not run twice and that b starts, compared with the
+// previous blueprint parent, which may be nil. The planner makes a similar check. This one uses only the
+// two blueprints, so it also works for a blueprint that the planner did not produce.
 func ExclusiveStarts(parent, b *api.Blueprint) []Start {
 	return findStarts(parent, b, exclusiveModules(b))
 }
 
-// findStarts returns the placements of the modules in limits that b starts. It sets Start.Beside on
-// those that exceed their module's limit.
+// findStarts returns the placements that b declares as running and parent does not. It considers only the
+// modules that have an entry in limits, and sets Start.Beside on each start that exceeds its module's limit.
 func findStarts(parent, b *api.Blueprint, limits map[string]copyLimit) (starts []Start) {
 	if len(limits) == 0 {
 		return nil
@@ -132,8 +135,8 @@ func findStarts(parent, b *api.Blueprint, limits map[string]copyLimit) (starts [
 		}
 	})
 
-	// Count the copies beside each start. A replacement and the placement that hands over to it are one
-	// copy.
+	// For each start, count the copies that may run at the same time. If the module starts a replacement
+	// before it stops the old placement, the two count as one copy.
 	for i := range starts {
 		p := starts[i].Placement
 		limit, others := limits[p.Module], running[group{p.Module, p.Guest}]

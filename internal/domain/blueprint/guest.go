@@ -5,8 +5,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// fillGuest sets the guest's ID, disk state and migration instruction on the virtual machine among
-// filled, the rendered resources of placement p. It does nothing if p has no guest.
+// fillGuest completes the virtual machine (guest) among the given rendered resources of placement p. It
+// sets the guest's ID, whether its disks must already exist, and its migration instruction. It does nothing
+// if p has no guest.
 func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resource) {
 	g := r.guests[p.Guest]
 	if g == nil {
@@ -21,7 +22,7 @@ func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resour
 	}
 }
 
-// DescribeGuest returns the guest that placement p of b runs, without its addresses, or nil if there
+// DescribeGuest returns the guest that placement p of b runs, without its IP addresses, or nil if there
 // is none.
 func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail {
 	g, m := b.Guest(p.Guest), VersionIn(b, p)
@@ -47,8 +48,8 @@ func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail
 	return d
 }
 
-// Instruction returns the migration instruction in the declaration of the given placement of guest
-// g. It returns nil if that placement has nothing to do for a migration.
+// Instruction returns what the given placement must do for the migration of the virtual machine g, as its
+// source or its destination. It returns nil if that placement has nothing to do for a migration.
 func Instruction(g *api.Guest, placementID string) *resource.Migration {
 	m := g.Migration
 	switch {
@@ -72,8 +73,8 @@ func Instruction(g *api.Guest, placementID string) *resource.Migration {
 	return nil
 }
 
-// checkGuest checks that placement p either owns its guest, or is the source or destination of the
-// guest's migration. It reports each inconsistency to add.
+// checkGuest checks that p is either the placement to which the blueprint assigns p's virtual machine, or
+// the source or destination of that machine's migration. It reports a violation by calling add.
 func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any)) {
 	switch g := l.r.guests[p.Guest]; {
 	case p.HasEnded():
@@ -86,8 +87,9 @@ func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any))
 	}
 }
 
-// noteGuests adds a note to the report that a restore does not change guests. Restoring an older
-// placement would start the guest on a node that it has left, or from stale disks.
+// noteGuests adds a note to the report, saying that restoring an old blueprint does not change virtual
+// machines. They are exempt because an older placement would start a virtual machine on a node that it has
+// left, or from stale disks.
 func (r *restorer) noteGuests(old, target *api.Blueprint) {
 	if len(old.Guests)+len(target.Guests) > 0 {
 		const text = "virtual machines keep their current nodes and versions; change them with their modules"

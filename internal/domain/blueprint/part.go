@@ -10,7 +10,8 @@ import (
 )
 
 // part returns the entry of resource.Declaration.Parts for placement p of module m. The agent uses
-// it to revert one placement at a time. filled holds the placement's rendered resources.
+// these entries to revert one placement without the others. The argument filled holds the placement's
+// rendered resources.
 func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, filled []resource.Resource) resource.Part {
 	part := resource.Part{
 		ID:        p.ID,
@@ -41,7 +42,7 @@ func Keys(m *module.Module) (keys []resource.Access) {
 			if value, found := m.Values[strings.TrimPrefix(name, module.ValuePrefix)]; found {
 				return value, true
 			}
-			return name, true // any other variable stands for itself
+			return name, true // a variable without a default is replaced by its own name
 		})
 		for k := range filled {
 			keys = append(keys, filled[k].Access(m.Name)...)

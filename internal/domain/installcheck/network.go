@@ -20,13 +20,14 @@ type Site struct {
 	Records []api.BootRecord // the machine's boot records
 	Proxy   bool             // the machine's booter is a proxy DHCP server, which assigns no addresses
 	MAC     string           // the NIC from which the machine has booted
-	Address netip.Addr       // the address that this NIC has now
+	Address netip.Addr       // the IP address that the boot NIC has now
 	NICs    []api.NIC
-	// NeedsDNS is set if nodes reach the control plane by a name.
+	// NeedsDNS is set if nodes reach the control plane by a host name, not by an IP address.
 	NeedsDNS bool
 }
 
-// nicsOf returns the MAC addresses of the NICs that the netplan ethernet with this ID matches.
+// nicsOf returns the MAC addresses of the NICs that are matched by the entry with the given ID in the
+// ethernets section of a netplan configuration.
 func (s Site) nicsOf(network *resource.Network, id string) (macs []string) {
 	match := network.MatchOf(id)
 	if match.MACAddress != "" {
@@ -44,7 +45,8 @@ func (s Site) nicsOf(network *resource.Network, id string) (macs []string) {
 	return macs
 }
 
-// NeededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.
+// NeededNICs returns the MAC addresses of the NICs that a network configuration uses and does not mark as
+// optional. If it finds none, it returns the MAC address of the boot NIC.
 func (s Site) NeededNICs(network *resource.Network) (macs []string) {
 	for id, e := range network.Ethernets {
 		if !e.Optional {
@@ -57,8 +59,8 @@ func (s Site) NeededNICs(network *resource.Network) (macs []string) {
 	return slices.Compact(slices.Sorted(slices.Values(macs)))
 }
 
-// untaggedNICs returns the MAC addresses of the NICs on which the interface id sends without a VLAN tag:
-// its own NIC, or the NICs below it if it is a bridge, a bond, or a bridge over bonds.
+// untaggedNICs returns the MAC addresses of the NICs on which the interface with the given ID sends
+// without a VLAN tag: its own NIC, or its member NICs if it is a bridge, a bond, or a bridge over bonds.
 func (s Site) untaggedNICs(network *resource.Network, id string) (macs []string) {
 	ids := append([]string{id}, network.Bridges[id].Interfaces...)
 	for _, port := range ids {
@@ -72,9 +74,10 @@ func (s Site) untaggedNICs(network *resource.Network, id string) (macs []string)
 	return macs
 }
 
-// CheckNetwork records in all whether the planned network configuration will connect the installed system
-// to the network on which the machine has booted. That is the only network known to reach the control
-// plane. It returns a CodeInvalid problem if cloud-init could not read the configuration.
+// CheckNetwork checks whether the planned network configuration will connect the installed system to the
+// network on which the machine has booted, which is the only network known to reach the control plane. It
+// adds its findings to the given requirements. It returns a CodeInvalid problem if cloud-init would be
+// unable to read the configuration.
 func CheckNetwork(all api.Requirements, file *resource.NetworkFile, s Site) error {
 	// Check the netplan that muster generates, because cloud-init gets that and not the operator's text.
 	if _, err := parseYAML(string(file.Netplan())); err != nil {
@@ -116,7 +119,8 @@ func mayHaveResolver(l resource.Link) bool {
 }
 
 // checkLink records in r the assumptions of an interface that muster cannot verify: the configuration of
-// the switch, and the names that the image will give to NICs. nics lists the interface's untagged NICs.
+// the switch, and the names that the image will give to NICs. nics lists the MAC addresses of the NICs on
+// which the interface sends without a VLAN tag.
 func checkLink(r *api.Requirement, network *resource.Network, l resource.Link, nics []string) {
 	switch l.Type {
 	case resource.LinkEthernet:
@@ -178,7 +182,7 @@ func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool
 	discover := boot.Request{Via: boot.DHCP, Type: dhcp.Discover, MAC: mac}
 	d := boot.Decide(discover, s.record(client), boot.NewPolicy(&s.Policy), boot.Env{Proxy: s.Proxy})
 	switch {
-	case d.Serve:
+	case d.Serve: // the booter will answer
 	case !s.hasReservedAddress() && client == s.MAC: // the site's own DHCP server answered this MAC at boot
 	case !s.hasReservedAddress():
 		r.AddUnchecked("whether the site's DHCP server answers " + client + ", the MAC address of interface " + l.ID)

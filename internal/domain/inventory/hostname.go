@@ -12,9 +12,10 @@ import (
 // 4343).
 func Hostname(name string) string { return strings.ToLower(strings.TrimSpace(name)) }
 
-// DistinctHostname returns an RFC 1123 label for a machine whose hostname is taken: that name
-// followed by the serial number, which is printed on the machine, or else by the end of its
-// UUID. Each attempt, counted from 0, returns another label.
+// DistinctHostname returns a hostname (an RFC 1123 label) for a machine whose wanted name is already in
+// use. The result is the name in use followed by the serial number, which an operator can read on the
+// machine's case. If the serial number does not fit in a hostname, the last six characters of the UUID are
+// used instead. Each value of attempt, counted from 0, gives a different name.
 func DistinctHostname(taken, serial, uuid string, attempt int) string {
 	suffix := strings.ToLower(serial)
 	if !fitsHostname(serial) {
@@ -25,6 +26,7 @@ func DistinctHostname(taken, serial, uuid string, attempt int) string {
 	}
 	label, _, _ := strings.Cut(Hostname(taken), ".")
 	const maxLabelLength = 63
+	// Shorten the name so that the suffix still fits in one DNS label.
 	label = fmt.Sprintf("%.*s", maxLabelLength-len("-"+suffix), strings.ReplaceAll(label, "_", "-"))
 	return strings.TrimLeft(label+"-"+suffix, "-")
 }
@@ -37,7 +39,7 @@ func DefaultHostname(serial, uuid string, attempt int) string {
 	if !fitsHostname(serial) || strings.Trim(serial, "0123456789") == "" {
 		return DistinctHostname("node", serial, uuid, attempt)
 	}
-	return DistinctHostname("", serial, uuid, attempt)
+	return DistinctHostname("", serial, uuid, attempt) // with an empty name, only the serial number remains
 }
 
 func fitsHostname(serial string) bool { return len(serial) <= 20 && api.ValidHostname(serial) }

@@ -81,9 +81,9 @@ func (s *Shared) Rows() []api.SharedIdentity {
 	return rows
 }
 
-// CanonicalShared validates a shared value and returns its stored form: for a UUID the
-// lesser of its two byte orders, for a serial number lowercase, and for a MAC address
-// or prefix canonical octets.
+// CanonicalShared validates an identifier that many machines share, and returns the form in which it is
+// stored. A UUID is converted by UUIDKey. A serial number is lowercased, and its white space normalized. A
+// MAC address, or a prefix of one, is written as api.ParseMAC writes addresses.
 func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 	switch kind {
 	case api.SharedUUID:
@@ -120,7 +120,8 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 	return "", fmt.Errorf("%.20q is not one of %s", kind, api.JoinList(api.SharedKinds))
 }
 
-// UUIDKey returns a key that is equal for both byte orders of a canonical UUID.
+// UUIDKey returns a key for comparing machine UUIDs, which must be in canonical form. Firmware and
+// operating systems disagree on the byte order of a UUID's first three fields; the key is the same for both.
 func UUIDKey(uuid string) string { return min(uuid, api.SwapUUID(uuid)) }
 
 // UUID returns the entry for uuid and reports whether the UUID is shared.
@@ -145,8 +146,8 @@ func (s *Shared) MAC(mac string) (api.SharedIdentity, bool) {
 	return api.SharedIdentity{}, false
 }
 
-// Serial returns serial with whitespace normalized, or "" if it is a placeholder or a
-// single repeated character.
+// Serial returns the given serial number with its white space normalized. It returns "" if the number
+// cannot identify a machine: it is in s, is a vendor's placeholder, or is one character repeated.
 func (s *Shared) Serial(serial string) string {
 	serial = strings.Join(strings.Fields(serial), " ")
 	_, isShared := s.values[api.SharedSerial][strings.ToLower(serial)]
@@ -157,7 +158,8 @@ func (s *Shared) Serial(serial string) string {
 	return serial
 }
 
-// Evidence returns the identifying values in f, ignoring those shared by many machines.
+// Evidence returns the values in f that can identify a machine: its UUID, serial number, MAC addresses and
+// disks. It leaves out the serial numbers and MAC addresses that many machines share, and flags such a UUID.
 func (s *Shared) Evidence(f Facts) Evidence {
 	return s.buildEvidence(f.UUID, f.Serial, f.MACs, f.Disks)
 }
@@ -185,6 +187,7 @@ func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.D
 				e.DiskSerials[id] = append(e.DiskSerials[id], serial)
 			}
 		}
+		// A storage pool is stamped with the UUID of the machine for which it was created.
 		for _, c := range d.Contents {
 			if u, err := api.ParseUUID(c.Stamp); err == nil && !slices.Contains(e.Stamps, u) {
 				e.Stamps = append(e.Stamps, u)

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// computeCapacity computes each node's free capacity. It runs at most once, and only if
-// something needs placing.
+// computeCapacity computes each node's free capacity. It is called only when something needs placing,
+// and does nothing after its first call on p.
 func (p *plan) computeCapacity() {
 	if p.capacityComputed {
 		return
@@ -23,6 +23,7 @@ func (p *plan) computeCapacity() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if s := n.seen(); s != nil {
+			// Subtract the reserved capacity, and the demand of the resources declared directly on the node.
 			n.free = s.Capacity.Minus(n.input.Reservoir).Minus(n.input.Own.Demand())
 		}
 		for at := range n.planned.Placements {
@@ -70,8 +71,8 @@ func (n *node) unmanagedReason() rejection {
 }
 
 // eligibility returns why the node cannot take a new placement of module m, or nil if it can.
-// deferred means that only a cordon, a drain or a critical hardware condition is in the way, so that
-// the node gets a per-node or per-disk module once that ends.
+// The result deferred is true if the only obstacle is temporary: a cordon, a drain or a critical hardware
+// condition. A module that runs on every node or disk is placed on the node once the obstacle is gone.
 func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	if reason := n.unmanagedReason(); reason != nil {
 		return reason, false
@@ -79,7 +80,8 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	kind := kindOf(m)
 	// Base and per-disk modules are placed before the node enters service, and on cordoned nodes.
 	isEarly := kind == api.PlacementBase || kind == api.PlacementPerDisk
-	// A node may stay cordoned or drained for weeks, and needs its accounts and its firewall meanwhile.
+	// Modules that configure the host are placed even on a cordoned or drained node. The node may stay in
+	// that state for weeks, and needs its user accounts and its firewall during that time.
 	configuresHost := m.RunsWhileDrained()
 	var accepts, drained bool
 	avoided := n.avoided
@@ -89,7 +91,8 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	case api.PolicyNoProvision:
 		accepts = isEarly || configuresHost
 		deferred = true
-		// avoidFaulty does not mark cordoned nodes, so check for a critical condition here.
+		// n.avoided marks a node with a critical hardware condition, but avoidFaulty does not set it on
+		// cordoned nodes. So check for such a condition here.
 		avoided = !isEarly && !n.input.FaultySince.IsZero()
 	case api.PolicyQuiesce:
 		drained = n.input.State == api.NodeQuiesced && n.planned.State == api.NodeQuiesced && !n.rebooting
@@ -154,9 +157,10 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
 	return nil
 }
 
-// shortage returns which capacity the node lacks for a placement whose demand grows from had to
-// need, or nil if the placement fits. A total of zero in the node's inventory means that the size is
-// unknown, and no demand fits an unknown size.
+// shortage returns which capacity (CPU, memory or disk space) the node lacks for a placement, or nil if the
+// placement fits. The argument had is the placement's present demand, which is zero for a new placement,
+// and need is its new demand. A total of zero in the node's inventory means that the size is unknown, and
+// no additional demand fits an unknown size.
 func (n *node) shortage(had, need module.Capacity) rejection {
 	var total module.Capacity
 	if s := n.seen(); s != nil {
@@ -207,8 +211,8 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 	return nil
 }
 
-// findDisk returns the ID of a usable disk with room for a placement of m, other than exclude, or
-// "". It prefers the fewest placements, then the lowest ID.
+// findDisk returns the ID of a usable disk of n that has room for a placement of m, or "". It skips the
+// disk whose ID is given as exclude. It prefers the disk with the fewest placements, then the lowest ID.
 func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude string) string {
 	use := p.diskUse(m, role)
 	best, fewest := "", 0
@@ -230,8 +234,8 @@ func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude
 }
 
 // freePort returns the lowest port in r that is free on the node, or 0 if there is none. A port is
-// taken by a placement until that is confirmed gone, and by a container in the node's own
-// declaration.
+// taken if a container that is declared directly on the node publishes it, or if it belongs to a
+// placement whose removal the agent has not confirmed yet.
 func (n *node) freePort(r *module.PortRange) int {
 	taken := map[int]bool{}
 	for at := range n.planned.Placements {
@@ -284,8 +288,9 @@ func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	if ref, port := n.input.Own.PortConflict(m, 0); ref != "" {
 		return ownPortConflict.with(port, ref)
 	}
-	// Every variable becomes "?", so a name that depends on the placement matches nothing here.
-	// findInvalid checks such names once the declaration is rendered.
+	// Compare the module's resources with those declared directly on the node. Every template variable is
+	// filled with "?", so a resource name that depends on the placement matches nothing here. findInvalid
+	// checks such names once the declaration is rendered.
 	for _, list := range m.ResourceLists() {
 		// The error can be ignored, because the module's templates were validated when it was parsed.
 		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true })
@@ -302,9 +307,10 @@ func (p *plan) conflictsOf(m *module.Module) map[string]string {
 	if p.conflicts != nil {
 		return p.conflicts[m.Name]
 	}
+	// The first call computes the conflicts between all modules.
 	p.conflicts = map[string]map[string]string{}
 	type holder struct{ module, want string }
-	holders := map[string][]holder{} // by the name of what they occupy
+	holders := map[string][]holder{} // the modules that use each resource, path or port
 	keys := slices.SortedFunc(maps.Keys(p.versions), func(a, b versionKey) int {
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
 	})
@@ -332,7 +338,8 @@ func (p *plan) addConflict(a, b, what string) {
 
 // createPlacement adds a new placement of version m, which is mod.desired or mod.startVersion, to
 // node i. The caller presets fields such as Disk, Guest and Replaces in pl. The placement is
-// declared as running, unless pl is preset as suspended or startBlocker objects.
+// declared as running, unless the caller has marked pl as suspended, or pl must wait because another
+// copy may still be running (see startBlocker).
 func (p *plan) createPlacement(i int, mod *moduleState, m *module.Module, pl api.BlueprintPlacement) *api.BlueprintPlacement {
 	n := &p.nodes[i]
 	pl.ID = n.nextID(p.input.Seed, mod.name)
@@ -344,7 +351,7 @@ func (p *plan) createPlacement(i int, mod *moduleState, m *module.Module, pl api
 	}
 	isReplica := m.Place.Replicas > 0
 	switch {
-	case isReplica && pl.Guest != "": // it has the name and number of its guest
+	case isReplica && pl.Guest != "": // the placement of a virtual machine keeps that machine's name and number
 	case isReplica:
 		pl.Number = mod.nextNumber(p)
 		pl.First = !p.anyPlacement(mod.placements, func(other *api.BlueprintPlacement) bool { return !other.HasEnded() })
@@ -407,8 +414,8 @@ func (mod *moduleState) nextNumber(p *plan) int {
 	return mod.lowest
 }
 
-// shortID returns the last 12 characters of an ID, which differ even between IDs
-// created at the same time.
+// shortID returns the last 12 characters of an ID. Unlike the first characters, they differ even
+// between IDs that were created at the same time.
 func shortID(id string) string { return id[max(0, len(id)-12):] }
 
 // describePolicy returns a node policy as an adjective for the report.

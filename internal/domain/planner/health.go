@@ -10,7 +10,7 @@ import (
 )
 
 // startupGrace is how long an unhealthy placement is shown as starting, after it has started or its
-// node has restarted. It never makes a placement count as available.
+// node has restarted. It affects only the displayed status; the placement still counts as unavailable.
 const startupGrace = time.Minute
 
 // Health returns the health of the placements in the current blueprint (in.Parent), by
@@ -74,7 +74,8 @@ func Health(in Input) api.FleetHealth {
 		}
 	}
 
-	// A module with replicas or pins wants a fixed number of placements, however many it has.
+	// If a module asks for a fixed number of placements, as replicas or on named nodes, report that number
+	// as desired instead of the count from above. Virtual machines that are stopped are not desired.
 	for name, m := range desired {
 		s := h.Modules[name]
 		if fixed := m.Copies(); fixed > 0 {
@@ -114,20 +115,21 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 	h.Modules[pl.Module] = ofModule
 }
 
-// servesWhileHeld reports whether the node is held and its agent finds the placement healthy, in
-// whichever revision the node has. The planner does not rely on such a placement, but it should not
-// applyEvent an alert either.
+// servesWhileHeld reports whether a placement is healthy on a held node, which is a node that still runs a
+// declaration that a restored database has lost. The placement may be of any revision. The planner does not
+// count such a placement as available, but it should not raise an alert either.
 func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
 	if n.input == nil || !n.input.Held {
 		return false
 	}
+	// Judge the placement on a copy of the node that is not held.
 	released := *n.input
 	released.Held = false
 	return (&node{input: &released, planned: n.planned}).wasLastSeenHealthy(pl, at)
 }
 
-// isRecent reports whether start is within startupGrace of now. It may be in the future, if it comes
-// from a clock that is ahead.
+// isRecent reports whether the given start time is within startupGrace of now, in either direction. The
+// start time can be in the future if it comes from a clock that is ahead.
 func isRecent(start, now time.Time) bool {
 	return !start.IsZero() && now.Sub(start).Abs() < startupGrace
 }
@@ -145,8 +147,8 @@ func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, 
 	}
 	restartedAt := n.input.Seen.RestartedAt
 	isLate := !restartedAt.IsZero() && now.Sub(restartedAt) >= work.LongWait
-	// A node that has not reported for this long may never do so. It must not hide that a module is
-	// below its minimum.
+	// A node that has reported no health for this long after its restart may never do so. Counting its
+	// placements as returning would hide that a module is below its minimum.
 	if isLate && n.input.Seen.Unknown == api.HealthBeforeRestart {
 		return false
 	}
@@ -157,12 +159,13 @@ func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, 
 }
 
 // hasJustBootedGuest reports whether the guest of a healthy placement was booted within
-// startupGrace. Its operating system may still be starting, which the agent cannot see.
+// startupGrace. The guest's operating system may still be starting, which the agent cannot see.
 func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.Time) bool {
 	return isRecent(n.input.Seen.findPlacement(pl.ID, at).BootedAt, now)
 }
 
-// placementStatus returns the health of a placement that has not ended.
+// placementStatus returns the health of a placement that has not ended. The argument at is the
+// placement's index in n.planned.Placements.
 func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
 	if s := n.seen(); s != nil && s.Unknown != "" && pl.Declared() {
 		return api.PlacementStatus{Health: api.HealthUnknown, Reason: s.Unknown.String()}

@@ -8,24 +8,26 @@ import (
 )
 
 // This file adds package updates to reboot rollouts. Every node first selects and downloads its
-// updates, which needs no disruption budget. In its turn, the node is drained, installs the updates,
-// applies its declaration, and reboots. The planner only records each node's next instruction in its
-// NodePatch; the control plane sends it.
+// updates, which needs no disruption budget. When the rollout reaches a node (the node's turn), the node
+// is drained, installs the updates, applies its declaration, and reboots. The planner only records each
+// node's next instruction in the node's NodePatch; the control plane sends the instruction to the agent.
 
 // maxPreparing limits how many nodes of a rollout download at once.
 const maxPreparing = 200
 
-// maxPatchNote limits the length of each text from a node's result that is stored in the blueprint.
+// maxPatchNote limits the length of each text that is copied from an agent's patch result into the
+// blueprint.
 const maxPatchNote = 300
 
-// A PatchCommand is the state of a node's patch instruction. It is zero if there is none.
+// A PatchCommand is the state of the instruction that tells a node's agent to download, install or verify
+// package updates. It is zero if the node has no such instruction.
 type PatchCommand struct {
 	ID        string
 	Delivered bool
 	Result    *api.PatchResult // nil until the agent answers; its list of package versions is left out
 }
 
-// instruct gives a node its next instruction.
+// instruct records in a node's rollout entry the stage of the patch that its agent must carry out next.
 func (rr *rebootRollout) instruct(entry *api.RolloutNode, stage api.PatchStage) {
 	entry.Patch.Stage = stage
 	entry.Patch.Instructions++
@@ -41,8 +43,8 @@ func (rr *rebootRollout) commandOf(entry *api.RolloutNode, n *node) PatchCommand
 }
 
 // keepsInstruction reports whether a node keeps its patch instruction when it moves from one step to
-// another. A failed installation may be half done, so its instruction stays until the next attempt,
-// and keeps the node drained.
+// another in a rollout. A failed installation may be half done, so the instruction to install stays until
+// the next attempt. The node remains drained for as long as it has that instruction.
 func keepsInstruction(from, to api.RebootStep) bool {
 	installationFails := from == api.RebootInstalling && to == api.RebootFailed
 	isRetried := from == api.RebootFailed && to == api.RebootPending
@@ -63,7 +65,8 @@ func (rr *rebootRollout) prepareNodes() (unfinished bool) {
 		}
 		n := rr.findNode(entry.ID)
 		if alreadyRunsImage(entry, &n.input.Boot) && !n.input.Boot.changesImage() {
-			// The image has nothing new for this node, but its package mirror may. So patch it instead.
+			// The node already runs the rollout's image, but the package repositories may have updates for
+			// it. So drop the image from its entry, and install package updates instead.
 			entry.Image = api.ImageRef{}
 			rr.rolloutsChanged = true
 		}
@@ -84,14 +87,14 @@ func (rr *rebootRollout) prepareNodes() (unfinished bool) {
 }
 
 // alreadyRunsImage reports whether the rollout has an image for a node, and the node was running
-// that image before its turn began.
+// that image before the rollout reached it.
 func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
 	return entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == ""
 }
 
 // awaitResult returns the result of a node's patch instruction if that has succeeded, and otherwise
-// nil. It fails the node if the instruction has failed or is overdue. doing describes the
-// instruction, as in "installing its updates".
+// nil. It marks the node as failed in the rollout if the instruction has failed or is overdue. The argument
+// doing describes the instruction for messages, as in "installing its updates".
 func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
 	switch result := rr.commandOf(entry, n).Result; {
 	case result == nil && rr.isOverdue(entry):
@@ -113,7 +116,8 @@ func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing stri
 	return nil
 }
 
-// followPatch moves a node through the steps of a turn that installs its updates.
+// followPatch advances a node through the rollout steps that install its package updates: downloading,
+// draining, installing, rebooting and verifying.
 func (rr *rebootRollout) followPatch(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootDraining {
 		rr.awaitPatchDelivery(entry, n)
@@ -139,8 +143,8 @@ func (rr *rebootRollout) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// followUpdates follows the download and the installation of a node's updates, until its reboot is
-// delivered.
+// followUpdates advances a node's rollout step when its agent has downloaded or installed the updates. It
+// also notices if the reboot after the installation is canceled.
 func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
 	switch command := rr.commandOf(entry, n); {
 	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
@@ -165,11 +169,12 @@ func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
 			rr.setStep(entry, api.RebootVerifying, "")
 			return
 		}
+		// Remember the boot ID and the count of completed reboots, to recognize later that the node rebooted.
 		entry.BootID, entry.Reboots = n.input.Boot.ID, n.input.Boot.Completed
 		rr.setStep(entry, api.RebootRebooting, "")
 	case entry.Step == api.RebootRebooting:
-		// The reboot command is queued when this step is stored. If it has then gone without completing, it
-		// was canceled.
+		// The control plane queues the reboot command when it saves the plan that enters this step. If that
+		// plan has been saved, and the command is neither queued nor completed, the reboot was canceled.
 		hasNoCommand := !n.input.Boot.Queued && n.input.Boot.Completed == entry.Reboots
 		if hasNoCommand && rr.isStored(entry.StepAt) {
 			rr.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")

@@ -25,16 +25,16 @@ func (p *plan) placeReplicas() {
 		s := p.classifyReplicas(mod)
 		s.markSurplusDeparting()
 		s.addMissing()
-		s.removeSurplus() // before finishing moves, because it may remove a replacement
+		s.removeSurplus() // must precede finishMoves, because a surplus replica may be a replacement
 		s.unlinkCanceled()
 		s.finishMoves()
 		s.startSuspended()
 	}
 }
 
-// cancelObsoleteReplacements removes each replacement that never came up, has a revision that is
-// neither the desired nor the stable one, and cannot be updated in place. It would otherwise occupy
-// its node forever.
+// cancelObsoleteReplacements removes the replacement replicas that are stuck, and would otherwise occupy
+// their nodes forever. A replacement is stuck if it never came up, cannot be updated in place, and has
+// neither the desired revision nor the revision from which the module's latest rollout started.
 func (p *plan) cancelObsoleteReplacements(mod *moduleState) {
 	s := &replicaSet{p: p, mod: mod}
 	for _, r := range mod.placements {
@@ -58,13 +58,13 @@ type replicaSet struct {
 	staying      []placementRef // replicas that keep their nodes, including replacements
 	departing    []departingReplica
 	replacements map[string]placementRef // replacement of each departing replica, by the departing replica's ID
-	byID         map[string]placementRef // built on first use
-	// stoppedDataNode names a node with a stopped replica, if the module holds data and no replica is up
-	// to copy it from. A new replica must not start then: it would start empty, and be mistaken for a
-	// valid replacement.
+	byID         map[string]placementRef // the module's placements by ID; built on first use
+	// stoppedDataNode is the name of a node with a stopped replica. It is set only if the module holds data,
+	// and has no available replica from which to copy the data. A new replica must not start then: it would
+	// start empty, and be mistaken for a valid replacement.
 	stoppedDataNode string
 	chooser         *chooser
-	updating        bool // new replicas are for an update, so they get the desired version and only connected nodes
+	updating        bool // new replicas replace outdated ones, so they get the desired version and go only to connected nodes
 }
 
 // A departingReplica is a replica that must move or be replaced.
@@ -75,7 +75,7 @@ type departingReplica struct {
 }
 
 // classifyReplicas divides a module's replicas into those that stay and those that must leave their
-// node. It cancels the moves that have lost their reason.
+// node. It cancels the move of a replica that no longer has to leave.
 func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
 	s := &replicaSet{p: p, mod: mod, staying: make([]placementRef, 0, len(mod.placements)), replacements: map[string]placementRef{}}
 	s.findStoppedData()
@@ -120,7 +120,8 @@ func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
 	return s
 }
 
-// findStoppedData sets s.stoppedDataNode.
+// findStoppedData sets s.stoppedDataNode to the name of a node with a stopped replica, if the module holds
+// data and none of its replicas is available. Otherwise it clears the field.
 func (s *replicaSet) findStoppedData() {
 	s.stoppedDataNode = ""
 	if s.mod.available > 0 || !s.mod.desired.HoldsData() {
@@ -144,7 +145,7 @@ func (s *replicaSet) unlinkDeparting() {
 }
 
 // unlinkCanceled clears Replaces on each replacement whose original replica stays after all, because
-// a scale-down has removed a third replica instead.
+// a reduction of the replica count has removed some other replica instead of the original.
 func (s *replicaSet) unlinkCanceled() {
 	if len(s.staying) > s.mod.desired.Place.Replicas {
 		return
@@ -176,7 +177,9 @@ func (s *replicaSet) unlink(r placementRef, reason string) {
 	pl.Replaces = ""
 	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
 	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.IsSuspended() {
-		pl.Since = n.bumpGeneration() // switch from the resources for a live move to the module's own
+		// As a replacement it ran the module's special resources for a live move. Issue a new declaration,
+		// which has the ordinary resources.
+		pl.Since = n.bumpGeneration()
 	}
 }
 
@@ -190,13 +193,16 @@ func (s *replicaSet) cancelMove(r placementRef) {
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementPlaced
 	s.p.reportDone(n.subjectOf(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
-	if isLiveMove { // it switches back from the resources for a live move, and must be probed again
+	if isLiveMove {
+		// The replica switches from the module's special resources for a live move back to the ordinary ones,
+		// and counts as down until its health is probed again.
 		s.p.markDown(n, r.at)
 		pl.Since = n.bumpGeneration()
 	}
 }
 
-// hasMoveResources reports whether the replica's version declares other resources during a live move.
+// hasMoveResources reports whether the replica's module version declares special resources for the time
+// in which a running replica hands over to its replacement (a live move).
 func (s *replicaSet) hasMoveResources(pl *api.BlueprintPlacement) bool {
 	return s.p.versionOf(pl).HasMoveResources()
 }
@@ -235,7 +241,8 @@ func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Mo
 }
 
 // addMissing creates replacements for departing replicas, and then the replicas that are still
-// missing. A new replica that must wait for a lost one to stop is only reserved.
+// missing. If a new replica must wait until a lost replica is known to have stopped, it gets its place on a
+// node, but is not started.
 func (s *replicaSet) addMissing() {
 	p, mod := s.p, s.mod
 	missing := mod.desired.Place.Replicas - len(s.staying)
@@ -255,7 +262,9 @@ func (s *replicaSet) addMissing() {
 			continue
 		}
 		switch {
-		case p.lacksEvidence(mod, pl): // a replacement would start empty, and must not serve beside it
+		case p.lacksEvidence(mod, pl):
+			// The replica has protected data, and the module cannot show that another replica has a copy. A
+			// replacement would start empty, and must not serve beside the replica that has the data.
 			p.reportReleaseNeeded(n, pl, d.reason.String()+", but "+noEvidence)
 			s.cancelMove(d.placementRef)
 		case s.stopsInPlaceForReboot(d):
@@ -271,7 +280,7 @@ func (s *replicaSet) addMissing() {
 				s.cancelMove(d.placementRef)
 			}
 		}
-		missing-- // either it has a replacement now, or it still counts itself
+		missing-- // the departing replica now has a replacement, or else stays and counts as a replica itself
 	}
 	for ; missing > 0; missing-- {
 		if s.addReplica(nil, "") == nil {
@@ -303,9 +312,9 @@ func (s *replicaSet) reportUnmoved(d *departingReplica) {
 }
 
 // stopsInPlaceForReboot reports whether a replica on a rebooting node should stop in place instead of
-// moving. It should if the module's minimum allows that, and the move would go to a more crowded
-// group, such as a rack. Only an operator rebalances replicas, so that imbalance would outlast the
-// reboot.
+// moving. It should if the module can spare one replica, and the move would put the replica in a more
+// crowded group of nodes, such as a rack. The planner never rebalances replicas by itself, so the uneven
+// spread would outlast the reboot.
 func (s *replicaSet) stopsInPlaceForReboot(d *departingReplica) bool {
 	n := &s.p.nodes[d.node]
 	if !n.rebooting || d.reason != nodeDrained {
@@ -325,8 +334,8 @@ func (s *replicaSet) nodeChooser() *chooser {
 	return s.chooser
 }
 
-// addReplica creates a replica, which replaces old unless that is nil. reason is for the report, and
-// may be "". It returns nil if no node fits.
+// addReplica creates a replica and returns it, or returns nil if no node fits. If the argument old is not
+// nil, the new replica is its replacement. The given reason goes into the plan's report, and may be "".
 func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
 	p, mod := s.p, s.mod
 	i, ok := s.nodeChooser().next()
@@ -361,7 +370,8 @@ func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api
 }
 
 // finishMoves removes each departing replica whose replacement is verified. For a module that must
-// not run twice, it is enough that the replacement is reserved.
+// not run twice and has no live move, the replacement cannot start first, so it is enough that the
+// replacement has been assigned a node.
 func (s *replicaSet) finishMoves() {
 	p := s.p
 	s.mod.replaced = s.countReplaced()
@@ -423,8 +433,8 @@ func (s *replicaSet) replacementWait(d departingReplica, r placementRef) string 
 	return ""
 }
 
-// removeDeparting removes a departing replica, or returns what its removal waits for. detail tells
-// the report why the replica is no longer needed.
+// removeDeparting removes a departing replica, or returns what its removal waits for. The argument
+// detail says why the replica is no longer needed, for the plan's report.
 func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
 	cause := forDeparture
 	if d.reason == oldVersion {
@@ -455,7 +465,8 @@ func (s *replicaSet) markMoving(r placementRef) {
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementMoving
 	destination, replacement := s.p.resolve(s.replacements[pl.ID])
-	// addReplica has already reported a replacement that this pass created.
+	// Report the move only if the replacement was in the parent blueprint. If this pass created it,
+	// addReplica has reported it already.
 	isReplacement := func(other api.BlueprintPlacement) bool { return other.ID == replacement.ID }
 	if parent := s.p.parentNode(destination.planned.ID); parent != nil && slices.ContainsFunc(parent.Placements, isReplacement) {
 		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists",
@@ -466,8 +477,8 @@ func (s *replicaSet) markMoving(r placementRef) {
 	}
 }
 
-// startSuspended starts the replicas that are reserved but not running. Replicas that have run
-// before start first, because they have the data. That includes a departing replica, if it has to
+// startSuspended starts the replicas that have a node but are not running. Replicas that have run
+// before start first, because they have the data. A departing replica is started too, if it has to
 // run to hand its data over.
 func (s *replicaSet) startSuspended() {
 	var suspended []placementRef
@@ -536,14 +547,15 @@ func (s *replicaSet) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacem
 	return old
 }
 
-// surgeUpdate creates replacements with the desired version for as many of the old replicas as the
-// rollout allows. The replacements go to the nodes with the fewest replicas that are not being
-// replaced.
+// surgeUpdate updates outdated replicas by starting their replacements first. It creates replacements with
+// the desired version for as many of the given replicas as the rollout allows. The replacements go to the
+// nodes with the fewest replicas, not counting the replicas that are being replaced.
 func (s *replicaSet) surgeUpdate(old []placementRef) {
 	p, mod := s.p, s.mod
 	s.updating = true
 
-	// Choose the replicas first, so that the chooser does not count them as staying.
+	// Select all replicas to replace before placing any replacement, so that the choice of nodes does not
+	// count them as staying.
 	replaced := map[placementRef]bool{}
 	for _, r := range old {
 		n, pl := p.resolve(r)
@@ -557,13 +569,16 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 			p.reportWait(n.subjectOf(pl),
 				"%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)):
-			// Its version may be at fault, and it may occupy the only spare node, so do not wait for a replacement.
+			// The replica has not been verified since its last change. Its version may be at fault, and it may
+			// occupy the only spare node, so update it in place instead of waiting for a replacement.
 			p.updateInPlace(mod, r)
 		case s.isActiveReplacement(pl) && !n.isServing(r.at):
-			// This replacement failed after its verification, so the move that it belongs to cannot finish.
+			// The replica is itself a replacement, and has failed since it was verified. The move that it
+			// belongs to cannot finish until it works again, so update it in place.
 			p.updateInPlace(mod, r)
 		case s.isActiveReplacement(pl):
-			// Replacing it too would leave the replica that it replaces without a replacement.
+			// The replica is itself the replacement in an unfinished move. Replacing it now would leave the
+			// original replica of that move without a replacement.
 			p.reportWait(n.subjectOf(pl),
 				"%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
 		case mod.updateSlots() <= 0, mod.evidence != nil && mod.evidence.postponed:

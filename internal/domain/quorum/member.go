@@ -17,15 +17,16 @@ type Options struct {
 	Encrypt func(recipient string, secret Secret) ([]byte, error)
 }
 
-// Output is what the caller must do after a step, in the order of the fields.
+// Output is what the caller must do after a call of a Member's Tick, Instruct, Receive or Recover. It must
+// handle the fields in their order.
 type Output struct {
-	// Save, unless zero, replaces the saved state. It must be durable before the caller
-	// sends a message or uses the Member again. If saving fails, discard the Member.
+	// Save, unless zero, is the member's new state, and replaces the state on disk. It must be durable
+	// before the caller sends a message or uses the Member again. If saving fails, discard the Member.
 	Save Secret
-	// Send may be lost, repeated or reordered. The transport must encrypt each message
-	// and authenticate both ends.
+	// Send holds messages for other members. They may be lost, repeated or reordered in transit. The
+	// transport must encrypt each message and authenticate both ends.
 	Send []Envelope
-	// Err is for the log and the node's status. Save and Send apply regardless.
+	// Err is for the log and the node's status. The caller must handle Save and Send even if it is set.
 	Err error
 }
 
@@ -35,26 +36,31 @@ type Envelope struct {
 	Data Secret
 }
 
-// A Member is one node's part in one quorum. It is not safe for concurrent use.
+// A Member is one node's part in one quorum, a group of nodes that each hold a share of a secret. Each
+// epoch of the quorum has a new secret, which one member, the coordinator, creates and splits (deals). A
+// member is locked until it has collected enough shares to rebuild the secret of the committed epoch.
+//
+// A Member is not safe for concurrent use.
 type Member struct {
 	opts   Options
 	scheme scheme
 	state
 
-	keys       *Keyring          // the last unlocked epoch, which may be older than the committed epoch
+	keys       *Keyring          // keys of the last epoch that was unlocked, which may be older than the committed epoch
 	collected  map[int]Secret    // verified shares of the committed epoch, by member index, while locked
 	informed   map[MemberID]bool // peers that are known to have the current certificate and revocations
 	proposal   *SignedProposal   // the epoch that this member must deal once it has unlocked the previous epoch
-	unacked    map[int]Secret    // unacknowledged shares of the prepared epoch; nil unless this process dealt them
+	unacked    map[int]Secret    // dealt shares that their recipients have yet to acknowledge; nil unless this process dealt them
 	signature  []byte            // the control plane's signature on the proposal that was dealt
-	instructed Epoch             // the committed epoch according to the last instruction
+	instructed Epoch             // the committed epoch according to the control plane's last instruction
 
 	changed bool // the state must be saved
 	outbox  []Envelope
 }
 
-// NewMember returns a locked member. saved is the last [Output.Save], or nil for a new
-// node. A member whose state is damaged can start with nil and catch up.
+// NewMember returns a member that is locked: it has no keys yet. The argument saved is the last
+// [Output.Save], or nil for a new node. If the saved state is damaged, pass nil; the member then learns
+// the current epoch again from its peers and the control plane.
 func NewMember(opts Options, saved []byte) (*Member, error) {
 	hasNames := isValidName(opts.Quorum) && isValidName(opts.ID)
 	hasDependencies := opts.Verify != nil && opts.Rand != nil && opts.Encrypt != nil
@@ -98,8 +104,8 @@ func (m *Member) Knows(id MemberID) bool {
 	return (isCommitted || isPrepared) && !m.revoked.Has(id)
 }
 
-// WaitsFor reports whether the member is waiting for the peer id. A coordinator waits for the peer to
-// acknowledge the share that it was dealt, and a locked member waits for the peer's share.
+// WaitsFor reports whether the member is waiting for the peer with the given ID. A coordinator waits for
+// the peer to acknowledge the share that was dealt to it, and a locked member waits for the peer's share.
 func (m *Member) WaitsFor(id MemberID) bool {
 	if len(m.unacked) > 0 {
 		return !m.unacked[m.prepared.index(id)].IsZero()
@@ -123,7 +129,7 @@ func (m *Member) Report() Report {
 		Revoked:   m.revoked,
 	}
 	if r.Committed > m.instructed {
-		r.Certificate = m.committed
+		r.Certificate = m.committed // the control plane's last instruction did not know of this epoch
 	}
 	if m.prepared != nil {
 		r.Prepared, r.LastEpoch = m.prepared.Digest(), m.prepared.Epoch
@@ -184,8 +190,9 @@ func (m *Member) Receive(from MemberID, data []byte) Output {
 	return m.flush(m.advance())
 }
 
-// Recover unlocks the member without its peers, given the decrypted Recovery field of
-// its certificate. The member can then coordinate an epoch without the lost members.
+// Recover unlocks the member without its peers' shares, for when too many members have been lost. The
+// argument is the decrypted Recovery field of the member's certificate. The member can then coordinate a
+// new epoch that leaves out the lost members.
 func (m *Member) Recover(secret []byte) Output {
 	if !m.isMember() {
 		return m.flush(fmt.Errorf("cannot recover: %s is not a member of a committed epoch", m.id))
@@ -216,7 +223,8 @@ func (m *Member) send(to MemberID, msg message) {
 	m.outbox = append(m.outbox, Envelope{to, m.encode(msg)})
 }
 
-// flush ends a step. It returns the queued messages, the state if it has changed, and err, which may be nil.
+// flush builds the Output of a call from the queued messages, the member's state if that has changed, and
+// err, which may be nil. It then empties the queue.
 func (m *Member) flush(err error) Output {
 	out := Output{Send: m.outbox}
 	if err != nil {
@@ -229,7 +237,8 @@ func (m *Member) flush(err error) Output {
 	return out
 }
 
-// applyInstruction learns the control plane's decisions, and keeps the proposal if this member must deal it.
+// applyInstruction adopts the commits, aborts and revocations in an instruction from the control plane. If
+// the instruction proposes a new epoch with this member as its coordinator, it keeps the proposal.
 func (m *Member) applyInstruction(in Instruction) error {
 	if in.Quorum != m.quorum {
 		return fmt.Errorf("%w: it is for another quorum", ErrUnauthorized)
@@ -293,9 +302,10 @@ func (m *Member) handle(from MemberID, msg *message) error {
 	return nil
 }
 
-// compareEpochs reports whether a peer has committed the same epoch. A peer that is
-// behind gets the certificate and the revocations, which is also how an expunged member
-// learns of its removal. epoch and mask are the peer's committed epoch and its mask of revoked members.
+// compareEpochs reports whether a peer has committed the same epoch as this member. The arguments are the
+// peer's committed epoch, and the bit mask of the members that the peer knows to be revoked. If the peer
+// has an older epoch or lacks a revocation, this member sends it the certificate and the revocations. That
+// is also how a peer that was removed from the quorum learns of its removal.
 func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
 	lacksRevocation := epoch == m.committed.epoch() && m.revokedMask()&^mask != 0
 	if epoch < m.committed.epoch() || lacksRevocation {
@@ -310,8 +320,8 @@ func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
 	return true
 }
 
-// handleRequest answers a request for the committed share. It never releases a prepared share,
-// because that epoch may yet be aborted.
+// handleRequest answers a peer's request for this member's share of the committed epoch. It never gives
+// out the share of an epoch that is only prepared, because such an epoch may yet be aborted.
 func (m *Member) handleRequest(from MemberID, epoch Epoch, mask uint32) error {
 	switch {
 	case epoch > m.committed.epoch(): // this member is behind; saying so makes the peer send its certificate
@@ -396,7 +406,7 @@ func (m *Member) learn(c *Certificate, revoked Revocations) error {
 		}
 		m.revoked = append(slices.Clip(m.revoked), r)
 		m.changed = true
-		clear(m.informed)
+		clear(m.informed) // every peer must be told of the new revocation
 		if r.Member == m.id {
 			m.expunge()
 		}
@@ -419,7 +429,9 @@ func (m *Member) dropPrepared() {
 	m.unacked = nil
 }
 
-// commit adopts a certificate if it is newer, and deletes the share of the older epoch.
+// commit adopts the certificate c if it is for a newer epoch than the member's committed one. It deletes
+// the member's share of the older epoch. If the member has prepared the new epoch, the prepared share
+// becomes its share.
 func (m *Member) commit(c *Certificate) error {
 	known := m.committed.epoch()
 	if c == nil || c.Epoch < known {
@@ -431,8 +443,9 @@ func (m *Member) commit(c *Certificate) error {
 	if err := c.verify(m.quorum, m.opts.Verify); err != nil {
 		return err
 	}
-	// An epoch that branches off before the known epoch does not carry the known epoch's secret, which this
-	// member's disks may be using.
+	// Each epoch contains the encrypted secrets of its predecessors. If the predecessor of c is older than
+	// this member's committed epoch, c lacks the secret of the committed epoch, from which the keys of this
+	// node's disks may be derived. Adopting c could make those disks unreadable.
 	if c.Previous < known {
 		return fmt.Errorf("epoch %d does not follow epoch %d: %w", c.Epoch, known, ErrConflict)
 	}
@@ -466,7 +479,8 @@ func (m *Member) dropDecided() {
 	}
 }
 
-// advance unlocks the member once it has enough shares, and then deals a pending proposal.
+// advance unlocks the member once it has collected enough shares. If the member is the coordinator of a
+// proposed epoch, it then creates that epoch's secret and deals its shares.
 func (m *Member) advance() error {
 	if m.isMember() && m.isLocked() {
 		if !m.share.IsZero() {
@@ -492,8 +506,9 @@ func (m *Member) advance() error {
 		return nil // dealing needs the secrets of the previous epoch
 	}
 	m.proposal = nil
-	// A coordinator that restarted has lost the other shares, and must not deal a second
-	// secret for the epoch. Its report makes the control plane abort.
+	// If the epoch is prepared already, this member has dealt it, and must not deal a second secret for
+	// it. If the member has restarted since, it has lost the other members' shares. Its Report shows that,
+	// and the control plane then aborts the epoch.
 	if m.prepared != nil && m.prepared.Epoch >= p.Epoch {
 		return nil
 	}

@@ -37,7 +37,8 @@ func DescribeLag(current lag.Periods) string {
 		worst.Delay.Round(time.Second), where, lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
 }
 
-// checkLag adds an item if the control plane is behind with its work.
+// checkLag adds an item to l, the list of problems that need attention, if the control plane is behind
+// with its work.
 func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
 	if delay := DescribeLag(f.Behind); delay != "" {
 		message := "is " + delay + "; changes take longer, and nodes get more time to respond; " +

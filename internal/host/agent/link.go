@@ -22,15 +22,15 @@ const (
 	TriggerDisk = "disk"
 	// TriggerGuest means that a virtual machine has stopped by itself.
 	TriggerGuest = "guest"
-	// TriggerContainer means that a placement has become unhealthy whose container only the agent
-	// restarts. See Supervised.
+	// TriggerContainer means that a placement has become unhealthy, and has a container that the container
+	// runtime does not restart, so that the agent must. See Supervised.
 	TriggerContainer = "container"
 )
 
 const (
 	reconcileInterval = 10 * time.Minute // with 10% jitter
 	workloadRetry     = 30 * time.Second // first delay after a workload or the network failed; it doubles each time
-	commandDelay      = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
+	commandDelay      = time.Second      // minimum delay between a command and the next poll, so that commands cannot cause a request storm
 )
 
 // A Link gives Run access to the node's state store, its resource drivers and its
@@ -43,32 +43,33 @@ type Link interface {
 	// Pause sleeps for d. It returns an error if the program is asked to stop, or ErrReplaced. Like
 	// Next, it returns early on a local event, such as a disk that disappears.
 	Pause(d time.Duration) error
-	// TakeTrigger returns and clears the reason to reconcile that a local event has given, or "".
+	// TakeTrigger returns the trigger, such as TriggerDisk, of a local event that calls for a reconcile, and
+	// then forgets the event. It returns "" if there was none.
 	TakeTrigger() (trigger string)
 
 	// Load returns the last saved state. Save replaces it, and the new state is durable
 	// when Save returns.
 	Load() (PersistedState, error)
 	Save(h PersistedState) error
-	// LedgerLost reports whether the agent's ledger of owned resources is missing or
-	// incomplete.
+	// LedgerLost reports whether the ledger, the agent's record of the resources that it manages on this
+	// machine, is missing or incomplete.
 	LedgerLost() (bool, error)
 	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
 	// SharedCopy returns the version of the node's copy of a shared set (the DNS zone or the
 	// overlay's peers), or zero if the node has no copy.
 	SharedCopy(name string) api.SharedVersion
-	// UpdateShared applies an update to the node's copy of a shared set, and saves the copy durably.
-	// It returns shared.ErrMismatch if the update does not fit the copy.
+	// UpdateShared applies an update to the node's copy of the DNS zone or of the overlay's peer list, and
+	// saves the copy durably. It returns shared.ErrMismatch if the update does not fit the copy.
 	UpdateShared(u api.SharedUpdate) error
-	// ApplyShared writes the copy of one shared set into the files of d that contain it. See the
-	// function ApplyShared. Apply does the same for all sets.
+	// ApplyShared writes the node's copy of the DNS zone or of the overlay's peer list, as selected by name,
+	// into the files that d declares for it. See the function ApplyShared. Apply does the same for both.
 	ApplyShared(d *resource.Declaration, name string) error
-	// Updated reports whether another agent version has been installed and a supervisor
-	// will start it when this process exits.
+	// Updated reports whether another agent version has been installed, and a service manager will start
+	// that version when this process exits.
 	Updated() bool
-	// MarkProven records that this agent version reached the control plane, which makes
-	// it the version to roll back to.
+	// MarkProven records that this agent version has reached the control plane. If a later
+	// version fails, the node rolls back to this one.
 	MarkProven() error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
@@ -76,15 +77,15 @@ type Link interface {
 	IsPackageManagerRunning() bool
 	// PowerOff starts an orderly shutdown and returns without waiting for it.
 	PowerOff() error
-	// DeleteIdentity deletes the key pair, certificate and credential.
+	// DeleteIdentity deletes the node's key pair, certificate and credential.
 	DeleteIdentity() error
 
-	// Certify ensures that the node has a valid certificate. renew forces a new
-	// certificate, and rekey a new key pair as well.
+	// Certify ensures that the node has a valid certificate. The argument renew forces a new
+	// certificate, and the argument rekey forces a new key pair as well.
 	Certify(renew, rekey bool) error
-	// Recover rebuilds the ledger of owned resources from the control plane's copy (the mirror),
-	// using only entries that are still accurate. It returns a report line for each entry that it
-	// left out.
+	// Recover rebuilds the agent's record of the resources that it manages (the ledger) from the control
+	// plane's copy, using only entries that are still accurate. It returns a report line for each entry
+	// that it left out.
 	Recover() ([]resource.Line, error)
 	// Node returns the ID of this node. It is valid after Certify succeeds.
 	Node() string
@@ -94,7 +95,8 @@ type Link interface {
 	// CheckCredential asks the control plane whether it accepts this node's credential. It
 	// gives up after a few seconds.
 	CheckCredential() error
-	// ConfirmStopped reports, with the revoked credential, that the workloads have stopped.
+	// ConfirmStopped tells the control plane that this expunged machine has stopped its workloads. It
+	// authenticates with the node's credential, although that has been revoked.
 	ConfirmStopped() (api.StopReceipt, error)
 	// Describe sends the machine's OS profile to the control plane, and Mirror sends a
 	// copy of the ledger of owned resources. Like Health and Report, they send only
@@ -104,11 +106,12 @@ type Link interface {
 	// Health sends the control plane any changes in the results of the placements'
 	// health checks, and in the machine's units.
 	Health() error
-	// Probe probes every placement once, so that the next Health is current.
+	// Probe runs every placement's health check once, so that the next call of Health sends current results.
 	Probe()
 	Report(r resource.Report) error
-	// Next long-polls for a newer declaration, shared data or commands. The caller fills in the
-	// fields CurrentGeneration, Shared and Probed of p, and Next fills in the rest.
+	// Next long-polls for a newer declaration, for changes to the DNS zone or the overlay's peer list, and
+	// for commands. The caller fills in the fields CurrentGeneration, Shared and Probed of p, and Next fills
+	// in the rest.
 	Next(p api.LinkPoll) (api.LinkResponse, error)
 }
 
@@ -120,9 +123,9 @@ var ErrRetired = errors.New("this machine was retired and is no longer a node")
 // agent must start over with the new credential.
 var ErrReplaced = errors.New("this machine was re-enrolled")
 
-// ErrLost is returned by Apply or Mirror if the ledger of owned resources was lost
-// while the agent was running. Nothing was applied, unless the apply was a revert of an
-// unconfirmed declaration.
+// ErrLost is returned by Link.Apply or Link.Mirror if the agent's record of the resources that it manages
+// (the ledger) was lost while the agent was running. Apply has then changed nothing, unless it was called
+// to revert a declaration that was not confirmed.
 var ErrLost = errors.New("the ledger of managed resources is lost; nothing will be applied until it is recovered from the control plane")
 
 // ErrUpdated means that another agent version was installed and should be started in
@@ -149,7 +152,8 @@ func Run(l Link) error {
 	}
 }
 
-// A node holds the state of Run between iterations. Its points in time count from the machine's boot.
+// A node holds the state of Run between iterations. Its fields that end in At are points in time,
+// given as durations since the machine's boot.
 type node struct {
 	link       Link
 	state      PersistedState
@@ -158,7 +162,7 @@ type node struct {
 	ledgerLost bool   // the ledger must be recovered before anything is applied
 	rebooting  bool   // a reboot is in progress
 	stop       stopProgress
-	shared     map[string]*sharedProgress // by the name of the shared set
+	shared     map[string]*sharedProgress // one entry each for the DNS zone and the overlay's peer list
 
 	// Applying the declaration.
 	trigger          string         // reason to reconcile now; if empty, wait for the timer
@@ -166,21 +170,21 @@ type node struct {
 	awaitsFirstApply bool           // a new declaration has not been applied yet
 	clean            bool           // the last apply had no failed or unknown resources
 	failing          []resource.Ref // resources that failed in the last apply
-	hasDeferred      bool           // the last apply left resources for finishRetirement
-	giveUp           []resource.Ref // resources that an operator has given up, from the last poll
+	hasDeferred      bool           // the last apply put off some resources until finishRetirement runs
+	giveUp           []resource.Ref // resources that an operator has told the agent to stop trying to remove or stop
 	retryDelay       time.Duration  // current delay before retrying failed workloads
 	updateCheckDue   bool           // an apply has run since the last check for an agent update
 
 	// Reporting to the control plane.
 	report        *resource.Report // report awaiting delivery
-	unrecovered   []resource.Line  // lost ledger entries that no delivered report has mentioned yet
-	lastRejection string           // reason for the last rejection of a declaration that was reported
+	unrecovered   []resource.Line  // resources that Link.Recover left out, until a delivered report has named them
+	lastRejection string           // the reason that the agent last reported for rejecting a declaration
 	probeWanted   bool             // the control plane asked for a probe of the placements' health
 
 	// The connection to the control plane.
 	pollAt             time.Duration // time of the next poll
 	failures           int           // consecutive failures to reach the control plane
-	reconcileOnConnect bool          // the connection was lost, as opposed to timing out once
+	reconcileOnConnect bool          // reconcile after reconnecting; set if the connection was lost, not after one timeout
 	triedToConfirm     bool          // a poll has failed since the unconfirmed declaration was applied
 	recertify          bool          // the next poll must first get a new certificate
 	rekey              bool          // the next poll must first create a new key pair
@@ -188,9 +192,9 @@ type node struct {
 	markedProven       bool          // this process has called Link.MarkProven
 }
 
-// loadState reads the saved state and checks the ledger of owned resources. Until that
-// succeeds the node applies and accepts nothing, since it could lose track of a
-// declaration that must be reverted unless confirmed.
+// loadState reads the agent's saved state, and checks whether its record of managed resources (the ledger)
+// is lost. Until loadState succeeds, the node applies and accepts no declaration. The unread state may say
+// that a declaration awaits confirmation and must otherwise be reverted, and the agent must not lose that.
 func (n *node) loadState() {
 	saved, err := n.link.Load()
 	lost := false
@@ -227,12 +231,13 @@ func (n *node) runOnce() error {
 	if n.unsaved {
 		n.unsaved = n.link.Save(n.state) != nil
 	}
-	// Revert a declaration that was not confirmed in time. A newly received declaration is always
-	// applied once, however long it took to save.
+	// A declaration can require confirmation: the agent must reach the control plane within a set time
+	// after applying it. Revert such a declaration if the time has run out. A newly received declaration
+	// is always applied once first, even if saving it has used up the time.
 	pending := n.state.PendingConfirm
 	if pending != nil && pending.Remaining(n.link.Moment()) <= 0 && !n.awaitsFirstApply {
 		if pending.Applied && !n.triedToConfirm {
-			// Try the control plane once first: the machine may just have been off for a long time.
+			// Poll once before reverting. The time may have run out only because the machine was off.
 			n.pollAt = 0
 		} else {
 			n.revert(n.state.revertsForLostConnection())
@@ -248,7 +253,7 @@ func (n *node) runOnce() error {
 		n.confirmStop()
 	}
 	if n.link.Moment().Up >= n.pollAt {
-		n.loadShared()
+		n.loadShared() // write the saved DNS zone and overlay peers to their files, if that is still due
 		if err := n.poll(); err != nil {
 			return err
 		}
@@ -314,7 +319,8 @@ func (n *node) saveBestEffort(h PersistedState) {
 func (n *node) reconcile() {
 	trigger := n.trigger
 	switch {
-	// The control plane recognizes the end of a retirement by this trigger in the report.
+	// While the node is releasing its resources in order to leave the fleet, every report has the trigger
+	// TriggerRetire. The control plane needs such a report to recognize that the node has finished.
 	case n.state.Retiring:
 		trigger = resource.TriggerRetire
 	case trigger == "":
@@ -322,7 +328,7 @@ func (n *node) reconcile() {
 	}
 	n.scheduleReconcile()
 	switch {
-	case n.state.CutOff != "":
+	case n.state.CutOff != "": // the machine was expunged
 		n.stopWork()
 		return
 	case n.ledgerLost, n.loadError != "":
@@ -347,19 +353,21 @@ func (n *node) scheduleReconcile() {
 }
 
 // apply applies the saved declaration and queues the report. If the declaration awaits confirmation,
-// it then reverts the parts that failed, or else starts the confirmation period.
+// it then reverts the parts that failed. If none failed, it starts the period within which the agent must
+// confirm the declaration by reaching the control plane.
 func (n *node) apply(trigger string) {
 	d := n.declarationToApply()
 	// After a boot, the root file system may be new and have no network configuration yet. The
-	// network then goes first, unless its declaration orders it after other resources.
+	// network resource is then applied first, unless it is declared to come after other resources. In a
+	// revert it is always applied first.
 	network := d.Find(resource.NetworkRef)
 	networkMayGoFirst := network != nil && len(network.After) == 0
 	if trigger == resource.TriggerRevert || (trigger == triggerStart && networkMayGoFirst) {
 		d = withNetworkFirst(d)
 	}
 	if pending := n.state.PendingConfirm; pending != nil && d.Confirm == "" {
-		// Confirm makes the link open a new connection. An established one may survive a change
-		// that blocks new connections.
+		// Setting Confirm on a copy of the declaration makes the Link open a new connection to the control
+		// plane. The old connection would prove nothing, because it may survive a change that blocks new ones.
 		d = new(*d)
 		d.Confirm = pending.Within.String()
 	}
@@ -400,7 +408,8 @@ func (n *node) apply(trigger string) {
 	next.PendingConfirm.Since = n.link.Moment()
 	next.PendingConfirm.Applied = true
 	n.triedToConfirm = false
-	// If the save fails, the confirmation period on disk counts from before the apply.
+	// If the save fails, the state on disk keeps a confirmation period that began before the apply. After a
+	// restart, the agent would then merely revert sooner.
 	n.saveBestEffort(next)
 }
 
@@ -417,8 +426,9 @@ func (n *node) queueReport(r resource.Report) {
 	}
 	if n.report != nil {
 		if n.report.Trigger == resource.TriggerRequested && r.Trigger == resource.TriggerRevert {
-			// Only this trigger completes the operator's request. Otherwise the control plane would
-			// send the request again, and the agent would retry the change that it has just reverted.
+			// An operator requested the apply that is now being reverted. Only a report with TriggerRequested
+			// completes that request. Without one, the control plane would send the request again, and the
+			// agent would retry the change that it has just reverted.
 			r.Trigger = resource.TriggerRequested
 		}
 		earlierChanges := slices.DeleteFunc(n.report.Lines, func(l resource.Line) bool {

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// excerptTimeout limits how long the excerpts of one report may delay it.
+// excerptTimeout limits how long a report to the control plane may be delayed by reading log lines for it.
 const excerptTimeout = 2 * time.Second
 
 // An excerptKey identifies one failure of a placement.
@@ -34,8 +34,9 @@ func (s *Server) AnnotateReport(r resource.Report) resource.Report {
 	return r
 }
 
-// AnnotateHealth returns a copy of all in which the unhealthy placements have their last log lines. It
-// reads the lines once per failure, so that a service that keeps logging causes no further reports.
+// AnnotateHealth returns a copy of the given results in which the unhealthy placements have their last log
+// lines. It reads the lines only once for each failure. Otherwise a failing service that keeps logging would
+// change the results all the time, and each change would be sent to the control plane.
 func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth {
 	ctx, cancel := context.WithTimeout(s.ctx, excerptTimeout)
 	defer cancel()
@@ -62,7 +63,8 @@ func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth
 	return all
 }
 
-// maxOutputBytes keeps a command's output, with a prefix, within what the control plane accepts.
+// maxOutputBytes is the length to which SanitizeOutput shortens a line of a command's output. It leaves
+// room for a prefix within the length that the control plane accepts.
 const maxOutputBytes = 200
 
 // SanitizeLine returns a line of a command's output without secrets and unprintable characters.

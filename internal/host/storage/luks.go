@@ -27,11 +27,11 @@ import (
 // The layout of a LUKS2 header. A volume has two copies, each a binary part followed by JSON.
 const (
 	luksBinarySize  = 4096
-	luksHeaderSize  = 16 << 10 // as muster formats it
+	luksHeaderSize  = 16 << 10 // the size of one copy in the volumes that muster creates
 	luksMaxKeySlots = 32
 	luksTokenType   = "muster"
 
-	// Fields of the binary part.
+	// The byte offsets of fields in the binary part.
 	luksSequenceStart                  = 16
 	luksChecksumStart, luksChecksumEnd = 448, 512
 )
@@ -51,13 +51,14 @@ type luksToken struct {
 
 type luksHeader struct {
 	Keyslots map[int]struct{}  `json:"keyslots"`
-	Tokens   map[int]luksToken `json:"tokens"` // only muster's
+	Tokens   map[int]luksToken `json:"tokens"` // only the tokens that muster wrote for this disk
 	// foreignTokens holds the numbers of the other tokens.
 	foreignTokens []int
 }
 
-// readLUKSHeader returns the newer intact copy of the header of the volume for a disk ID.
-// Unlike cryptsetup, which repairs the other copy, it never writes.
+// readLUKSHeader reads both copies of a volume's LUKS2 header, and returns the newest that is intact and
+// is labeled with the given disk ID. Unlike cryptsetup, which repairs a damaged or outdated copy, it never
+// writes to the disk.
 func readLUKSHeader(r io.ReaderAt, id string) (*luksHeader, error) {
 	sequenceOf := func(header []byte) uint64 { return binary.BigEndian.Uint64(header[luksSequenceStart:]) }
 	var newest []byte
@@ -99,7 +100,8 @@ func readLUKSHeader(r io.ReaderAt, id string) (*luksHeader, error) {
 	return h, nil
 }
 
-// slots returns the slots that hold muster's keys, oldest epoch first.
+// slots returns the numbers of the key slots that hold muster's keys. They are sorted by the quorum epoch
+// (the generation of the secret) from which each key is derived, oldest first.
 func (h *luksHeader) slots() (all []int) {
 	for n := range h.Tokens {
 		if _, exists := h.Keyslots[n]; exists {
@@ -123,7 +125,7 @@ func (h *luksHeader) freeSlot() (int, error) {
 // A volume is the LUKS2 volume of a declared disk.
 type volume struct {
 	id   string
-	file *os.File // the open disk, which keeps its name from being reused
+	file *os.File // the disk, held open so that its device name cannot pass to another disk
 	keys DiskKeys
 	// run runs cryptsetup. See runCryptsetup.
 	run func(inputs [][]byte, args ...string) error
@@ -195,8 +197,8 @@ func (v *volume) addToken(slot int, from KeySource) error {
 	return v.run([][]byte{text}, "token", "import", v.file.Name(), "--token-id", strconv.Itoa(slot), "--json-file", firstInput)
 }
 
-// header returns the volume's header. It fails if the volume was encrypted for another node than the one with
-// this ID, or has no key that muster created.
+// header returns the volume's header. The argument is the ID of this node. It fails if the volume was
+// encrypted for another node, or has no key that muster created.
 func (v *volume) header(node string) (*luksHeader, error) {
 	h, err := readLUKSHeader(v.file, v.id)
 	if err != nil {
@@ -243,9 +245,10 @@ func (v *volume) test(slot int, from KeySource) error {
 	return v.withKey(from, "open", v.file.Name(), "--test-passphrase", "--key-slot", strconv.Itoa(slot))
 }
 
-// rekey replaces muster's keys on the volume with the key from the source to, and reports whether it had to
-// change anything. It removes a key slot only after another slot has been tested, so it can be interrupted
-// anywhere. Slots that an operator added stay.
+// rekey replaces muster's keys on the volume with the key that is derived from the given source, and reports
+// whether it had to change anything. It does nothing if the volume has a key from a later epoch of the same
+// quorum. It removes a key slot only after another slot has been tested, so it can be interrupted anywhere.
+// Slots that an operator added stay.
 func (v *volume) rekey(to KeySource) (changed bool, err error) {
 	h, err := v.header(to.Node)
 	if err != nil {
@@ -276,14 +279,14 @@ func (v *volume) rekey(to KeySource) (changed bool, err error) {
 	return true, v.keepOnly(h, slot)
 }
 
-// addKey adds a key slot with the key from the source to, tests it, and updates h. old is the source of an
-// existing key, which cryptsetup needs in order to add another.
-func (v *volume) addKey(h *luksHeader, old, to KeySource) (slot int, err error) {
+// addKey adds a key slot with the key derived from newSource, tests the slot, and updates h. oldSource is
+// the source of an existing key, which cryptsetup needs in order to add another.
+func (v *volume) addKey(h *luksHeader, oldSource, newSource KeySource) (slot int, err error) {
 	if slot, err = h.freeSlot(); err != nil {
 		return 0, err
 	}
 	var keys [][]byte
-	for _, from := range []KeySource{old, to} {
+	for _, from := range []KeySource{oldSource, newSource} {
 		key, err := v.keys.Key(from, v.id)
 		if err != nil {
 			return 0, err
@@ -291,7 +294,7 @@ func (v *volume) addKey(h *luksHeader, old, to KeySource) (slot int, err error) 
 		defer clear(key)
 		keys = append(keys, key)
 	}
-	if err := v.addToken(slot, to); err != nil {
+	if err := v.addToken(slot, newSource); err != nil {
 		return 0, err
 	}
 	args := []string{"luksAddKey", v.file.Name(), secondInput, "--key-file", firstInput, "--key-slot", strconv.Itoa(slot)}
@@ -299,11 +302,11 @@ func (v *volume) addKey(h *luksHeader, old, to KeySource) (slot int, err error) 
 		return 0, err
 	}
 	h.Keyslots[slot] = struct{}{}
-	h.Tokens[slot] = luksToken{KeySource: to}
-	return slot, v.test(slot, to)
+	h.Tokens[slot] = luksToken{KeySource: newSource}
+	return slot, v.test(slot, newSource)
 }
 
-// keepOnly removes all of muster's key slots and tokens except those with the number keep, and updates h.
+// keepOnly removes all of muster's key slots and tokens except those with the given number, and updates h.
 func (v *volume) keepOnly(h *luksHeader, keep int) error {
 	for _, n := range slices.Sorted(maps.Keys(h.Tokens)) {
 		if n == keep {

@@ -1,7 +1,8 @@
 // Package vm runs virtual machines on the local libvirt, and migrates them between agents.
 //
-// Domains are transient, so nothing but the agent can start a guest. Package migration decides when the
-// agent may do so. Each agent talks only to its own libvirtd, and tunnels QEMU's streams to the other agent.
+// The libvirt domains are transient: libvirt keeps no definition of a stopped guest, so nothing but the agent
+// can start one. Package migration decides when the agent may do so. In a migration, each of the two agents
+// talks only to its own libvirtd, and tunnels QEMU's streams to the other agent.
 package vm
 
 import (
@@ -36,7 +37,7 @@ type Host struct {
 	guests map[string]*guest
 }
 
-// A Downloader writes a URL to w, and fails unless the content has the given resource.Hash.
+// A Downloader writes the content at a URL to w, and fails unless the content has the given resource.Hash.
 type Downloader func(w io.Writer, url, hash string) error
 
 // NewHost returns a Host that keeps its records below the agent's state directory.
@@ -47,7 +48,7 @@ func NewHost(stateDir string, download Downloader) *Host {
 // A record is the saved state of one guest. It outlives the guest's declaration.
 type record struct {
 	migration.Record
-	// VM is the definition that the guest was started with, without URLs.
+	// VM is the definition that the guest was started with, without the download URLs of its disks.
 	VM resource.VM `json:"vm"`
 	// Declared is set until the guest is removed. Instruction is the migration instruction in the latest
 	// declaration, and DeclaredFor is the placement that declared the guest there.
@@ -64,7 +65,8 @@ type record struct {
 	UsedDisks []string `json:"used_disks,omitempty"`
 	// Addresses has the guest's IP addresses as of the last probe, so that they survive a restart of the agent.
 	Addresses []string `json:"addresses,omitempty"`
-	// The source's figures for the latest attempt, once it has given the guest up.
+	// CopiedMiB and PauseMillis say how much data the latest migration copied, and how long the guest was
+	// paused. They are set on the source node, once it has given up the right to run the guest.
 	CopiedMiB   int64 `json:"copied_mib,omitempty"`
 	PauseMillis int64 `json:"pause_millis,omitempty"`
 }
@@ -72,17 +74,18 @@ type record struct {
 // A guest is what this process knows about a virtual machine beyond its record.
 type guest struct {
 	name string
-	// changing is held while the domain or its disks are changed, and for a whole transfer.
+	// changing is locked while the libvirt domain or its disks are changed, and for as long as the guest is
+	// being transferred to or from another node.
 	changing sync.Mutex
 	saving   sync.Mutex
 	wake     chan struct{}
 
 	mu            sync.Mutex
-	working       bool            // a goroutine runs server.work
-	seen          domain          // the result of the last inspection
+	working       bool            // a goroutine is running server.work for this guest
+	seen          domain          // the libvirt domain's state when it was last read
 	copied, total int64           // the progress of the current transfer, in MiB
-	transfer      string          // the attempt that holds changing
-	streams       context.Context // ends with that transfer
+	transfer      string          // the ID of the migration attempt that has locked the mutex changing
+	streams       context.Context // is canceled when that attempt's transfer ends
 	endTransfer   context.CancelCauseFunc
 	crashReported time.Time
 	mac           net.HardwareAddr
@@ -213,8 +216,8 @@ func (r *record) markStarted() {
 }
 
 // mustExist reports whether disk i of v should already hold data, so that it must not be created empty
-// if it is missing. With v.ExistingDisks that is true of every disk, except one that was added to the
-// declaration since the guest last ran on this node. The first disk never counts as added.
+// if it is missing. That is the case if the guest has booted before (v.ExistingDisks), unless the disk was
+// added to the declaration since the guest last ran on this node. The first disk never counts as added.
 func (r *record) mustExist(v *resource.VM, i int) bool {
 	hasRunHere := r.VM.UUID() == v.UUID() && len(r.UsedDisks) > 0
 	wasAdded := i > 0 && hasRunHere && !slices.Contains(r.UsedDisks, v.Disks[i].Name)

@@ -45,10 +45,11 @@ func Start(c *exec.Cmd) (stdin io.Writer, stdout io.Reader, err error) {
 	return stdin, stdout, c.Start()
 }
 
-// Enter makes this process exit once it exceeds Memory or timeLimit, or its parent has ended.
+// Enter makes this process exit once its heap exceeds Memory, it has run for longer than timeLimit, or its
+// parent process has ended.
 func Enter(timeLimit time.Duration) {
 	debug.SetMaxStack(32 << 20)
-	debug.SetMemoryLimit(Memory / 2)
+	debug.SetMemoryLimit(Memory / 2) // collect garbage early, so that garbage alone does not reach Memory
 	parent, began := os.Getppid(), time.Now()
 	go func() {
 		heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}

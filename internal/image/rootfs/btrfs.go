@@ -15,7 +15,8 @@ import (
 )
 
 // This file reads directories and files from btrfs on one device, for which Go has no library. It follows
-// "On-disk Format" in btrfs's documentation. Damage may make it panic, which only ends the reader's process.
+// "On-disk Format" in btrfs's documentation. A damaged file system may make this code panic. That is
+// acceptable, because the code runs in a child process; see package limited.
 
 var le = binary.LittleEndian
 
@@ -52,7 +53,8 @@ type btrfs struct {
 // A chunk maps logical addresses to the device.
 type chunk struct{ logical, size, physical uint64 }
 
-// An object identifies a file or a directory by the logical address of its tree's root node, and its ID there.
+// An object identifies a file or a directory by the logical address of its tree's root node, and its
+// object ID within that tree.
 type object struct{ tree, id uint64 }
 
 // openBtrfs opens a btrfs file system at its default subvolume if useDefault is set, and otherwise at its
@@ -75,6 +77,7 @@ func openBtrfs(device io.ReaderAt, useDefault bool) (*btrfs, error) {
 		return nil, errors.New("it spans several devices")
 	}
 	b := &btrfs{device: device, nodeSize: uint64(le.Uint32(super[nodeSizeAt:])), rootTree: le.Uint64(super[rootTreeAt:])}
+	// A chunk item begins with the chunk's size, and has the device offset of its first stripe at byte 56.
 	addChunk := func(logical uint64, item []byte) {
 		b.chunks = append(b.chunks, chunk{logical: logical, size: le.Uint64(item), physical: le.Uint64(item[56:])})
 	}
@@ -123,9 +126,10 @@ func (b *btrfs) each(o object, itemType byte, visit func(offset uint64, item []b
 	if err != nil {
 		return err
 	}
+	// compare orders a key, by its object ID and its type, against the items that are searched for.
 	compare := func(key []byte) int { return cmp.Or(cmp.Compare(le.Uint64(key), o.id), cmp.Compare(key[8], itemType)) }
-	count := int(le.Uint32(node[96:]))
-	isLeaf := node[100] == 0
+	count := int(le.Uint32(node[96:])) // the number of entries in the node
+	isLeaf := node[100] == 0           // byte 100 is the node's level in the tree
 	body := node[nodeHeaderSize:]
 
 	if isLeaf {
@@ -158,6 +162,7 @@ func (b *btrfs) each(o object, itemType byte, visit func(offset uint64, item []b
 // subvolume returns the top directory of the subvolume with this ID.
 func (b *btrfs) subvolume(id uint64) (dir object, err error) {
 	err = b.each(object{b.rootTree, id}, rootItem, func(_ uint64, item []byte) {
+		// A root item has the ID of the top directory at byte 168, and the address of the tree at byte 176.
 		dir = object{tree: le.Uint64(item[176:]), id: le.Uint64(item[168:])}
 	})
 	return dir, err
@@ -177,6 +182,8 @@ func (b *btrfs) entries(dir object) (map[string]btrfsEntry, error) {
 	all := map[string]btrfsEntry{}
 	err := b.each(dir, dirItem, func(_ uint64, item []byte) {
 		for len(item) > 0 { // names with the same hash share an item
+			// An entry's header has the key of the object that it names, two sizes, and the file type at byte
+			// 29. The name and the data follow. The key of a subvolume has the type rootItem.
 			dataSize, nameSize := int(le.Uint16(item[25:])), int(le.Uint16(item[27:]))
 			const headerSize = 30
 			name := string(item[headerSize : headerSize+nameSize])
@@ -253,12 +260,12 @@ func (b *btrfs) extent(item []byte) ([]byte, error) {
 	if kind == inline {
 		return expandExtent(item[21:], compression, size)
 	}
-	// The extent occupies stored bytes at address. The file consists of only a part of its expanded data:
-	// used bytes, starting at offset.
+	// The item gives the extent's logical address and its size on disk (stored). The file may use only a
+	// part of the extent's decompressed data, so the item also gives that part's offset and length (used).
 	address, stored := le.Uint64(item[21:]), le.Uint64(item[29:])
 	offset, used := le.Uint64(item[37:]), le.Uint64(item[45:])
 	switch {
-	case kind != regular || address == 0:
+	case kind != regular || address == 0: // preallocated space or a hole, which both read as zeros
 		return nil, nil
 	case compression == 0:
 		return b.read(address+offset, used)

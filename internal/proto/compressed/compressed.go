@@ -13,7 +13,8 @@ import (
 	"github.com/ulikunitz/xz"
 )
 
-// Format returns the name of the compression of a stream that begins with head, or "".
+// Format returns the name of a stream's compression format, given the stream's first bytes. It returns ""
+// if it does not recognize the format.
 func Format(head []byte) string {
 	formats := map[string]string{
 		"\xfd7zXZ\x00":     "xz",
@@ -32,7 +33,8 @@ func Format(head []byte) string {
 
 // NewReader returns the decompressed content of r.
 func NewReader(r *bufio.Reader) (io.ReadCloser, error) {
-	head, _ := r.Peek(6) // the longest magic number; a shorter stream needs no special handling
+	// The longest magic number has 6 bytes. If the stream is shorter, Peek returns all that there is.
+	head, _ := r.Peek(6)
 	switch Format(head) {
 	case "xz":
 		x, err := xz.NewReader(r)

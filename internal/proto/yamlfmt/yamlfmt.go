@@ -32,7 +32,7 @@ func Write(w io.Writer, v any) error {
 
 // ambiguousYAML matches strings that the encoder would leave unquoted although some
 // parsers misread them: YAML 1.1 booleans and base-60 numbers (which many MAC
-// addresses look like), the merge and value keys, and text that starts with white space.
+// addresses look like), the special keys "<<" and "=", and text that starts with white space.
 var ambiguousYAML = regexp.MustCompile(`(?i)^(y|n|yes|no|on|off|<<|=|[-+]?[0-9][0-9_]*(:[0-9_.]+)+)$|^\s`)
 
 // quoteAmbiguous sets the style of the strings in n that need quotes.

@@ -10,10 +10,11 @@ import (
 	"strings"
 )
 
-// The scripts of an updated package often start its service. So while a patch runs, the units of workloads
-// that are stopped or have moved to another node are suspended: a drop-in with a failing condition makes
-// every start succeed without effect. The drop-ins survive a reboot, because a script may also have
-// enabled a unit, and only EndSuspension disables that unit again.
+// The installation scripts of a package often start the package's service. So while package updates are
+// installed, the units of workloads that are stopped or have moved to another node are suspended: a drop-in
+// with a failing condition makes every start succeed without effect. The drop-ins must survive a reboot. A
+// script may also have enabled a unit, which would then start at boot, before EndSuspension has disabled
+// it again.
 
 func suspendFile(name string) string {
 	return path.Join(UnitDir, name+".d", "muster-patch.conf")
@@ -33,9 +34,10 @@ func SuspendedUnits() (names []string) {
 	return names
 }
 
-// Suspend keeps units, and the units that they activate, from starting until EndSuspension. stopped lists
-// units that are declared as stopped. former lists units that are no longer declared. If a former unit is
-// running or enabled, someone else has taken it over, and Suspend leaves it alone.
+// Suspend keeps units, and the units that they activate, from starting until EndSuspension. The
+// argument stopped lists units that are declared as stopped, and the argument former lists units that are no
+// longer declared. If one of the latter is running or enabled, someone else has taken it over, and Suspend
+// leaves it alone.
 func (s *Driver) Suspend(stopped, former []string) error {
 	var names []string
 	for _, name := range slices.Concat(stopped, former) {
@@ -104,7 +106,7 @@ func (s *Driver) withoutOwner(names []string) (unowned []string, err error) {
 }
 
 // EndSuspension lets all suspended units start again. It first disables each undeclared unit that a
-// package's script has enabled meanwhile, because the next boot would start that unit.
+// package's script has enabled during the suspension, because the next boot would start that unit.
 func (s *Driver) EndSuspension() error {
 	names := SuspendedUnits()
 	if len(names) == 0 {
@@ -120,6 +122,8 @@ func (s *Driver) EndSuspension() error {
 		_ = os.Remove(path.Dir(suspendFile(name))) // the directory stays if it holds other drop-ins
 	}
 	err = errors.Join(err, s.loadUnits())
+	// A socket fails if its service does not start, so restart the failed sockets, timers and path units.
+	// Skip the units that a separate drop-in still keeps from starting, because they are paused.
 	for _, name := range names {
 		if !isBlocked(name) {
 			err = errors.Join(err, s.restartActivators(name))
