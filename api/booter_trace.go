@@ -4,14 +4,15 @@ import "time"
 
 // Limits on boot traces.
 const (
-	// TraceSteps is the number of exchanges retained per machine.
+	// TraceSteps is the number of DHCP, TFTP and HTTP exchanges retained per machine.
 	TraceSteps = 16
 	// TracePacket is the number of bytes retained per DHCP message. Firmware messages
 	// are shorter, because RFC 2131 section 2 guarantees only 576 bytes.
 	TracePacket = 640
-	// TraceOthers is the number of requests from other addresses retained per machine.
+	// TraceOthers is the number of entries retained in BootTrace.Others: requests for a machine's
+	// files that did not come from the machine's address.
 	TraceOthers = 4
-	// TraceBatch is the maximum number of machines per report.
+	// TraceBatch is the maximum number of machines whose traces a booter sends in one report.
 	TraceBatch = 128
 )
 
@@ -29,7 +30,8 @@ type BootTrace struct {
 	Others []BootStep `json:"others,omitempty"`
 }
 
-// A BootStep is one exchange, or Count consecutive exchanges that differ only in time.
+// A BootStep is one request from a machine and the booter's answer, or Count consecutive such
+// exchanges that differ only in time.
 type BootStep struct {
 	First time.Time `json:"first"`
 	At    time.Time `json:"at"` // time of the last repetition
@@ -54,7 +56,8 @@ type BootStep struct {
 	Millis  int64  `json:"milliseconds,omitempty"`
 }
 
-// A BootVerdict is the stored and displayed form of a boot decision.
+// A BootVerdict is a booter's decision on whether and how to boot a machine, in the form in which it
+// is stored and displayed.
 type BootVerdict struct {
 	Serve        bool      `json:"serve"`
 	Reason       string    `json:"reason"` // "served", or the name of the reason for not serving
@@ -62,14 +65,14 @@ type BootVerdict struct {
 	Quirk        string    `json:"quirk,omitempty"`         // the firmware quirks that applied, separated by commas
 	QuirkEffects string    `json:"quirk_effects,omitempty"` // the effects of those quirks, as KEY=VALUE
 	Detail       string    `json:"detail,omitempty"`        // why the request was invalid or its transfer failed
-	Message      string    `json:"why"`                     // human-readable
+	Message      string    `json:"why"`                     // the decision, explained for a person
 	Record       BootState `json:"record,omitempty"`        // state of the boot record; empty if there was none
 	Mode         string    `json:"mode,omitempty"`
 	Stage        string    `json:"stage,omitempty"`
 	Arch         int       `json:"arch"`
 	Loader       string    `json:"loader,omitempty"`
 	Image        *ImageRef `json:"image,omitempty"`
-	Address      string    `json:"address,omitempty"` // with prefix length
+	Address      string    `json:"address,omitempty"` // the machine's IP address, with prefix length
 	// QuirksAffectTFTP is set if a quirk changes the options of TFTP transfers.
 	QuirksAffectTFTP bool `json:"quirks_affect_tftp,omitempty"`
 }

@@ -13,7 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An identity is the user to switch to. The zero value keeps the current user.
+// An identity is the unprivileged user that the booter switches to after starting as root. With the
+// zero value, the booter keeps its current user.
 type identity struct {
 	name     string
 	uid, gid int
@@ -39,8 +40,8 @@ func lookupUser(name string) (identity, error) {
 	return identity{name, uid, gid}, nil
 }
 
-// makeDir creates the booter's directory if necessary. It transfers ownership to the
-// user only if the directory is empty and owned by root.
+// makeDir creates the booter's directory if necessary. It makes the given user the directory's
+// owner, but only if the directory is empty and owned by root.
 func makeDir(dir string, who identity) error {
 	err := os.Mkdir(dir, 0o700)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -69,7 +70,8 @@ func makeDir(dir string, who identity) error {
 	return os.Lchown(dir, who.uid, who.gid)
 }
 
-// chown makes the user the owner of a file under root.
+// chown makes this user the owner of the named file in the directory root. It does nothing for the
+// zero identity.
 func (who identity) chown(root *os.Root, name string) error {
 	if who.name == "" {
 		return nil
@@ -122,7 +124,8 @@ func (who identity) dropPrivileges(binder *bindThread) error {
 // thread, and a build with cgo cannot set them on all threads.
 type bindThread struct{ calls chan func() }
 
-// startBindThread starts the thread, and makes it keep its capabilities when the user changes.
+// startBindThread starts a bindThread, and makes it keep its capabilities when the process switches
+// to another user.
 func startBindThread() (*bindThread, error) {
 	t := &bindThread{make(chan func())}
 	go func() {

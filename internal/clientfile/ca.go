@@ -12,16 +12,19 @@ import (
 // A CA is a file in which a client saves the control plane's new CA after a CA rotation, so that it
 // still trusts the control plane after a restart.
 type CA struct {
-	// Trust is the configured trust, changed to use and update the file.
+	// Trust tells a client how to verify the control plane. It consists of the settings given to OpenCA,
+	// the CA read from the file, and a callback that saves each new CA to the file.
 	Trust client.Trust
 	saved atomic.Pointer[[]byte] // the CA in the file, or else the configured CA
 }
 
-// OpenCA reads the file at path. Its CA counts only if it was saved for the same configured trust.
-// Errors in writing the file later go to warn.
+// OpenCA reads the CA file at path. The argument configured holds the CA or fingerprint from the client's
+// configuration. The file is ignored if either has changed since the file was saved. If saving a new CA
+// fails later, the error is passed to warn.
 func OpenCA(path string, configured client.Trust, warn func(error)) *CA {
 	f := &CA{Trust: configured}
 	fingerprint, _ := api.ParseFingerprint(configured.Fingerprint) // package client reports an invalid fingerprint
+	// This hash is stored in the file, to detect a change of the configured fingerprint or CA.
 	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(fingerprint), configured.CA...)))
 	f.saved.Store(&configured.CA)
 	if saved := load(path, id).CA; saved != "" {
@@ -38,6 +41,6 @@ func OpenCA(path string, configured client.Trust, warn func(error)) *CA {
 	return f
 }
 
-// Confirmation returns the api.CAConfirmation of the CA that the client would trust after a
-// restart.
+// Confirmation returns the digest by which the client tells the control plane, during a CA rotation,
+// which CA certificates it would trust after a restart. See api.CAConfirmation.
 func (f *CA) Confirmation() string { return api.CAConfirmation(*f.saved.Load()) }

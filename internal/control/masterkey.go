@@ -39,9 +39,10 @@ func (c Config) expectsMasterKey() bool {
 	return err == nil
 }
 
-// openStore opens the database with the master key. It creates a key only in the state
-// directory, and only for a database that has none.
+// openStore opens the database with the master key. It creates a missing key file only if
+// the database has no master key yet, and cfg does not name a key file of its own.
 func openStore(ctx context.Context, cfg Config, o store.Options) (*store.Store, error) {
+	// Refuse a directory with an unfinished restore, unless this call is part of the restore.
 	if err := checkRestored(cfg.Dir); err != nil && !o.Importing {
 		return nil, err
 	}
@@ -96,7 +97,7 @@ func RotateMasterKey(ctx context.Context, cfg Config) (done store.Reencrypted, e
 		if err != nil {
 			return err
 		}
-		if !unfinished {
+		if !unfinished { // an interrupted rotation has already switched keys, and needs only the re-encryption
 			// Give the running replicas time to report that they lack the new key.
 			if err := ctxtime.Sleep(ctx, keys.ObjectionTime); err != nil {
 				return err

@@ -16,19 +16,20 @@ import (
 
 // SiteConfig configures how browsers reach the control plane.
 //
-// The site's certificate has its own listener. On a shared one, nothing reliably tells a
-// browser from a client that pins muster's CA: both may send the same server name, and
-// installed agents and tools such as curl offer no ALPN protocol of their own.
+// The site certificate is one that the operator supplies, from a CA that browsers trust. It has its own
+// listener, because on a shared port the server could not tell browsers from the clients that trust only
+// muster's CA. Both may send the same server name, and installed agents and tools such as curl offer no
+// distinctive ALPN protocol.
 type SiteConfig struct {
 	CertFile, KeyFile string // PEM; without them there is no second listener
 	Listen            string // host:port; default port 443 on the host of Config.Listen
 	// URL is the https://host[:port] that browsers use. The default is derived from the
-	// certificate, and is the advertised URL if there is none.
+	// certificate's names. Without a certificate, it is the URL that musterd advertises to machines.
 	URL string
 }
 
-// openSite validates the site's configuration, fills in its defaults and loads the
-// certificate. It returns nil if no site certificate is configured.
+// openSite validates c.Site, fills in its defaults and loads the site certificate, which is the one
+// that browsers are shown. It returns nil if no site certificate is configured.
 func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err error) {
 	site := &c.Site
 	var host string
@@ -75,8 +76,8 @@ func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err 
 	return cert, nil
 }
 
-// certificateHost returns preferred if the certificate covers it, and otherwise the
-// certificate's first name that is not a wildcard, or "".
+// certificateHost returns the preferred host if the certificate is valid for it. Otherwise it returns
+// the certificate's first DNS name that is not a wildcard, or else its first IP address, or "".
 func certificateHost(leaf *x509.Certificate, preferred string) string {
 	if leaf.VerifyHostname(preferred) == nil {
 		return preferred

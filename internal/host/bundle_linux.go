@@ -19,9 +19,9 @@ const (
 	bundleDir = "/usr/share/muster-host/bundle"
 	// defaultBundle is the bootstrap bundle that is used unless another is named.
 	defaultBundle = "embedded"
-	// bundleRecord names the state record that holds the path of the bootstrap bundle
-	// in use. Switching bundles would turn a half-built control plane into a different
-	// one.
+	// bundleRecord names the record in the state directory that holds the path of the bootstrap bundle
+	// in use. It makes later runs refuse another bundle, which would turn a half-built control plane into
+	// a different one.
 	bundleRecord = "bundle"
 )
 
@@ -53,7 +53,7 @@ func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 			"Run `muster-host enroll` to make it a node, or `muster-host apply FILE` to apply a file",
 			file, describeBundles(filepath.Dir(file)))
 	}
-	// The default bundle is not recorded. It fails until "muster init" has run, and that command must still
+	// The default bundle is not recorded. Applying it fails until "muster init" has run, and that command must still
 	// be free to choose another bundle.
 	if recorded == file || dryRun || name == "" {
 		return file, nil
@@ -74,8 +74,8 @@ func describeBundles(dir string) string {
 	return "available: " + strings.Join(names, ", ")
 }
 
-// bundleFile returns the path of the bundle that name selects. name is a path or the name of a packaged
-// bundle. If it is empty, the recorded bundle of an earlier run is used, or else the default.
+// bundleFile returns the path of a bootstrap bundle, given either its path or the name of a packaged
+// bundle. If the name is empty, it returns the path that an earlier run has recorded, or else the default.
 func bundleFile(name, recorded string) (string, error) {
 	switch {
 	case name == "" && recorded != "":

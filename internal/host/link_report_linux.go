@@ -25,8 +25,8 @@ import (
 type reporting struct {
 	uploads agent.Uploads
 
-	owned         string    // digest of the ledger when it was last read; empty if it may have changed
-	ledgerWritten time.Time // modification time of the ledger's files when owned was last reset
+	owned         string    // digest of the ledger of managed resources when last read; empty if it may have changed
+	ledgerWritten time.Time // modification time of the ledger's files when the field above was last cleared
 
 	described   digest        // digest of the profile that was last sent
 	describedAt time.Duration // when the inventory was last sent, or 0 if it is due now
@@ -48,8 +48,10 @@ type reporting struct {
 	lastHealth []api.PlacementHealth
 	services   serviceWatch
 
-	resentFor   string            // the checkpoint with which resendAfterRecovery was last called
-	sentDigests map[string]string // digests of the declaration, sent while the control plane holds the node
+	resentFor string // the argument of the last call of resendAfterRecovery
+	// sentDigests holds the digests of the node's declaration that were last sent to a control plane that
+	// refuses the node's polls after being restored from a backup. A successful poll clears it.
+	sentDigests map[string]string
 }
 
 // makeInventoryDue makes the next Describe collect and send the inventory.
@@ -84,7 +86,7 @@ func ledgerDigest(all []resource.Owned) string {
 	return sum
 }
 
-// upload calls send unless the control plane already has document.
+// upload calls the function send, unless the control plane already has the given document.
 func (l *link) upload(ctx context.Context, document any, send func() error) error {
 	ask := func(q api.StoredQuery) (api.StoredDocuments, error) { return l.certClient.LinkStored(ctx, q) }
 	return l.reporting.uploads.Send(document, ask, send)
@@ -95,7 +97,7 @@ func (l *link) Mirror() error {
 	// A local muster-host command may have changed the ledger. If such a command still holds the lock,
 	// a later call picks up the change, so that the main loop need not wait.
 	if writtenAt := state.LedgerWritten(l.dir); !writtenAt.Equal(l.reporting.ledgerWritten) {
-		if d, err := state.Open(l.dir, 0); err == nil {
+		if d, err := state.Open(l.dir, 0); err == nil { // only tests, without waiting, whether the lock is free
 			d.Close()
 			l.reporting.owned = ""
 			l.reporting.ledgerWritten = writtenAt
@@ -107,7 +109,7 @@ func (l *link) Mirror() error {
 	all := []resource.Owned{}
 	if err := l.withStore(func(s *store) error {
 		all = s.ledger.All()
-		return l.checkLedger(s)
+		return l.checkLedger(s) // a damaged ledger must not overwrite the control plane's good copy
 	}); err != nil {
 		return err
 	}
@@ -125,7 +127,7 @@ func (l *link) describeIfDue() error {
 	}
 	if result := cloudinit.Result(l.e.linuxMachine().Root); result != nil && result.CloudInit != sent.describedCloudInit {
 		sent.describedCloudInit = result.CloudInit
-		sent.described = digest{} // forces a refresh, which carries cloud-init's result
+		sent.described = digest{} // forces the call of l.refresh below, which sends cloud-init's result
 		sent.makeInventoryDue()
 	}
 	if l.disks.changed.Swap(false) {
@@ -141,7 +143,7 @@ func (l *link) describeIfDue() error {
 	}
 	if sent.describedAt == 0 {
 		// A periodic inventory uses the cached contents of disks, so as not to wake sleeping ones. An
-		// inventory that was made due reads them again.
+		// inventory that was requested with makeInventoryDue reads the disks again.
 		sent.contents = hardware.ContentCache{}
 	}
 
@@ -175,6 +177,7 @@ func (l *link) describeIfDue() error {
 		return err
 	}
 	sent.described = documentDigest
+	// The control plane is reachable from the running image, so that image is safe to copy to the disks.
 	l.updateEFIPartitions(profile)
 	if err := l.describeHardware(); err != nil {
 		return err
@@ -196,11 +199,11 @@ func (l *link) refresh() error {
 		_, err := l.certClient.Refresh(l.ctx, r)
 		return err
 	})
-	l.e.standing.Note(err)
+	l.e.standing.Note(err) // record whether the control plane still accepts this machine's credential
 	return err
 }
 
-// Probe probes every placement now, and makes the next Health read the systemd units again.
+// Probe runs every placement's health checks now, and makes the next call of Health read the systemd units again.
 func (l *link) Probe() {
 	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, l.monitor.generation()) // health commands may be slow
 	defer stopKeepalives()
@@ -221,9 +224,9 @@ func (l *link) Health() error {
 func (l *link) sendHealth() error {
 	all, complete := l.monitor.health()
 	if !complete {
-		// An incomplete list cannot be sent, so probe now. Otherwise the control plane
-		// would pair the report that follows with the results that it already has, which
-		// may predate both this process and an apply that restarted the services.
+		// Some placements have no health result yet, and a partial list cannot be sent, so run the checks
+		// now. If nothing were sent, the control plane would combine the agent's next apply report with
+		// old health results, which may date from before the apply restarted the services.
 		l.Probe()
 		all, complete = l.monitor.health()
 	}
@@ -234,8 +237,8 @@ func (l *link) sendHealth() error {
 	}
 	err := l.upload(l.ctx, all, func() error { return l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all)) })
 	if err != nil {
-		// Tasks must pause while the control plane is unreachable. This error ends the exchange before
-		// the poll that would tell them so.
+		// Tasks must pause while the control plane is unreachable. They normally learn that from a failed
+		// poll, but after this error the agent does not get as far as polling. So report a failed poll here.
 		l.monitor.tasks.polled(api.LinkResponse{}, err)
 		return err
 	}
@@ -250,7 +253,7 @@ const (
 
 // sendVerdicts reports changes in the placements' health at the given interval, until stop is called. It
 // runs while the main loop is busy with an apply. Installing packages takes minutes, and a placement that
-// fails meanwhile would otherwise stay in DNS.
+// fails during that time would otherwise stay in DNS.
 func (l *link) sendVerdicts(interval time.Duration) (stop func()) {
 	if l.certClient == nil || len(l.reporting.lastHealth) == 0 {
 		return func() {}
@@ -308,15 +311,17 @@ func (l *link) describeHardware() error {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
+	// The list of workloads that muster does not manage must not include the agent's virtual machines.
 	h.Foreign = l.withoutOwnGuests(h.Foreign, owned)
 	l.reporting.scanned = &h
 	return l.sendHardware()
 }
 
 // sendHardware sends the last hardware scan together with the current health of the disks and the memory.
-// It does so if any of these has changed, or if the health results are due to be confirmed. It reads no disk.
+// It does so if any of these has changed. It also repeats unchanged health results periodically, because the
+// control plane would otherwise consider them out of date. It reads no disk.
 func (l *link) sendHardware() error {
-	if l.disks.newVerdict.Swap(false) {
+	if l.disks.newVerdict.Swap(false) { // a disk has a new health result, so force a report
 		l.reporting.hardware = digest{}
 	}
 	if l.reporting.scanned == nil {
@@ -336,7 +341,8 @@ func (l *link) sendHardware() error {
 
 	h.DiskVerdicts, h.MemoryErrors = verdicts, &memory
 	err := l.certClient.LinkHardware(l.ctx, h)
-	// A control plane that does not take this report must not keep the agent from polling.
+	// Ignore the errors of a control plane that does not support this report, because returning them would
+	// keep the agent from polling.
 	notAccepted := api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeNotAllowed)
 	if err != nil && !notAccepted {
 		return err
@@ -361,7 +367,8 @@ func (l *link) sendSoftware() error {
 	case err == nil:
 		s.PackageList = api.PackageList{} // only the summary is needed from now on
 	case errors.Is(err, agent.ErrListNeeded):
-		// The list was already dropped from memory, so have the watcher collect it again.
+		// The control plane needs the package list, which was already dropped from memory. Have it collected
+		// again.
 		*s = api.Software{}
 		l.packages.Request(false)
 		return nil

@@ -9,9 +9,9 @@ type stateMover interface {
 	EraseOldState(state string) (at string, err error)
 }
 
-// applyAndMoveState runs apply. If the apply could not remove a disk because the agent's state is on it, it
-// moves the state off that disk and applies again. It returns one report for all the work, including why the
-// state could not be moved.
+// applyAndMoveState applies a declaration by calling the given function. If that could not remove a
+// disk because the agent's state is on the disk, applyAndMoveState moves the state off it and applies
+// again. It returns one report for all the work, which includes the error if the move failed.
 func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Report, error)) (r resource.Report, err error) {
 	stateDisk := ""
 	applyOnce := func(s *store) (err error) {
@@ -50,8 +50,8 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 	return r, l.withStore(func(s *store) error { return s.saveReport(l.e, r) })
 }
 
-// moveState moves the agent's state off a disk. It releases the lock of "muster-host
-// run" meanwhile, because the lock keeps the disk busy. The agent exits if it cannot
+// moveState moves the agent's state off a disk. During the move it releases the lock that
+// "muster-host run" holds, because the open lock file keeps the disk busy. The agent exits if it cannot
 // take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
 	l.quorumDir.Lock() // the trust quorum must not save its state during the move, or the write could be lost

@@ -2,13 +2,14 @@ package image
 
 import "context"
 
-// localBootMark tells the agent in an initrd that the image's root has loaders, so that
-// setup may create EFI partitions.
+// localBootMark is a file in the initrd. It tells the agent that the image's root file system contains
+// boot loaders, so that the machine's setup may create EFI partitions to boot from disk.
 const localBootMark = "etc/muster-local-boot"
 
-// fetchDiskLoaders returns the files that a node copies from its root to its EFI partitions.
-// If they cannot be fetched, for example because the mirror lacks loadersRelease, it logs a
-// warning and returns nil. The image then boots only from the network.
+// fetchDiskLoaders returns the shim and GRUB files to add to the image's root file system, from which a
+// node copies them to its EFI partitions. If they cannot be fetched, for example because the Debian mirror
+// lacks the release loadersRelease, it logs a warning and returns nil. The image then boots only from the
+// network.
 func (o Options) fetchDiskLoaders(ctx context.Context, logf func(string, ...any)) tree {
 	l, err := FetchSignedLoaders(ctx, o.Cache, o.Mirrors, o.arch, logf)
 	if err != nil {

@@ -29,7 +29,7 @@ func ReadContents(path string, size int64) ([]api.Content, error) {
 	return Contents(f, size)
 }
 
-// A region is a disk or a partition.
+// A region is the byte range of a disk or of one of its partitions.
 type region struct {
 	r    io.ReaderAt
 	from int64
@@ -100,7 +100,8 @@ func isBlank(g *region) bool {
 	return true
 }
 
-// maxPartitions limits the work that an untrusted table causes.
+// maxPartitions is the highest partition number that is examined. It limits the work that a malicious
+// partition table can cause.
 const maxPartitions = 128
 
 // readPartitions reads a GPT, even a damaged one, or else an MBR. It returns a description of the table and
@@ -156,7 +157,8 @@ func readMBR(g *region) ([]api.Content, []*region) {
 }
 
 // MBRSectorSize returns the sector size that a disk's MBR was made for, which the table does not record.
-// It is 4096 if only that size makes the partitions begin with something recognizable, and otherwise 512.
+// It tries 512 and then 4096, and returns the first size with which some partition has a recognizable
+// signature. If neither has one, it returns 512.
 func MBRSectorSize(disk *io.SectionReader) int64 {
 	whole := &region{r: disk, size: disk.Size()}
 	b := whole.read(0, 512)
@@ -254,7 +256,7 @@ func probeRegion(g *region) []api.Content {
 	return all
 }
 
-// mountable lists the kinds of content that a system may look for by the UUID of their partition.
+// mountable lists the kinds of content that an operating system may refer to by PARTUUID, as in fstab.
 var mountable = []string{"ext2", "ext3", "ext4", "xfs", "fat", "f2fs", "swap", disklayout.ContentBtrfs}
 
 // content returns the kind, label and ID of what the signature has identified in g.
@@ -292,8 +294,8 @@ func extContent(b []byte) api.Content {
 
 const btrfsSuper = 64 << 10
 
-// btrfsContent parses a btrfs superblock. A muster label holds the pool name and the
-// server UUID, so that mkfs writes both at once.
+// btrfsContent parses a btrfs superblock. If muster created the file system, its label holds both
+// the pool's name and the UUID of the owning machine, which are returned as Name and Stamp.
 func btrfsContent(b []byte) api.Content {
 	if len(b) < 4096 || string(b[0x40:0x48]) != "_BHRfS_M" {
 		return api.Content{}
@@ -329,17 +331,18 @@ func splitLabel(label string) (name, stamp string) {
 
 const blueStoreMagic = "bluestore block device\n"
 
-// BlueStoreLabel returns the text with which the disk of the OSD with this UUID begins.
+// BlueStoreLabel returns the text with which the disk of the Ceph OSD with this UUID begins.
 func BlueStoreLabel(id string) string { return blueStoreMagic + id + "\n" }
 
-// blueStoreID reports whether start is the beginning of a Ceph OSD's disk, and if so returns the OSD's UUID.
+// blueStoreID reports whether the given first bytes of a disk are those of a Ceph OSD, and if so returns
+// the OSD's UUID.
 func blueStoreID(start []byte) (id string, ok bool) {
 	rest, ok := bytes.CutPrefix(start, []byte(blueStoreMagic))
 	return inventory.Printable(rest[:min(36, len(rest))]), ok
 }
 
 // ReadSuperblock returns the type and UUID of the file system on a whole disk. Both are
-// empty if it is not a type that can be declared.
+// empty unless the disk holds XFS, ext2/3/4, btrfs or a Ceph OSD.
 func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 	g := &region{r: r, size: btrfsSuper + 4096}
 	start, second := g.read(0, 2048), g.read(btrfsSuper, 4096)

@@ -83,7 +83,7 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 		Example: "  muster auth token ls",
 		RunE: cmdutil.List[api.EnrollmentToken]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.EnrollmentToken, error) {
-				names = find.Names(ctx, f)
+				names = find.Names(ctx, f) // lets Row show machines by name instead of by ID
 				return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 			},
 			Columns: []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"},

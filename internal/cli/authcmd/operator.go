@@ -58,7 +58,8 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 
 const selectorUsage = "limit a viewer or maintainer to the nodes with these labels, such as team=storage"
 
-// warnUnmatchedLimit warns if the selector that limits an operator matches no node, which suggests a typo.
+// warnUnmatchedLimit checks the label selector that restricts an operator's role to certain nodes. It
+// warns if the selector matches no node, which suggests a typo.
 func warnUnmatchedLimit(ctx context.Context, a *cmdutil.App, f api.Fleet, selector string) {
 	list := func(filter api.NodeFilter) (api.Page[api.Node], error) { return f.Nodes(ctx, filter) }
 	if warning := explain.UnmatchedLimit(selector, list); warning != "" {
@@ -117,7 +118,7 @@ the current one first. All of your sessions end, including this one.`,
 			change := api.OperatorChange{Role: role}
 			switch {
 			case selector != "" || noSelector:
-				change.Selector = &selector
+				change.Selector = &selector // empty with --no-selector, which removes the restriction
 			case role == "" && !password:
 				return cmdutil.Usagef("nothing to change: specify --role, --selector, --no-selector or --password")
 			}

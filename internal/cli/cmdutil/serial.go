@@ -38,7 +38,7 @@ func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, nam
 	active := make(chan struct{}, 1) // signals that the console has written something
 	onOutput := func(out api.SerialOutput) (err error) {
 		// The first output carries the session's ID, so keys can be forwarded from now on.
-		if restore == nil {
+		if restore == nil { // true only for the first output
 			fmt.Fprintf(a.Stderr, "Connected to the serial console of %s. Press Ctrl-] to disconnect.\n", name)
 			if restore, err = makeTerminalRaw(a); err != nil {
 				return fmt.Errorf("cannot put the terminal in raw mode: %w", err)
@@ -63,7 +63,8 @@ func (a *App) AttachConsole(ctx context.Context, f api.SerialConsoleService, nam
 		return err
 	}
 
-	// The first cause passed to stop wins: either the session's own end, or the end of the input.
+	// Run the session until it ends. The first call of stop sets the context's cause, so the result of
+	// open counts only if the goroutines that forward the keys have not ended the session first.
 	stop(open(ctx, onOutput))
 	if restore != nil {
 		restore()
@@ -118,6 +119,8 @@ func readKeys(ctx context.Context, in io.Reader, keys chan<- []byte, stop contex
 	}
 }
 
+// sendKeys forwards keystrokes to the console session until the channel is closed. Each request
+// carries its byte offset in the session's input.
 func sendKeys(ctx context.Context, f api.SerialConsoleService, sessionID string, keys <-chan []byte) error {
 	var offset int64
 	for data := range keys {
@@ -129,7 +132,8 @@ func sendKeys(ctx context.Context, f api.SerialConsoleService, sessionID string,
 	return nil
 }
 
-// awaitSilence returns errConsoleClosed once the machine has written nothing for consoleLinger.
+// awaitSilence returns errConsoleClosed once the machine has written nothing for consoleLinger. The
+// channel active receives a value whenever the machine writes to its console.
 func awaitSilence(ctx context.Context, active <-chan struct{}) error {
 	for {
 		if err := ctxtime.Sleep(ctx, consoleLinger); err != nil {

@@ -21,7 +21,8 @@ const (
 	pageSize       = 500
 )
 
-// cordonAnnotation marks the nodes that muster cordoned. Only those are uncordoned.
+// cordonAnnotation marks the Kubernetes nodes that muster has cordoned. muster never uncordons a node
+// without it.
 const cordonAnnotation = "muster.internal/cordoned"
 
 // A Cluster is a client for the few Kubernetes calls that draining needs.
@@ -64,8 +65,8 @@ func (c *Cluster) listNodes(ctx context.Context) (nodes []corev1.Node, version s
 	}
 }
 
-// watchNodes calls f for each change after version. It returns nil when the watch
-// ends or expires; the caller then lists the nodes again.
+// watchNodes calls f for each change to a node after the given resource version. It returns nil when
+// the watch ends or expires; the caller then lists the nodes again.
 func (c *Cluster) watchNodes(ctx context.Context, version string, f func(n corev1.Node, deleted bool)) error {
 	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
 	defer cancel()
@@ -100,9 +101,10 @@ func (c *Cluster) listPods(ctx context.Context, node string) (pods []corev1.Pod,
 	}
 }
 
-// cordon marks a Kubernetes node unschedulable on behalf of a muster workload claim, or
-// uncordons it if claimID is empty. It fails with a conflict if the node has changed
-// since n was read.
+// cordon marks a Kubernetes node unschedulable, or uncordons it if claimID is empty. claimID goes into
+// the node's cordonAnnotation. It identifies the workload claim: the record by which another
+// scheduler tells muster that it still needs a node. cordon fails with a conflict if the node has
+// changed since n was read.
 func (c *Cluster) cordon(ctx context.Context, n corev1.Node, claimID string) error {
 	var annotation any // null deletes the annotation
 	if claimID != "" {
@@ -118,8 +120,8 @@ func (c *Cluster) cordon(ctx context.Context, n corev1.Node, claimID string) err
 	return c.core.Patch(types.MergePatchType).Resource("nodes").Name(n.Name).Body(patch).Timeout(requestTimeout).Do(ctx).Error()
 }
 
-// evict requests a graceful eviction. The API server answers 429 while a disruption
-// budget forbids it; the next sync retries.
+// evict requests the graceful eviction of a pod. The API server answers 429 while a PodDisruptionBudget
+// forbids the eviction. evict does not retry; the caller does so in its next pass over the pods.
 func (c *Cluster) evict(ctx context.Context, p corev1.Pod) error {
 	eviction, err := json.Marshal(policyv1.Eviction{
 		TypeMeta:      metav1.TypeMeta{APIVersion: "policy/v1", Kind: "Eviction"},

@@ -31,9 +31,10 @@ const (
 // initializing for a moment, which is not worth explaining.
 const blockerDelay = 10 * time.Second
 
-// linkDelay is how long --wait waits for an agent's first poll after its first heartbeat. The control
-// plane refuses commands for a node until that poll. The wait is limited because an agent without a root
-// image never polls.
+// linkDelay is how long --wait keeps waiting after a node first shows as connected, so that its agent
+// can make its first long poll of the control plane. Until that poll, the control plane refuses commands
+// for the node. The wait is limited because an agent whose image has no root file system sends
+// heartbeats, but never polls.
 const linkDelay = 5 * time.Second
 
 const noAgentNote = "SmartOS has no muster-host, so the node stays initializing until you install it"
@@ -42,7 +43,7 @@ const noAgentNote = "SmartOS has no muster-host, so the node stays initializing 
 type approvalTracker struct {
 	registration api.Registration
 	attempt      int64         // the number of the setup attempt that was approved
-	operation    string        // the setup's operation ID; empty if an approval code admitted the machine
+	operation    string        // the setup's operation ID; empty if the machine was approved by its code, without a setup
 	log          *setupWatcher // prints the setup's log, and remembers the last line that it printed
 
 	stage       int
@@ -160,6 +161,7 @@ func (t *approvalTracker) pollNode(ctx context.Context, f api.Fleet, now time.Ti
 	case m.Connected && t.stage == stageConnecting:
 		t.stage = stageJoining
 	case t.stage == stageJoining && waited > blockerDelay:
+		// Ask the planner what keeps the node from entering service.
 		t.detail, err = cmdutil.WithBlocker(ctx, f, api.SubjectNode, m.NodeID, "")
 	case t.stage == stageConnecting && waited > explain.RestartTimeout:
 		t.err = t.notConnectedError(ctx, f, m.MAC)
@@ -187,7 +189,8 @@ func (t *approvalTracker) describeBoot(ctx context.Context, f api.Fleet) string 
 	return cmp.Or(bootStage(ctx, f, t.mac, cmdutil.OrZero(t.registration.ApprovedAt)), "no booter has reported a request from it yet")
 }
 
-// exit returns the command that ends the wait for the machine.
+// exit returns the command to suggest to an operator who wants to give up on the machine. During the
+// setup, that command cancels the setup.
 func (t *approvalTracker) exit() work.Exit {
 	if t.stage == stageSetup {
 		return work.SetupExit(t.registration.ServerUUID)
@@ -203,9 +206,12 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, t *approvalTrack
 	}
 	t.log = &setupWatcher{App: a, w: progress}
 	announced := false
+	// The callback returns a description of what it still waits for, or "" to end the wait.
 	err := a.WaitUntil(ctx, func(ctx context.Context) (string, error) {
 		pending := t.name() + " to enter service (Ctrl-C only stops waiting)"
-		if !announced { // Print this even if the machine is done before the first poll.
+		if !announced {
+			// The first call does not poll, so that WaitUntil prints what it waits for even if the
+			// machine is already in service.
 			announced = true
 			cmdutil.NoteExit(ctx, t.exit())
 			return pending, nil
@@ -255,7 +261,8 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, t *approvalTrack
 	})
 }
 
-// awaitBatch waits until every started machine is in service or has failed, and updates the results.
+// awaitBatch waits until every machine whose result is outcomeStarted is in service or has failed. It
+// stores each machine's final outcome in results.
 func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batchResult) error {
 	for _, r := range results {
 		if r.tracker != nil {
@@ -268,7 +275,7 @@ func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batc
 		// The boot of only one machine is described, because each description costs a request.
 		example := ""
 		for i := range results {
-			r, t := &results[i], results[i].tracker
+			r, t := &results[i], results[i].tracker // only a started machine is sure to have a tracker
 			if r.Outcome != outcomeStarted {
 				continue
 			}

@@ -34,7 +34,7 @@ To debug network boot, use "muster boot explain".`,
 // node, the result includes the explanation of its newest node.
 func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explanation, err error) {
 	m, err := find.Machine(ctx, f, ref)
-	id := cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID, m.UUID)
+	id := cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID, m.UUID) // err is checked in the switch below
 	uuid, parseErr := api.ParseUUID(ref)
 	switch {
 	case parseErr == nil && api.IsCode(err, api.CodeNotFound):
@@ -43,13 +43,14 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explana
 		return x, err
 	case id == "":
 		err = api.Problemf(api.CodeNotFound, "machine %s has only a boot record", m.Name)
+		// If the machine is still in its first network boot, Lacking says that instead.
 		return x, find.Lacking(ctx, f, m.MachineView, cmdutil.WithHint(err, "muster boot explain "+m.MAC))
 	}
 	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil {
 		return x, err
 	}
 
-	// The former node of a machine that is being reinstalled says nothing about its present state.
+	// The former node of a machine that is being reinstalled says nothing about the machine's present state.
 	isReinstalling := m.Registration == api.AwaitingSetup || m.Registration == api.SettingUp
 	if m.NodeID == "" || isReinstalling {
 		return x, nil

@@ -60,7 +60,7 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		if err != nil {
 			return err
 		}
-		core.Assume(ctx, describeChange(before, after))
+		core.Assume(ctx, describeChange(before, after)) // lets a dry run preview the impact on workloads
 		result = api.ApplyResult{DryRun: r.DryRun, Changes: compareObjects(before, after), Impacts: review.Impacts, Notes: notes}
 		result.Versions = map[string]int64{}
 		for _, m := range r.Modules {
@@ -70,6 +70,7 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		if r.DryRun {
 			return errRollBackApply
 		}
+		// Commit only if r.Confirm names every module that the change harms.
 		return planning.Accept(t, review, r.Confirm)
 	})
 	if err != nil && err != errRollBackApply {
@@ -78,7 +79,8 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 	return result, nil
 }
 
-// describeChange returns how modules and labels differ between two states of the configuration.
+// describeChange returns how modules and node labels differ between two states of the configuration,
+// in the form of a hypothetical change whose effects the planner can preview.
 func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 	for _, key := range sortedObjectKeys(before) {
 		if _, remains := after[key]; key.kind == api.ObjectModule && !remains {
@@ -113,7 +115,8 @@ func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 // Export returns the current configuration. It refuses a read-only caller if a module has values
 // that such a caller may not see.
 func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
-	// The route checks only one permission, but the export has several kinds of objects.
+	// The HTTP route checks only one permission, but the export contains several kinds of objects, and
+	// reading each kind needs its own permission.
 	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} {
 		if err := op.by.Require(a, "export the configuration"); err != nil {
 			return api.Configuration{}, err
@@ -159,7 +162,8 @@ func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (
 			return nil, err
 		}
 	}
-	// Expected machines come before nodes, so that the labels given for a node take precedence.
+	// An expected machine (a server that an operator lists in advance) passes its labels on to its node.
+	// Apply those first, so that the labels given for the node itself take precedence.
 	if len(r.ExpectedMachines) > 0 {
 		if err := registration.ApplyExpected(t, r.ExpectedMachines, r.Prune, invalid); err != nil {
 			return nil, err
@@ -194,7 +198,8 @@ func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldE
 	return p
 }
 
-// ExportConfiguration returns the current configuration, in a form that applies without changes.
+// ExportConfiguration returns the current configuration, in a form that can be passed to Apply, and
+// then changes nothing.
 func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration, err error) {
 	err = s.Snapshot(ctx, "exporting the configuration", func(r *db.ReadTx) error {
 		all, err := findObjects(r)
@@ -205,7 +210,7 @@ func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration,
 		for _, key := range sortedObjectKeys(all) {
 			switch v := all[key].value.(type) {
 			case module.Module:
-				v.Version = 0 // so that an edited copy becomes the next version
+				v.Version = 0 // without a number, applying an edited copy creates the module's next version
 				c.Modules = append(c.Modules, v)
 			case api.BootPolicy:
 				c.BootPolicy = &v
@@ -222,7 +227,8 @@ func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration,
 	return c, err
 }
 
-// An objectKey identifies an object even if its name changes.
+// An objectKey identifies an object of the configuration, such as a module or a node, even if the
+// object's display name changes.
 type objectKey struct {
 	kind api.ObjectKind
 	id   string
@@ -248,7 +254,7 @@ func findObjects(from db.Querier) (map[objectKey]object, error) {
 	if err != nil {
 		return nil, err
 	}
-	policy.Seq = 0 // not part of the configuration
+	policy.Seq = 0 // the sequence number of the last change is not part of the configuration
 	policy.AdoptDisks = cmp.Or(policy.AdoptDisks, api.AdoptExplicit)
 	all[objectKey{kind: api.ObjectBootPolicy}] = object{value: policy}
 	live, err := store.FindLiveNodes(from)
@@ -304,8 +310,8 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 }
 
 // comparableForm prepares an object for a comparison of its fields. It keys a module's resources
-// by reference instead of by position, so that inserting a resource does not appear to change all
-// later resources. It returns other objects unchanged.
+// by their Ref (kind and name) instead of by position, so that inserting a resource does not appear
+// to change all later resources. It returns other objects unchanged.
 func comparableForm(v any) any {
 	m, ok := v.(module.Module)
 	if !ok {
@@ -315,8 +321,8 @@ func comparableForm(v any) any {
 	delete(fields, "module") // the api.ObjectChange already names the module
 	delete(fields, "resources")
 	for _, r := range m.Resources {
-		// A resource nests its settings under its kind. The reference already names the kind, so
-		// move the settings up one level.
+		// In JSON, a resource's settings are nested under a key such as "file" that names its kind. The
+		// Ref already names the kind, so move the settings up one level.
 		kind := string(r.Kind())
 		settings := jsonFields(r)
 		maps.Copy(settings, jsonFields(settings[kind]))

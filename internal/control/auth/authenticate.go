@@ -16,9 +16,9 @@ import (
 
 // Authenticate implements httpapi.Service. It verifies the secret before applying the
 // rate limit, so a valid secret is never rejected because of other callers at the same
-// address; only failures are counted and throttled. This does not help an attacker,
-// because a secret has 256 random bits, and each attempt costs only a hash and one row
-// lookup.
+// address; only failures are counted and throttled. A throttled attacker can thus keep
+// guessing, but that is harmless: a secret has 256 random bits, and each attempt costs the
+// server only a hash and one row lookup.
 func (s *Service) Authenticate(ctx context.Context, creds httpapi.Credentials, source string) (api.Caller, error) {
 	now := s.Now()
 	caller, _, err := s.identifyCaller(ctx, now, creds, source)
@@ -68,13 +68,14 @@ func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpa
 			return api.Caller{}, now, ctx.Err()
 		}
 	}
-	mark := s.cache.Mark()
+	mark := s.cache.Mark() // keeps put from caching a secret that is revoked during the lookup
 	caller, expiresAt, err := s.VerifySecret(ctx, now, creds.Bearer, source)
 	if err != nil {
 		return caller, time.Time{}, err
 	}
 	if caller.Expired {
-		// This is a pending agent key. It is not cached, because its permissions change on first use.
+		// For a bearer secret, Expired marks an agent's replacement key that has not taken effect yet.
+		// Such a key is not cached, because its permissions change when it takes effect.
 		return caller, time.Time{}, nil
 	}
 	return caller, s.cache.put(now, mark, cacheKey, caller, expiresAt), nil
@@ -88,7 +89,7 @@ func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert
 		caller.Source = source
 		return caller, until, nil
 	}
-	mark := s.cache.Mark()
+	mark := s.cache.Mark() // keeps put from caching a certificate that is revoked during the lookup
 	expired, err := s.Authority.Verify(cert)
 	if err != nil {
 		return api.Caller{}, now, err
@@ -97,7 +98,7 @@ func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert
 	if err != nil {
 		return caller, now, err
 	}
-	caller.Expired = expired
+	caller.Expired = expired // an expired certificate may only be used to obtain a new one
 	var expiresAt *time.Time
 	if !expired {
 		expiresAt = &cert.NotAfter
@@ -106,10 +107,12 @@ func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert
 }
 
 // WatchTrust implements httpapi.Service. It re-authenticates a long-running request
-// whenever any secret may have been revoked and whenever the cache entry expires. It calls revoke
-// if the credentials are no longer valid, or if permit rejects their caller. No goroutine waits
-// between the checks, because every agent's poll would then cost the memory of another stack.
+// whenever any secret may have been revoked, and whenever the cached result for creds expires. It
+// calls revoke if the credentials are no longer valid, or if permit rejects their caller. The checks
+// run from timers and callbacks, because a waiting goroutine would cost another stack for every
+// agent's long poll.
 func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, source string, permit func(api.Caller) error, revoke func(error)) (stop func()) {
+	// Keep the watcher of database changes running, so that revocations are noticed.
 	releaseWatcher, err := s.Watcher.Retain(ctx)
 	if err != nil {
 		revoke(err)
@@ -125,6 +128,8 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 		if stopped {
 			return
 		}
+		// This context ends when a possible revocation flushes the cache. Get it before the check, so that
+		// a flush during the check is not missed.
 		untilFlush := s.cache.untilFlush()
 		var validFor time.Duration
 		// A panic must end the request, which would otherwise continue without further checks.
@@ -135,6 +140,7 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 		if ctx.Err() != nil {
 			return
 		}
+		// A timeout says nothing about the credentials, so it only leads to another check.
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			revoke(s.signTombstone(creds, err))
 			return
@@ -167,7 +173,8 @@ func (s *Service) checkTrust(ctx context.Context, creds httpapi.Credentials, sou
 		return validFor, err
 	}
 	if caller.Operator != "" || caller.NodeID != "" {
-		// Operators may work in recovery mode, and a node's poll checks the mode when it is answered.
+		// Skip the check for recovery mode, which follows a restore of the database. Operators may work
+		// in that mode, and the handler of a node's poll checks for it before answering.
 		return validFor, nil
 	}
 	return validFor, s.History.CheckNotRecovering(ctx)

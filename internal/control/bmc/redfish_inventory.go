@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
+// inventory reads the machine's BIOS settings and firmware versions. A part that cannot be read is nil.
 func (d *redfishDriver) inventory(ctx context.Context) Inventory {
 	w, err := d.startWalk(ctx)
 	if err != nil {
@@ -25,14 +26,16 @@ func (d *redfishDriver) inventory(ctx context.Context) Inventory {
 	return Inventory{w.readSettings(system), w.readFirmware(system)}
 }
 
-// isMissing reports whether the BMC lacks a resource, as opposed to failing to serve it.
+// isMissing reports whether err means that the BMC lacks a Redfish resource or the license for it, as
+// opposed to failing to serve it.
 func isMissing(err error) bool {
 	s := statusOf(err)
 	needsLicense := s != nil && s.mentions("License")
 	return errors.Is(err, errNotOffered) || hasStatus(err, http.StatusNotFound, http.StatusNotImplemented) || needsLicense
 }
 
-// readSettings returns the system's BIOS settings that have scalar values, or nil if they could not be read.
+// readSettings returns the machine's BIOS settings that have scalar values, or nil if they could not be
+// read. The argument system is the machine's Redfish ComputerSystem.
 func (w *walk) readSettings(system resource) map[string]string {
 	bios, err := w.resolve(system.Bios)
 	if err != nil && !isMissing(err) {
@@ -64,11 +67,13 @@ var (
 	spareFirmware = regexp.MustCompile(
 		`(?i)^(previous|available)-|backup|golden|staging|pending|redundant|recovery|inactive`)
 	spareStates = []string{"Absent", "Disabled", "StandbySpare", "StandbyOffline", "UnavailableOffline"}
-	// versionHash matches the ID of an image in OpenBMC, which changes with its version.
+	// versionHash matches the ID that OpenBMC gives a firmware image. That ID changes with each version,
+	// so it cannot serve as the firmware's name.
 	versionHash = regexp.MustCompile(`^[0-9a-f]{8}$`)
 )
 
-// readFirmware returns the versions of the machine's running firmware, or nil if they could not all be read.
+// readFirmware returns the versions of the machine's running firmware, or nil if they could not all be
+// read. The argument system is the machine's Redfish ComputerSystem.
 func (w *walk) readFirmware(system resource) []inventory.Firmware {
 	var members []resource
 	service, err := w.resolve(w.root.UpdateService)

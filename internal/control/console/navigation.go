@@ -180,7 +180,7 @@ func (r *request) navigation() (groups []navigationGroup) {
 // machineTabs are the tabs of a machine's page. Each path is appended to the URL of the machine.
 var machineTabs = []struct {
 	label, path string
-	details     []string // paths of further pages on which this tab is marked as current
+	details     []string // paths of further pages on which this tab is highlighted
 	needsNode   bool
 }{
 	{label: "Summary"},
@@ -193,6 +193,8 @@ var machineTabs = []struct {
 	{label: "Timeline", path: "/timeline"},
 }
 
+// tabsOfMachine returns the tabs of m's page, except those that the operator cannot use, and those
+// that need a node if m has none.
 func (r *request) tabsOfMachine(m api.MachineView) []tab {
 	base := href("/machines", r.PathValue("ref"))
 	current := strings.TrimPrefix(r.URL.EscapedPath(), base)

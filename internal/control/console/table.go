@@ -18,8 +18,9 @@ type table struct {
 	Columns []column
 	Rows    []*row
 	Empty   empty // shown instead of a table without rows
-	// Bulk holds the actions on selected rows. They receive the rows' IDs as "id", or the page's
-	// URL as "list" if the operator includes all pages.
+	// Bulk holds the buttons that act on all selected rows. Their requests carry the rows' IDs in the
+	// parameter "id". If the operator selects the rows of all pages, they carry the list's URL in the
+	// parameter "list" instead.
 	Bulk []button
 
 	Summary             string // such as "50 of 120 machines"
@@ -71,7 +72,7 @@ func (t *table) HasMenus() bool {
 // next page, or "" on the last page. The link puts the cursor into the URL, where r.paging reads it.
 func (t *table) paginate(r *request, next string) *table {
 	if r.query(cursorParam) != "" {
-		t.FirstPage = r.changeQuery()
+		t.FirstPage = r.changeQuery() // the same URL without the cursor
 	}
 	if next != "" {
 		t.NextPage = r.changeQuery(cursorParam, next)
@@ -86,13 +87,14 @@ func (r *request) paging() api.Paging {
 
 // pageLimit returns the number of rows to ask the API for.
 func (r *request) pageLimit() int {
-	if r.selecting {
+	if r.selecting { // the list is not displayed, but built only to collect the IDs of its rows
 		return api.MaxPageSize
 	}
 	return pageSize
 }
 
-// pageOf paginates t over a list that the API returns whole, and returns the items to add.
+// pageOf paginates a list that the API returns whole. It adds the page links to t, and returns the
+// items of the requested page, for which the caller adds rows. The URL's cursor is an index into the list.
 func pageOf[T any](r *request, t *table, all []T) []T {
 	start, _ := strconv.Atoi(r.query(cursorParam))
 	if start < 0 || start >= len(all) {
@@ -111,7 +113,7 @@ func pageOf[T any](r *request, t *table, all []T) []T {
 
 // sortable turns column titles into links that set the parameter "sort" to the column's
 // key, or to "-key" for descending order. keys maps the titles of the sortable columns to their
-// keys, and current is the order in use.
+// keys. The argument current is the value of "sort" that is in effect.
 func (t *table) sortable(r *request, current string, keys map[string]string) {
 	for i := range t.Columns {
 		c := &t.Columns[i]
@@ -129,8 +131,8 @@ func (t *table) sortable(r *request, current string, keys map[string]string) {
 	}
 }
 
-// emptyUnlessFiltered returns e, or a different message if any of the URL's filter
-// parameters is set.
+// emptyUnlessFiltered returns the message for a table without rows. That is e, unless the URL sets one
+// of the given filter parameters. The message then says that nothing matches, and offers to clear them.
 func (r *request) emptyUnlessFiltered(e empty, params ...string) empty {
 	if slices.ContainsFunc(params, func(p string) bool { return r.query(p) != "" }) {
 		var cleared []string

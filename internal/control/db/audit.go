@@ -35,20 +35,22 @@ SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
 WHERE seq > $1 AND subject = $2 ORDER BY seq LIMIT $3`)
 )
 
-// auditHead is the head of the audit log's hash chain within a batch's transaction. It
-// is read lazily with the first entry, so a transaction that writes no entry does not
-// depend on it. The row also stores the number of unapproved machines: counting them
-// would need a table scan, and every change reads and writes this row anyway.
+// auditHead is a transaction's copy of the single row of the table audit_head, which holds the
+// sequence number and hash of the newest audit entry. The row is read only when first needed, so a
+// transaction that appends no entry does not depend on it. The row also stores the number of
+// unapproved machines: counting them would need a table scan, and every change reads and writes this
+// row anyway.
 type auditHead struct {
 	loaded     bool
-	initialSeq int64
+	initialSeq int64 // the value of seq when the row was read
 	seq        int64
 	hash       string
 	waiting    int   // number of unapproved machines
 	refusals   int64 // number of entries for refused requests at the end of the log
 }
 
-// save stores the new head of the audit log's hash chain.
+// save stores the new head of the audit log's hash chain. It fails with errLostRace if another writer
+// has appended an entry since the head was read.
 func (h auditHead) save(ctx context.Context, c *writeConn) error {
 	if h.seq == h.initialSeq {
 		return nil
@@ -70,8 +72,8 @@ type Detail map[string]any
 // entryColumns is the number of columns in auditColumns.
 const entryColumns = 8
 
-// Audit appends an audit entry and returns its sequence number, which is also its
-// position in the change feed. The detail must not contain secrets.
+// Audit appends an audit entry and returns its sequence number. The audit log doubles as the feed of
+// changes, so that number is also the change's position in the feed. d must not contain secrets.
 func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 	e, row, err := t.NextAuditEntry(action, subject, d)
 	if err != nil {
@@ -80,15 +82,16 @@ func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 	return e.Seq, t.WriteAuditRows(row)
 }
 
-// NextAuditEntry builds the next entry of the audit log's hash chain and its row. The
-// caller must insert the row.
+// NextAuditEntry builds the next entry of the audit log's hash chain. It also returns the entry's
+// column values, which the caller must insert with WriteAuditRows.
 func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
 	actor, cause := t.Caller.String(), t.Cause
 	if cause.By == actor {
 		cause.By = ""
 	}
 	if t.Caller.Source != "" || cause != (api.Cause{}) {
-		// Add the request's source and cause to a copy of the detail, unless it has its own values.
+		// Add the caller's address, and who asked for the work and why, to a copy of d. Values that d
+		// already has are kept.
 		extended := Detail{}
 		maps.Copy(extended, d)
 		setDefault := func(key, value string) {
@@ -106,7 +109,8 @@ func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry,
 	return t.nextEntry(actor, action, subject, d)
 }
 
-// ActFor sets the transaction's Cause, until the caller calls restore.
+// ActFor attributes the audit entries that follow to c, which says who asked for the work and why. It
+// does so by setting the transaction's Cause, until the caller calls restore.
 func (t *Tx) ActFor(c api.Cause) (restore func()) {
 	outer := t.Cause
 	t.Cause = c
@@ -192,12 +196,12 @@ func (r *ReadTx) WaitingMachines() (int, error) {
 	return h.waiting, err
 }
 
-// AddWaitingMachines adjusts the number of unapproved machines. The transaction
-// must already have appended an audit entry.
+// AddWaitingMachines adjusts the number of unapproved machines. The transaction must already have
+// appended an audit entry, because the number is loaded and saved with the head of the audit log.
 func (t *Tx) AddWaitingMachines(delta int) { t.auditHead.waiting += delta }
 
-// readHead loads the head of the audit chain, once per batch. It fails if the database has lost
-// entries that this process has already seen.
+// readHead loads the head of the audit chain, unless this database transaction has already done so.
+// It fails if the database has lost entries that this process has already seen, as after a restore.
 func (t *Tx) readHead() error {
 	if t.auditHead.loaded {
 		return nil
@@ -220,8 +224,8 @@ func (t *Tx) readHead() error {
 
 const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
 
-// HasAuditSubject reports whether any unarchived audit entry has this subject. It returns false for a
-// subject outside the Limit of ctx.
+// HasAuditSubject reports whether any unarchived audit entry has this subject. If ctx restricts the
+// caller to certain nodes (see Limit), it returns false for a subject that the caller may not see.
 func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) {
 	first, err := d.FirstVisible(ctx, subject)
 	if err != nil {
@@ -233,8 +237,8 @@ func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) 
 	return d.hasAuditEntry(ctx, "subject", subject)
 }
 
-// HasAuditActor reports whether any unarchived audit entry has this actor. It ignores the Limit of
-// ctx.
+// HasAuditActor reports whether any unarchived audit entry has this actor. It searches all entries,
+// even if ctx restricts the caller to certain nodes (see Limit).
 func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
 	return d.hasAuditEntry(ctx, "actor", actor)
 }
@@ -258,8 +262,8 @@ func DecodeAuditCursor(cursor string) (int64, error) {
 	return key[0].(int64), nil
 }
 
-// AuditAfter reads the change feed: up to limit entries that follow seq, oldest first. An
-// empty subject matches all. It skips archived entries; see CheckNotArchived.
+// AuditAfter returns the audit entries after the given sequence number, oldest first, and no more than
+// the given limit. An empty subject matches all entries. It skips archived entries; see CheckNotArchived.
 func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit int) ([]api.AuditEntry, error) {
 	q, args := auditAfterQuery, []any{seq, limit}
 	if subject != "" {
@@ -276,18 +280,19 @@ func ScanAuditEntry(scan Scan) (e api.AuditEntry, err error) {
 	return e, err
 }
 
-// VerifyAudit checks the hash chain from the end of the archives, and reports the first entry
-// that was altered. It does not check the archives.
+// VerifyAudit checks the hash chain of the audit entries in the database, and reports the first entry
+// that was altered. It starts from the hash of the last archived entry, and does not check the archives.
 func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	v, _, err := d.WalkAudit(ctx, func(api.AuditEntry, bool) {})
 	return v, err
 }
 
-// WalkAudit is like VerifyAudit, but calls visit for each valid entry. It also returns the newest
-// archive, which those entries follow. If more entries are archived during the walk, it starts over,
-// and visit is again called with first set.
+// WalkAudit is like VerifyAudit, but calls visit for each valid entry. visit's second argument is
+// true for the oldest entry. WalkAudit also returns the newest archive, which ends just before that
+// entry. If more entries are archived during the walk, the walk starts over from the new oldest entry.
 func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first bool)) (v api.AuditVerdict, newest Archive, err error) {
-	// Start below every number, so that a row inserted before the chain is found.
+	// Start below every possible sequence number, so that the walk also finds a forged row whose number
+	// is lower than that of the first genuine entry.
 	const start = int64(math.MinInt64)
 	for after := start; ; {
 		part, err := Load(ctx, d.Snapshot, "verifying the audit log", func(r *ReadTx) (auditPart, error) {
@@ -299,7 +304,7 @@ func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first b
 		if after == start {
 			newest = part.archive
 			v = api.AuditVerdict{OK: true, VerifiedTo: newest.Last, Head: newest.Hash, ArchivedTo: newest.Last}
-		} else if part.archive.Last != newest.Last { // entries were archived meanwhile
+		} else if part.archive.Last != newest.Last { // entries were archived since the walk began
 			after = start
 			continue
 		}
@@ -318,6 +323,8 @@ func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first b
 			after = v.VerifiedTo
 			continue
 		}
+		// All entries have been read. The last must match the stored head, which exposes deleted entries
+		// at the end of the log.
 		if v.VerifiedTo != part.head.seq || v.Head != part.head.hash {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1
 			v.Reason = fmt.Sprintf("the audit log's hash chain ends at entry %d, but %d were written", v.VerifiedTo, part.head.seq)

@@ -19,8 +19,8 @@ const probeTimeout = 15 * time.Second
 
 // checkOwnSessions fails if a connection pooler lets several clients share one server session. A
 // pooler does not reveal its mode, so two connections compare the IDs of the server processes that
-// answer them. They prepare no statements and change no settings, because other clients of the pooler
-// would inherit those.
+// answer them. The two connections prepare no statements and change no settings, not even
+// application_name, because other clients of the pooler would inherit those.
 func checkOwnSessions(ctx context.Context, config *pgconn.Config) error {
 	config = config.Copy()
 	delete(config.RuntimeParams, "application_name")
@@ -36,7 +36,9 @@ func checkOwnSessions(ctx context.Context, config *pgconn.Config) error {
 		return err
 	}
 	if pid == int64(first.PID()) {
-		return nil // there is no pooler: a pooler would have announced a process ID of its own
+		// The process ID announced at login is the real one, so there is no pooler. A pooler would have
+		// announced a made-up ID.
+		return nil
 	}
 	err = compareWithSecondSession(ctx, config, first)
 	if err != nil && err != errSharedSessions {
@@ -55,7 +57,7 @@ func compareWithSecondSession(ctx context.Context, config *pgconn.Config, first 
 		return err
 	}
 	defer second.Close(ctx)
-	owners := map[int64]*pgconn.PgConn{} // by server process
+	owners := map[int64]*pgconn.PgConn{} // the connection that each server process answered first, by process ID
 	for range 4 {
 		for _, c := range []*pgconn.PgConn{first, first, second, second} {
 			pid, err := backendPID(ctx, c)

@@ -9,15 +9,16 @@ import (
 	"github.com/pressly/goose/v3"
 )
 
-// InjectFault makes the writer call f, with its connection, before every
-// statement and after every commit. An error from f simulates a crash at that
-// point. Pass nil to stop. It is for tests, and no write may be in progress.
+// InjectFault makes d call f, with the connection used for writing, before every statement of a write
+// and after every commit. An error from f simulates a crash at that point. Pass nil to remove f.
+// InjectFault is for tests, and must not be called while a write is in progress.
 func (d *DB) InjectFault(f func(c *sql.Conn, point string) error) { d.fault = f }
 
 // ReadPool returns the connection pool used for reads. It is for tests.
 func (d *DB) ReadPool() *sql.DB { return d.readPool }
 
-// SQL returns the text of q with this engine's placeholders. It is for tests.
+// SQL returns the text of q with the placeholder syntax of d's engine, SQLite or PostgreSQL. It is
+// for tests.
 func (d *DB) SQL(q *Query) string { return d.engine.rewritePlaceholders(q.Text) }
 
 // DataSource returns the name with which database/sql opens another connection
@@ -37,18 +38,19 @@ func (d *DB) QueuedWrites() int { return len(d.writer.jobs) }
 // is for tests.
 func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classifyError(err) == uniqueViolation }
 
-// Queries returns every statement defined by the linked packages. It is for tests.
+// Queries returns every SQL statement that any package in this program has defined. It is for tests.
 func Queries() []*Query { return slices.Clone(queries) }
 
-// WritesUnknownRows reports whether q writes a watched table in a way that does not reveal which rows,
-// so that the caches of the fleet must read every node again. It is for tests.
+// WritesUnknownRows reports whether q writes a table that the in-memory caches of the fleet depend on,
+// and its SQL does not reveal which rows it changes. After such a write, those caches must read every
+// node again. It is for tests.
 func WritesUnknownRows(q *Query) bool {
 	e := findEffect(q.Text)
 	return e.table != "" && e.column == ""
 }
 
 // UseMigrations replaces Migrations until restore is called. It is for tests, and no database
-// may be in use meanwhile.
+// may be in use while UseMigrations or restore runs.
 func UseMigrations(files fs.FS) (restore func()) {
 	previous := Migrations
 	Migrations = files

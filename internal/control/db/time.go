@@ -5,15 +5,16 @@ import (
 	"time"
 )
 
-// Micros converts t to microseconds since the Unix epoch, which both engines store exactly. Statements
-// convert times themselves, so only code that computes with stored numbers needs it.
+// Micros converts t to microseconds since the Unix epoch, the form in which SQLite and PostgreSQL
+// both store times. A time.Time that is passed to a statement is converted automatically, so only code
+// that computes with the stored numbers needs Micros.
 func Micros(t time.Time) int64 { return t.UnixMicro() }
 
 // FromMicros converts a stored time to UTC.
 func FromMicros(n int64) time.Time { return time.UnixMicro(n).UTC() }
 
-// ClockOffset returns how far the clock that now reads is ahead of the PostgreSQL server's clock. It
-// fails with SQLite.
+// ClockOffset returns how far the local clock is ahead of the PostgreSQL server's clock. It reads the
+// local clock with the given function. It fails with SQLite.
 func (d *DB) ClockOffset(caller context.Context, now func() time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
@@ -28,6 +29,7 @@ func (d *DB) ClockOffset(caller context.Context, now func() time.Time) (time.Dur
 		var server time.Time
 		before := now()
 		err = conn.QueryRowContext(ctx, "SELECT clock_timestamp()").Scan(&server)
+		// Assume that the server read its clock halfway through the round trip.
 		midpoint := before.Add(now().Sub(before) / 2)
 		offset = midpoint.Sub(server)
 		return err

@@ -24,10 +24,10 @@ type flapTracker struct {
 }
 
 type flapState struct {
-	arrival    ratelimit.ArrivalTime
-	suppressed int       // the number of changes that got no event
-	Since      time.Time // when the first of those changes happened
-	emitting   bool      // takeDue has returned a summary, and finishSummary has not been called yet
+	arrival    ratelimit.ArrivalTime // the state of the node's rate limit; once it has passed, a full burst is allowed
+	suppressed int                   // the number of changes that got no event
+	Since      time.Time             // when the first of those changes happened
+	emitting   bool                  // takeDue has returned a summary, and finishSummary has not been called yet
 }
 
 func newFlapTracker() *flapTracker { return &flapTracker{Nodes: map[string]*flapState{}} }
@@ -45,8 +45,8 @@ func (f *flapTracker) mayEmit(now time.Time, node string) bool {
 	return !awaitsSummary && flapRate.Wait(n.arrival, now) == 0
 }
 
-// recordChanges records a node's health changes and whether events were emitted for
-// them.
+// recordChanges accounts for the given number of health changes on a node. If events were emitted for
+// them, they count once against the node's rate limit. Otherwise they are counted for its next summary.
 func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emitted bool) {
 	if changes == 0 {
 		return
@@ -68,8 +68,9 @@ func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emi
 	n.suppressed += changes
 }
 
-// takeDue returns the nodes that are due for a summary of suppressed health changes,
-// and drops nodes that have been stable for a long time.
+// takeDue returns the state of each node that has suppressed health changes and whose rate limit now
+// allows a summary event, and resets that node's count. The caller must call finishSummary for each.
+// takeDue also forgets the nodes whose rate limit has fully recovered.
 func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -34,12 +34,14 @@ var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle
 
 func (op Operations) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
 	if e == lifecycle.RemoveDisk {
+		// Let a dry run preview the removal's impact on workloads.
 		core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{diskID}})
 	}
 	return op.ChangeDisk(ctx, op.Now(), op.by, diskID, e, nil)
 }
 
 func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	// Let a dry run preview the expunge's impact on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Disks: []string{diskID}})
 	if x.Erase != nil {
 		return api.NodeDisk{}, api.Invalid("erase",
@@ -49,6 +51,8 @@ func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.Expun
 		return api.NodeDisk{}, api.Invalid("confirm_off",
 			"applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
 	}
+	// With this context, the transaction fails if the disk still works and has the last copy of a
+	// module's data, unless x.AbandonData names that module.
 	guarded, err := op.planning.GuardLoss(ctx, nil, []string{diskID}, x.AbandonData)
 	if err != nil {
 		return api.NodeDisk{}, err
@@ -56,8 +60,8 @@ func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.Expun
 	return op.ChangeDisk(guarded, op.Now(), op.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 
-// ChangeDisk applies an operator event to a disk. An expunge requires confirm, which
-// must hold the disk's serial number or ID.
+// ChangeDisk applies an operator's remove, keep or expunge event to a disk. For an expunge, the argument
+// confirm must hold the disk's serial number or ID. For the other events it must be nil.
 func (s *Service) ChangeDisk(
 	ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest,
 ) (api.NodeDisk, error) {
@@ -90,13 +94,14 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 		}
 		detail["reason"] = confirm.Reason
 	}
+	// A disk that was to replace another, in a replacement that has been canceled, can only be removed.
 	if store.IsWithdrawnReplacement(d) && e != lifecycle.RemoveDisk {
 		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Disk.Name(), describePendingReplacement(t, d))
 		p.State = string(d.State)
 		return d, p
 	}
 
-	poolReason := "" // why the node's pool cannot spare the disk
+	poolReason := "" // why the node's ZFS or btrfs pool cannot do without the disk
 	if e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk {
 		if poolReason, err = reasonPoolNeedsDisk(t, d); err != nil {
 			return d, err
@@ -117,6 +122,7 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 		hasPool := m.Registration == nil || m.Registration.Install() == nil // a machine with a cloud image has no pool
 		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), poolReason, hasPool)
 	case next.Equal(old) && confirm != nil:
+		// The disk is already expunged. Repeating the request succeeds only with the same reason.
 		return d, store.CheckRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
 	case next.Equal(old):
 		return d, nil
@@ -143,6 +149,8 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 			return d, err
 		}
 	}
+	// Return the claims that block the disk's removal. A claim records that another scheduler still
+	// needs the disk. After an expunge, include the claims that the expunge has ended.
 	claims, err := store.FindClaims(t, store.NodeClaimsQuery, d.NodeID)
 	d.Claims = store.BlockingClaims(claims, diskID, confirm != nil)
 	return d, err
@@ -157,7 +165,8 @@ func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Pag
 	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})
 	db.EqualOneOf(q, "policy", "policy", f.Policy, []api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})
-	// The identity column is searched too, because JSON escaping can hide a serial number in the document.
+	// The identity column is searched too, because the document column is JSON, in which a serial
+	// number with special characters is escaped and would not match.
 	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
 	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
 		selected, err := store.SelectDisks(r, f.Selector)

@@ -17,12 +17,12 @@ type jsonShape struct{ bytes, values int }
 type shapeScanner struct {
 	jsonShape
 	objects int
-	// growth is the most bytes by which the document can grow if its strings are decoded and encoded again.
+	// growth is the largest number of bytes by which the document can grow if its strings are decoded and encoded again.
 	growth int
 	depth  int
 	// members counts the members of the list or object that is open at each depth.
 	members [ratelimit.MaxDepth + 1]int32
-	counted bool // the current member has been counted
+	counted bool // the current list element or object member is already included in values and members
 	inText  bool // the scanner is inside a string
 	escaped bool // the previous byte was a backslash that begins an escape
 
@@ -33,8 +33,9 @@ type shapeScanner struct {
 	keyLength int
 }
 
-// scan measures the next part of the document. It returns a problem as soon as the document has more than
-// limit values in total, too many values in one list or object, or too many levels of nesting.
+// scan measures the next part of the document. It returns a problem as soon as the document's total
+// number of values exceeds the given limit, one list or object has too many values, or the nesting is
+// too deep.
 func (s *shapeScanner) scan(data []byte, limit int) *api.Problem {
 	s.bytes += len(data)
 	for _, c := range data {

@@ -14,10 +14,11 @@ import (
 // decodes a poll, and the poll waits in runPoll after huma has returned, which takes 16 KiB.
 // The runtime shrinks a stack to that size only if less than about 7 KiB of it is in use.
 
-// A decodedPoll is the huma.Context of a poll while huma decodes it.
+// A decodedPoll wraps the huma.Context of an agent's long poll while huma, the HTTP framework, decodes
+// the request. It carries the rest of the work out of huma's handler to runPoll.
 type decodedPoll struct {
 	humaContext
-	respond func(huma.Context) // nil if the request was rejected
+	respond func(huma.Context) // waits for the poll's result and sends it; nil if huma rejected the request
 }
 
 type (
@@ -70,6 +71,7 @@ func handlePoll[I, O any](a *API, o *api.Operation, f func(context.Context, Sess
 // respondToPoll calls wait, which fills in the response that out points to. It then sends that response,
 // or the error.
 func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context) error) {
+	// Stop waiting when the server shuts down, or when the caller's credentials expire or are revoked.
 	ctx, end := a.untilDrained(hc.Context())
 	defer end()
 	ctx, end = a.whileTrusted(ctx)
@@ -84,6 +86,8 @@ func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context)
 	}
 	hc.SetHeader("Content-Type", "application/json")
 	hc.SetStatus(http.StatusOK)
+	// Updates that many agents receive, such as those of the DNS zone, are already encoded. Write them
+	// from that one copy, to save memory.
 	if r, ok := out.(*api.LinkResponse); ok && len(r.Shared) > 0 {
 		_ = writeLinkResponse(hc.BodyWriter(), *r) // the client may have disconnected
 		return

@@ -9,12 +9,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// parseEvent returns the lifecycle event that verb, the last segment of a path, names. what describes the
-// kind of object for the error message, as in "a node".
-func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
-	i, ok := lifecycle.ByVerb(on, verb)
+// parseEvent returns the lifecycle event for a verb such as "disable", which is the last segment of a
+// URL path. kindName names the kind of object in the error message, as in "a node".
+func parseEvent(kind lifecycle.Subject, kindName, verb string) (api.Event, error) {
+	i, ok := lifecycle.ByVerb(kind, verb)
 	if !ok {
-		return "", api.Problemf(api.CodeNotFound, "%s has no operator event %q", what, verb)
+		return "", api.Problemf(api.CodeNotFound, "%s has no operator event %q", kindName, verb)
 	}
 	return i.Event, nil
 }

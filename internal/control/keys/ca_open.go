@@ -32,7 +32,7 @@ func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 		if err := s.addFirstCA(ctx); err != nil {
 			return err
 		}
-		// Load the CA again, because another replica may have stored its own first.
+		// Load the CA again, because another replica may have won the race to store one.
 		if stored, err = s.loadCAs(ctx); err != nil {
 			return err
 		}
@@ -47,7 +47,7 @@ func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 	return err
 }
 
-// addFirstCA creates the CA of an unused database.
+// addFirstCA creates and stores the CA for a database that has none yet.
 func (s *Service) addFirstCA(ctx context.Context) error {
 	a, err := NewStoredCA(1, s.Clock.Latest())
 	if err != nil {
@@ -56,7 +56,8 @@ func (s *Service) addFirstCA(ctx context.Context) error {
 	return s.AddFirstAuthority(ctx, s.Now(), a)
 }
 
-// ErrUnusedDatabase returns the error for an empty database whose state directory has a CA in dir.
+// ErrUnusedDatabase returns the error for a database that is empty although dir, the TLS directory of
+// musterd, holds the CA of an existing installation.
 func ErrUnusedDatabase(dir string) error {
 	return fmt.Errorf("%s holds the CA of an installation, but the database is empty; check --store, or restore the database. "+
 		"To start a new installation, use an empty --dir", dir)
@@ -82,8 +83,8 @@ func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
 	return all, nil
 }
 
-// NewStoredCA creates a version of the CA, in the form in which it is stored. Its lifetime counts from
-// latest; see pki.NewCA.
+// NewStoredCA creates a version of the CA, in the form in which it is stored. Its lifetime counts from the
+// argument latest, an upper bound of the current time, so that a slow clock does not shorten it.
 func NewStoredCA(version int64, latest time.Time) (store.Authority, error) {
 	ca, err := pki.NewCA(version, latest)
 	if err != nil {
@@ -101,7 +102,7 @@ func (s *Service) authorities(ctx context.Context) ([]store.Authority, error) {
 }
 
 // AddFirstAuthority stores the CA, unless the database has one. Of several replicas that start
-// together, the first wins. It is not audited.
+// together, the first wins. It writes no audit entry.
 func (s *Service) AddFirstAuthority(ctx context.Context, now time.Time, a store.Authority) error {
 	return s.Write(ctx, "storing the CA", now, api.SystemCaller, func(t *store.Tx) error {
 		all, err := s.ReadAuthorities(t)

@@ -29,7 +29,7 @@ const masterKeySize = 32
 
 // keyState is what one replica needs to take part in rotations of the master key.
 type keyState struct {
-	identity *age.X25519Identity // decrypts offered keys; nil if musterd may not write the key file
+	identity *age.X25519Identity // decrypts new master keys sent by other replicas; nil if musterd may not write the key file
 	rotating sync.Mutex          // held while this replica runs a rotation
 	writing  sync.Mutex          // held while the key file is updated
 }
@@ -104,15 +104,16 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 		return err
 	}
 
-	// Propose the key, and give a replica that lacks it time to object before switching.
+	// Announce the key in the database, and give any replica that lacks it time to report that before
+	// the switch.
 	unfinished, err := op.ProposeMasterKey(ctx, op.Now(), op.by)
 	if err != nil {
 		return err
 	}
 	if unfinished {
-		return nil // another rotation has switched keys meanwhile, and the caller completes that one
+		return nil // a concurrent rotation has already switched keys, and the caller finishes its re-encryption
 	}
-	if op.Shared() {
+	if op.Shared() { // other replicas can exist only if other processes can write to the database
 		if err := ctxtime.Sleep(ctx, ObjectionTime); err != nil {
 			return err
 		}
@@ -171,7 +172,8 @@ func (s *Service) saveMasterKey(ctx context.Context, key []byte) error {
 	return atomicfile.Replace(s.cfg.KeyFile, FormatMasterKeys(append(keys, key)), 0o600)
 }
 
-// acceptMasterKey saves a key that another replica has offered.
+// acceptMasterKey saves a new master key to the key file, if a replica that is rotating the key has
+// left one in the database for this replica.
 func (s *Service) acceptMasterKey(ctx context.Context) error {
 	if s.masterKey.identity == nil {
 		return nil
@@ -179,7 +181,8 @@ func (s *Service) acceptMasterKey(ctx context.Context) error {
 	return s.Store.AcceptMasterKey(ctx, s.masterKey.identity, func(key []byte) error { return s.saveMasterKey(ctx, key) })
 }
 
-// ObjectionTime is how long running replicas have to report that they lack a proposed key.
+// ObjectionTime is how long a rotation waits between announcing a new master key and switching to it,
+// so that running replicas can report that they lack the key.
 const ObjectionTime = 3 * task.Tick
 
 // RefreshKeys reloads the master key and the CA, which other processes may have rotated. A running
@@ -193,8 +196,8 @@ func (s *Service) RefreshKeys(ctx context.Context) error {
 }
 
 // watchKeys calls RefreshKeys and, if that succeeds, notifies systemd's watchdog. The watchdog therefore
-// restarts a replica that has lost its database or lacks the master key. If musterd runs as a module, its
-// unit then fetches the database login and the key again.
+// restarts a replica that has lost its database or lacks the master key. If musterd is deployed as a
+// module, its systemd unit fetches the database login and the master key again at that restart.
 func (s *Service) watchKeys(ctx context.Context) error {
 	if err := s.RefreshKeys(ctx); err != nil {
 		return err

@@ -22,8 +22,9 @@ UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE se
 )
 
 // RemoveNode starts a graceful removal. It stores the removal's options in the same transaction, because
-// an empty node may be decommissioned by the very next transaction.
+// a node without placements may be decommissioned by the very next transaction.
 func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
+	// Let a dry run preview the removal's impact on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{nodeID}, Force: r.Force})
 	if err := op.erasure.CheckMayErase(ctx, r.Erase); err != nil {
 		return api.Node{}, err
@@ -62,6 +63,7 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 
 // DrainNode starts a drain. With o.Force, the drain may exceed the disruption budget.
 func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Override) (n api.Node, err error) {
+	// Let a dry run preview the drain's impact on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{nodeID}, Force: o.Force})
 	err = op.Write(ctx, "draining a node", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)

@@ -16,7 +16,8 @@ import (
 
 // This file attributes the planner's work to the person who asked for it. The cause (who asked, and
 // why) is read from the audit entry of the request, and copied into the audit entries that the work
-// writes anyway. It therefore outlives the rollout's record and needs no audit entry of its own.
+// writes anyway. The cause therefore needs no audit entry of its own, and is still known after a
+// rollout's record has been deleted.
 
 // findRolloutCause returns who started a rollout and why, for the audit entries of the rollout's work.
 func findRolloutCause(from db.Querier, id string) (api.Cause, error) {
@@ -33,7 +34,7 @@ func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 		return findRollbackCause(t, r.RollbackOf)
 	case r.Kind == api.RolloutReboot:
 		return t.Cause, nil
-	case r.From.Version == r.To.Version:
+	case r.From.Version == r.To.Version: // the module is unchanged, so look for a secret that has changed
 		for _, name := range slices.Sorted(maps.Keys(r.To.Secrets)) {
 			if r.To.Secrets[name] != r.From.Secrets[name] {
 				return db.FindCause(t, "secret/"+name, secrets.ActionSetSecret, "")
@@ -64,12 +65,13 @@ func findRollbackCause(t *store.Tx, id string) (api.Cause, error) {
 	return c, nil
 }
 
-// maxModuleChanges limits the changes that are audited with one declaration.
+// maxModuleChanges limits how many changed modules the audit entry of a node's new declaration lists.
 const maxModuleChanges = 20
 
 // findModuleChanges returns the modules whose version differs between a node's previous declaration
-// and next, each with its cause. from holds the previous versions by module name. A module that arrives
-// or leaves with no cause is omitted, because the planner has merely moved it.
+// and the declaration next, each with who asked for the change and why. The map from holds the previous
+// versions by module name. A module that arrives on the node or leaves it without anybody's request is
+// omitted, because the planner has merely moved it.
 func findModuleChanges(t *store.Tx, from map[string]int64, next resource.Declaration) (changes []audit.ModuleChange, _ error) {
 	to := store.ModuleVersions(next.Parts)
 	names := slices.AppendSeq(slices.Collect(maps.Keys(from)), maps.Keys(to))

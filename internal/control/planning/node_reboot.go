@@ -31,9 +31,9 @@ func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
 	return t.QueueCommand(m.Node.ID, api.CommandRebootDrained, before)
 }
 
-// queueRebootOnce queues a reboot for a node that is already being drained, unless one is queued. before
-// is the node's policy from before the drain, which is restored after the reboot.
-func queueRebootOnce(t *store.Tx, nodeID string, before api.NodePolicy) error {
+// queueRebootOnce queues a reboot for a node that is already being drained, unless one is queued.
+// The node returns to policyBeforeDrain after the reboot.
+func queueRebootOnce(t *store.Tx, nodeID string, policyBeforeDrain api.NodePolicy) error {
 	queued, err := store.FindCommand(t, nodeID, api.CommandRebootDrained)
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func queueRebootOnce(t *store.Tx, nodeID string, before api.NodePolicy) error {
 	if queued != nil {
 		return nil
 	}
-	return t.QueueCommand(nodeID, api.CommandRebootDrained, before)
+	return t.QueueCommand(nodeID, api.CommandRebootDrained, policyBeforeDrain)
 }
 
 // cancelDrainedReboot cancels the reboot that waits for a node's drain, and ends the drain. It does nothing
@@ -61,8 +61,8 @@ func cancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	return EndRebootDrain(t, m, before)
 }
 
-// EndRebootDrain returns a node that was drained for a reboot to the policy that it had
-// before, unless an operator has chosen another since.
+// EndRebootDrain ends the drain of a node that was drained for a reboot. It restores the given policy,
+// which the node had before the drain, unless an operator has changed the node's policy since then.
 func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error {
 	if before == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
 		return nil
@@ -77,15 +77,15 @@ func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error 
 	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
 }
 
-// assignImage assigns an image to the machine's enrolled boot records. If replaces is not
-// zero, it changes only the records that have that image.
-func assignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
+// assignImage assigns an image to the machine's enrolled boot records. If oldImage is not
+// zero, it changes only the records that have oldImage.
+func assignImage(t *store.Tx, m *store.Machine, image, oldImage api.ImageRef) error {
 	for i, r := range m.BootRecords {
 		if r.ServerUUID != m.UUID || r.State != api.Enrolled {
 			continue
 		}
 		assigned := store.ImageRefOrZero(r.AssignedImage)
-		hasOtherImage := replaces.Digest != "" && assigned.Digest != replaces.Digest
+		hasOtherImage := oldImage.Digest != "" && assigned.Digest != oldImage.Digest
 		if assigned == image || hasOtherImage {
 			continue
 		}

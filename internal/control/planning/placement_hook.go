@@ -12,8 +12,9 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// triggerHooks triggers the on_expunge hooks of a lost placement's module. A hook that names an event is
-// written to the audit log at once. A hook that names a webhook is queued for delivery.
+// triggerHooks triggers the on_expunge hooks of the module of p, a placement that was lost with its node
+// or disk. A hook that names an event is written to the audit log at once. A hook that names a webhook
+// is queued for delivery.
 func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) error {
 	m := moduleOf(f.next, p)
 	if m == nil {
@@ -36,8 +37,9 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 			}
 			continue
 		}
-		// The call's ID includes the audit sequence number to be unique. Restoring an older blueprint can
-		// bring a lost placement back, and the placement can then be lost again.
+		// The placement's ID and the hook's number are not enough to make the call's ID unique: restoring an
+		// older blueprint can bring a lost placement back, and it can then be lost again. So the ID also
+		// includes the sequence number of the audit entry that set the new target blueprint.
 		id := fmt.Sprintf("%s.%d.%d", p.ID, f.seq, i+1)
 		body, err := json.Marshal(struct {
 			ID    string    `json:"id"`

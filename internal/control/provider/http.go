@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/control/egress"
 )
 
-// An httpURL is the URL of a provider that is managed over HTTP.
+// An httpURL is the URL of a credential provider, such as RabbitMQ or S3, in which muster creates
+// accounts through an HTTP API.
 type httpURL struct {
 	scheme, host, hostname string
 	user, password         string
@@ -22,7 +23,8 @@ type httpURL struct {
 
 func (u httpURL) origin() string { return u.scheme + "://" + u.host }
 
-// parseHTTPURL parses a URL with a credential, a path of one segment, and only the given parameters.
+// parseHTTPURL parses a provider's URL. The URL must have a user, a password and a path of one segment,
+// and may have only the given query parameters.
 func parseHTTPURL(kind api.ProviderKind, text string, parameters ...string) (httpURL, error) {
 	u, err := egress.ParseURL(text)
 	if err != nil {
@@ -57,7 +59,8 @@ func parseHTTPURL(kind api.ProviderKind, text string, parameters ...string) (htt
 	}, nil
 }
 
-// unexpectedStatus describes a response without its body, which could echo the credential.
+// unexpectedStatus returns the error for an unexpected HTTP status. It leaves out the response's body,
+// which could echo the provider's password.
 func unexpectedStatus(host string, status int) error {
 	if status/100 == 3 {
 		return fmt.Errorf("%s returned %d; redirects are not followed, so use the final URL", host, status)

@@ -83,7 +83,8 @@ func (s *Service) DescribeReset(from db.Querier, m *store.Machine) (p api.ResetP
 	return p, nil
 }
 
-// describeOffered names the settings that outlast a reset by being offered in the plan of the next setup.
+// describeOffered lists the machine's name, labels and note, if it has them. After a factory reset,
+// the plan of the machine's next setup proposes these again.
 func describeOffered(from db.Querier, m *store.Machine) (offered []string, err error) {
 	kept := m.Kept
 	if m.HasLiveNode() {
@@ -107,6 +108,7 @@ func describeOffered(from db.Querier, m *store.Machine) (offered []string, err e
 
 // describeLostWithNode names the settings that a reset loses because they belong to the machine's node.
 func (s *Service) describeLostWithNode(from db.Querier, m *store.Machine) (lost []string, err error) {
+	// Find the resources that are declared directly on the node, not by a module.
 	own, err := store.FindOwnDeclaration(from, m.Node.ID)
 	if err != nil {
 		return nil, err

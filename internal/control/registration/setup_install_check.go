@@ -21,9 +21,10 @@ var machineByMACQuery = db.Define("registrations/other-by-mac", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
 
-// checkRequirements checks whether the cloud image, its user data and its network will work on the machine,
-// and records the findings in p.Requirements. The plan's disks must have been chosen. It returns the parsed
-// user data, or an error for a mistake that rules out the plan.
+// checkRequirements checks whether the cloud image, the cloud-init user data and the network
+// configuration of setup plan p will work on the machine, and records the findings in p.Requirements. The
+// plan's disks must have been chosen. It returns the parsed user data, or an error for a mistake that
+// rules out the plan.
 func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 	network *resource.NetworkFile) (installcheck.UserData, error) {
 	userData, err := installcheck.CheckUserData(p.Requirements, q.UserData)
@@ -58,7 +59,8 @@ func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q ap
 }
 
 // checkBootLoader records in the plan's requirements what muster cannot verify about booting the image:
-// its signatures under Secure Boot, and which disk a BIOS boots. chooseVariant has checked the boot mode.
+// its signatures under Secure Boot, and which disk a BIOS boots. It does not check whether the image
+// supports the machine's boot mode (BIOS or UEFI), because chooseVariant has done that.
 func checkBootLoader(p api.SetupPlan, in SetupInputs) {
 	r := p.Requirements.Get(api.RequireBootLoader)
 	if in.SecureBoot == api.SecureBootOn {
@@ -85,8 +87,9 @@ func checkLogin(p api.SetupPlan, userData installcheck.UserData) {
 	r.Checked()
 }
 
-// findSite returns facts about a machine's boot network: its address and boot records, whether its booter
-// is a DHCP proxy, and whether it needs DNS to reach the control plane.
+// findSite returns facts about the network that a machine boots from: the machine's address and boot
+// records, whether its booter is a DHCP proxy, and whether the control plane's URL has a host name that
+// needs DNS.
 func (s *Service) findSite(from db.Querier, m *store.Machine) (site installcheck.Site, err error) {
 	if control, err := url.Parse(s.URL); err == nil {
 		site.NeedsDNS = net.ParseIP(control.Hostname()) == nil
@@ -106,7 +109,8 @@ var registeredFromQuery = db.Define("registrations/by-source",
 	`SELECT server_uuid, hostname FROM registrations
 WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
 
-// checkAgainstFleet returns a problem if the installed system would have an address or the name of another machine.
+// checkAgainstFleet returns a problem if the machine, once installed, would have the MAC address,
+// hostname or IP address of another machine.
 func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.UserData, links []resource.Link,
 	addresses []netip.Addr) error {
 	self := in.Registration.ServerUUID
@@ -159,8 +163,8 @@ func addressUser(r api.Registration, bootMAC string) netboot.AddressUser {
 }
 
 // saveInstall stores the static addresses and user data of an approval, in place of those of an earlier
-// setup, and resets the machine's first boot. If two concurrent approvals want the same address, the second
-// fails here.
+// setup, and clears what was recorded about the first boot after that earlier setup. If two concurrent
+// approvals want the same address, the second fails here.
 func saveInstall(t *store.Tx, m *store.Machine, a Approval) error {
 	user := addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC)
 	if err := netboot.SaveStaticAddresses(t, user, a.Addresses); err != nil {

@@ -11,7 +11,8 @@ import (
 )
 
 // Guard implements store.ControlPlaneGuard. It refuses changes that would stop musterd or its
-// database. It considers only what is running now, so a dead node can always be removed.
+// database, when those run on nodes of the fleet itself. It protects only what is running now, so a dead
+// node can always be removed.
 type Guard struct{}
 
 // A departure says how a node stops serving the fleet.
@@ -20,7 +21,7 @@ type departure int
 const (
 	leavesAtOnce     departure = iota // it is expunged, reset, deleted or taken over
 	leavesGracefully                  // the planner first moves what can move
-	isDisabled                        // it is cut off, but its workloads keep running
+	isDisabled                        // its agent loses access to the control plane, but its workloads keep running
 	isDrained                         // its modules move or stop, and everything else keeps running
 )
 
@@ -47,6 +48,7 @@ func (Guard) GuardMachine(t *store.Tx, m *store.Machine, next lifecycle.State) e
 	default:
 		return nil
 	}
+	// Only operators and API keys can be refused, not musterd itself or the machines.
 	if t.Caller != api.SystemCaller && !t.Caller.IsMachine() && t.Caller.String() != "anonymous" {
 		if err := checkSurvives(t, m, how); err != nil {
 			return err
@@ -62,14 +64,14 @@ func endsNode(next lifecycle.State) bool {
 	return next.NodePolicy == api.PolicyExpunged || next.NodeState == api.NodeDecommissioned
 }
 
-// GuardTakeover refuses to let another machine take over the node of old, if the control plane cannot do
-// without old.
+// GuardTakeover refuses to let another machine take over the given machine's node, if musterd or its
+// database cannot do without the given machine.
 func (Guard) GuardTakeover(t *store.Tx, old *store.Machine) error {
 	return checkSurvives(t, old, leavesAtOnce)
 }
 
-// checkSurvives returns a conflict if m's node runs the last replica, or the database
-// cannot do without it.
+// checkSurvives returns a conflict if m's node runs the last replica of musterd, or if musterd's
+// database cannot do without the node.
 func checkSurvives(t *store.Tx, m *store.Machine, how departure) error {
 	p, err := findLayout(t.Store, t, t.Now)
 	if err != nil {
@@ -82,8 +84,9 @@ func checkSurvives(t *store.Tx, m *store.Machine, how departure) error {
 	if err != nil {
 		return err
 	}
-	// An operator's confirmation that the machine is off is believed, unless its agent is connected or its boot
-	// ID shows that this very process runs on it. Other evidence that it runs may be stale or forged.
+	// An operator's confirmation that the machine is off is believed, unless the machine's agent is
+	// connected, or the kernel's boot ID shows that this very process runs on the machine. Any other sign
+	// that the machine is running may be stale or forged.
 	isThisMachine := p.certain && p.ownNode == m.Node.ID
 	mayBeDead := !connected && !isThisMachine
 	if m.ConfirmedOff && mayBeDead {
@@ -112,7 +115,7 @@ func checkSurvives(t *store.Tx, m *store.Machine, how departure) error {
 // then never end the drain. Replicated modules, including musterd's own, need no check here, because the
 // planner keeps them available during a drain.
 func checkDatabaseSurvivesDrain(t *store.Tx, p *layout, m *store.Machine) error {
-	if p.database == "" {
+	if p.database == "" { // no module runs the database, so a drain does not stop it
 		return nil
 	}
 	reason, err := databaseReason(t, p, m, "", leavesGracefully)
@@ -125,7 +128,8 @@ func checkDatabaseSurvivesDrain(t *store.Tx, p *layout, m *store.Machine) error 
 	return api.Problemf(api.CodeConflict, "cannot drain node %s: %s", m.Node.Title(), reason)
 }
 
-// GuardDisks refuses to take away a disk that the database cannot do without.
+// GuardDisks refuses a transition by which an operator or an API key would remove or expunge a disk that
+// musterd's database cannot do without.
 func (Guard) GuardDisks(t *store.Tx, m *store.Machine, next lifecycle.State) error {
 	if !t.Store.Shared() || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
 		return nil
@@ -160,9 +164,9 @@ func (Guard) GuardDisks(t *store.Tx, m *store.Machine, next lifecycle.State) err
 	return nil
 }
 
-// Obstacles compares the modules in two inputs of the planner. It returns the changes that would stop the
-// last replica of musterd or its database, or keep them from starting after a power failure. impacts are the
-// effects that the change from before to after has on placements.
+// Obstacles compares the modules in the planner's input before and after a proposed change. It returns
+// the differences that would stop the last replica of musterd or its database, or keep them from starting
+// after a power failure. impacts lists the effects of the proposed change on placements.
 func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.Impact) (all []planner.Obstacle, err error) {
 	p, err := findLayoutUnder(t.Store, t, t.Now, before.Parent)
 	if err != nil {
@@ -208,8 +212,9 @@ func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.
 	return all, nil
 }
 
-// endsDatabase reports whether impact x ends all placements of a module, or, if the module's new version next
-// is not replicated, the placement on the database's primary.
+// endsDatabase reports whether x, the impact of a change on a module that the database needs, would stop
+// the database. It would if it ends all of the module's placements. If the module's new version, the
+// argument next, is not replicated, ending the placement on the node of the database's primary is enough.
 func (p *layout) endsDatabase(x api.Impact, next *module.Module) bool {
 	switch {
 	case x.Ended == 0:
@@ -238,7 +243,7 @@ func (Guard) GuardTarget(t *store.Tx, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	kept := map[string]bool{}
+	kept := map[string]bool{} // the IDs of the placements that b contains
 	next := layout{target: b}
 	next.eachPlacement(anyModule, func(_ *api.BlueprintNode, pl *api.BlueprintPlacement) { kept[pl.ID] = true })
 
@@ -257,7 +262,7 @@ func (Guard) GuardTarget(t *store.Tx, b *api.Blueprint) error {
 		}
 	}
 
-	stopped := map[string]bool{}
+	stopped := map[string]bool{} // the IDs of the nodes on which b would stop musterd
 	p.eachPlacement(runsReplicas, func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
 		if !kept[pl.ID] {
 			stopped[n.ID] = true

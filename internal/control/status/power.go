@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// readPower returns the last readings of all confirmed BMCs, by api.MachinePower.ID.
+// readPower returns the power state that each confirmed BMC last reported, by api.MachinePower.ID.
 func (s *Service) readPower(ctx context.Context) (map[string]api.MachinePower, error) {
 	all := map[string]api.MachinePower{}
 	for p, err := range api.Each(ctx, s.power.PowerStates, api.PowerFilter{Paging: api.Paging{Limit: api.MaxPageSize}}) {
@@ -20,8 +20,9 @@ func (s *Service) readPower(ctx context.Context) (map[string]api.MachinePower, e
 	return all, nil
 }
 
-// applyPower marks a connected node as disconnected if its BMC has seen the machine powered off since. It
-// then also replaces the results in health by unknown ones.
+// applyPower marks a connected node as disconnected if its BMC has seen the machine powered off
+// since the agent last polled. It then also marks the health of the node's placements as unknown, in the
+// given slice.
 func (s *Service) applyPower(ctx context.Context, n *api.Node, health []api.PlacementHealth) error {
 	if n.Link == nil || !n.Link.Linked {
 		return nil
@@ -44,7 +45,8 @@ func (s *Service) applyPower(ctx context.Context, n *api.Node, health []api.Plac
 func (s *Service) addChoices(ctx context.Context, x *api.Explanation, n api.Node) error {
 	isLinked := n.Link != nil && n.Link.Linked
 	if isLinked || n.State == api.NodeDecommissioned {
-		// Commands that wait poll the explanation, so the common case avoids the cost of a fleet snapshot.
+		// Return before calling MachineView, which needs a costly snapshot of the fleet. A CLI command
+		// with --wait requests the explanation over and over.
 		return nil
 	}
 	m, err := s.MachineView(ctx, n.ID)

@@ -30,9 +30,9 @@ WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND ` + BootsFromNetwork
 // network boot image, and not with a cloud image.
 const BootsFromNetwork = `r.pi_digest <> '' AND NOT EXISTS (SELECT 1 FROM images i WHERE i.digest = r.pi_digest AND i.kind = 'cloud')`
 
-// FindInitrdOnlyImages returns, by server UUID, the image name of each machine that boots an
-// initrd-only image from all its NICs. The other machines have an empty name or no entry. q extends
-// SelectSetupImages.
+// FindInitrdOnlyImages returns, by server UUID, the image name of each machine that boots an image
+// without a root file system from all its NICs. The other machines have an empty name or no entry. q
+// must be SelectSetupImages, optionally with further conditions that use args.
 func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string]string, error) {
 	initrdOnly := map[string]string{} // image name by digest
 	err := from.Each(StoredImagesQuery, nil, func(scan db.Scan) error {
@@ -122,9 +122,10 @@ func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) 
 	return FindImage(from, CurrentImageQuery, ref)
 }
 
-// ResolveImage returns an image reference with both name and digest, or nil if r is empty. If r has
-// both, the digest may be that of any stored version of the name, so a policy that is read, edited and
-// written back keeps its images. field names the reference in an error.
+// ResolveImage completes r to a reference with both name and digest, or returns nil if r is empty. If r
+// already has both, its digest may be that of an older version of the named image. That way a boot policy
+// that is read, edited and written back keeps its image versions. An error is attributed to the given
+// field of the request.
 func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef, error) {
 	if r == nil || (r.Name == "" && r.Digest == "") {
 		return nil, nil
@@ -140,8 +141,8 @@ func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 }
 
-// CheckPoolImportable returns an invalid problem for field if the machine could not
-// import its pool after booting image.
+// CheckPoolImportable returns a validation error for the given field of the request, if the machine
+// could not open its storage pool after booting the given image.
 func (m *Machine) CheckPoolImportable(field string, image api.Image) error {
 	if m.Registration.DiskLayout == nil {
 		return nil

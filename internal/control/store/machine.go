@@ -15,21 +15,21 @@ import (
 type Machine struct {
 	UUID         string
 	Registration *Registration
-	StoredState  api.RegistrationState // stored state; lifecycle.NoRegistration if there is no row
+	StoredState  api.RegistrationState // the registration's state in the database; lifecycle.NoRegistration if there is no row
 	BootRecords  []*BootRecord
 	Node         api.Node
 	Disks        []*Disk
 	Tombstone    *Tombstone // nil unless the machine is expunged
-	Kept         api.Kept   // zero unless its node is decommissioned
+	Kept         api.Kept   // the name and labels of its former node; zero unless that node is decommissioned
 
-	ExpungeReason string // reason for the expunge being saved
+	ExpungeReason string // the operator's reason, if this transaction expunges the machine
 	ConfirmedOff  bool   // an admin says that the machine is off
 	// The tail of the setup script's output, for the install log.
 	Stdout, Stderr string
 }
 
-// LoadMachine reads a machine with its bound boot records, the records of the MACs it
-// reported, and the records of macs.
+// LoadMachine reads the machine with the given UUID. The result includes the boot records that belong to
+// the machine, and those of the MAC addresses that it has reported or that are given in macs.
 func (t *Tx) LoadMachine(uuid string, macs ...string) (*Machine, error) {
 	m, err := FindMachine(t, uuid, macs...)
 	t.loaded = m
@@ -53,8 +53,8 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 	if reg != nil {
 		uuid, m.UUID = reg.ServerUUID, reg.ServerUUID
 	} else {
-		// A tombstone outlives its registration and applies to both byte orders of the
-		// UUID.
+		// The tombstone that locks an expunged machine out outlives the registration. A machine can report
+		// its UUID in either of two byte orders, so look for a tombstone under the other order too.
 		other := api.SwapUUID(uuid)
 		tombstone, err := FindTombstone(from, other)
 		if err != nil {
@@ -99,7 +99,7 @@ func (m *Machine) HasLiveNode() bool {
 	return m.Node.ID != "" && m.Node.State != api.NodeDecommissioned
 }
 
-// BootRecordIndex returns the index of mac in BootRecords, or -1.
+// BootRecordIndex returns the index in BootRecords of the record with the given MAC address, or -1.
 func (m *Machine) BootRecordIndex(mac string) int {
 	return slices.IndexFunc(m.BootRecords, func(r *BootRecord) bool { return r.MAC == mac })
 }
@@ -146,14 +146,15 @@ func (m *Machine) Transition(e api.Event, f lifecycle.Facts) (next lifecycle.Sta
 // transitionWithTitle implements Transition. title names the machine in the error if the event is refused.
 func (m *Machine) transitionWithTitle(e api.Event, f lifecycle.Facts, title string) (next lifecycle.State, changed bool, err error) {
 	old := m.State()
-	next, err = lifecycle.Apply(old, e, -1, f)
+	next, err = lifecycle.Apply(old, e, -1, f) // -1: the event is for the machine, not for a boot record or disk
 	if err != nil {
 		return next, false, RefusalProblem(err, title)
 	}
 	return next, !next.Equal(old), nil
 }
 
-// RefusalProblem converts a lifecycle rejection into an API problem about subject.
+// RefusalProblem converts a *lifecycle.Refusal into an API problem, and returns other errors unchanged.
+// The argument subject names the object in the message, as in "disk sda".
 func RefusalProblem(err error, subject string) error {
 	var r *lifecycle.Refusal
 	if !errors.As(err, &r) {
@@ -163,8 +164,8 @@ func RefusalProblem(err error, subject string) error {
 	return r.Problem()
 }
 
-// SaveMachine writes the transition from the machine's current state to next, along
-// with any other changes to its registration, at change feed position seq.
+// SaveMachine writes the transition from the machine's current state to the state next, along with any
+// other changes to its registration. seq is the sequence number of the transition's audit entry.
 func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	old := m.State()
 	// A factory reset or a deletion can expunge the node too, so the permission is checked here.
@@ -172,10 +173,12 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		if err := t.Caller.Require(api.ActExpunge, "expunge node "+m.Node.Title()+" together with its registration"); err != nil {
 			return err
 		}
+		// The machine is no longer trusted, so mark every secret that it was given as exposed.
 		if err := t.ExposeSecrets(m.Node.ID); err != nil {
 			return err
 		}
 	}
+	// Refuse a transition that would stop the control plane itself.
 	if err := t.Store.ControlPlane.GuardMachine(t, m, next); err != nil {
 		return err
 	}
@@ -208,6 +211,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.putNode(m, next, seq); err != nil {
 		return err
 	}
+	// Update the machine's note, and the name and labels that it keeps from a decommissioned node.
 	if err := t.syncRecord(m, old, next); err != nil {
 		return err
 	}
@@ -227,9 +231,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncInstallLog(m, prev, next.Registration)
 }
 
-// EndMembership removes what a machine had only as a member of the fleet: its open burn-in, root
-// password, missing parts and its node's conditions. If the machine enrolls again, it inherits none of
-// them.
+// EndMembership removes what a machine had only as a member of the fleet: its unfinished burn-in
+// (hardware stress test), its root password, the list of its missing hardware parts, and the health
+// conditions of its node. If the machine enrolls again, it inherits none of them.
 func (t *Tx) EndMembership(uuid string) error {
 	if err := t.withdrawBurnIn(uuid, "the machine left the fleet"); err != nil {
 		return err
@@ -250,8 +254,9 @@ func endsMembership(old, next lifecycle.State) bool {
 	return losesRegistration || losesNode || old.Tombstone != next.Tombstone
 }
 
-// saveRegistration updates the machine's registration to match next, and stores or deletes it. It also
-// removes the credentials, codes and user data that next no longer has.
+// saveRegistration updates the machine's registration to match the state next, and stores or deletes
+// it. It also removes the credentials, the approval code and the cloud-init user data if that state no
+// longer has them.
 func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error {
 	r := m.Registration
 	if r.CredentialState != lifecycle.NoCredential && next.Credential == lifecycle.NoCredential {
@@ -268,6 +273,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		r.BoundKeyID = ""
 	}
 	if r.BundleState == lifecycle.BundleReady && next.Bundle != lifecycle.BundleReady {
+		// The machine has fetched the secrets for its setup, or the setup has ended, so delete the user data.
 		if _, err := t.Exec(setUserDataQuery, m.UUID, nil); err != nil {
 			return err
 		}
@@ -286,6 +292,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 	}
 	if r.State == api.Approved && m.StoredState != api.Approved {
 		r.ApprovedAt, r.LastSetupError = &t.Now, ""
+		// Forget the node's WireGuard key, which a thief of its old credential may have reported.
 		if err := t.dropOverlayKey(r.NodeID); err != nil {
 			return err
 		}
@@ -339,7 +346,8 @@ func (t *Tx) deleteRegistration(m *Machine) error {
 }
 
 // updateWaitingCount updates the count of unapproved machines when a registration changes state. A
-// machine that no longer waits for approval also stops counting against the storage budget.
+// machine that no longer waits for approval also stops counting against the limits on how much data
+// unapproved machines may store.
 func (t *Tx) updateWaitingCount(uuid string, prev, next api.RegistrationState) error {
 	switch {
 	case isWaiting(next) && !isWaiting(prev):
@@ -351,8 +359,8 @@ func (t *Tx) updateWaitingCount(uuid string, prev, next api.RegistrationState) e
 	return nil
 }
 
-// DeleteCredentials deletes a machine's agent key and ticket keys, which are invalid from
-// the commit on.
+// DeleteCredentials deletes the API key of a machine's agent, and the keys that sign the machine's
+// access tickets. They stop being valid when the transaction commits.
 func (t *Tx) DeleteCredentials(uuid string) error {
 	if _, err := t.Exec(DeleteAgentKeyQuery, uuid); err != nil {
 		return err

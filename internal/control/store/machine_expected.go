@@ -16,20 +16,21 @@ var (
 	UnmatchExpectedQuery = db.Define("expected/unmatch", `
 UPDATE expected_machines SET server_uuid = '', matched_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
 	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
-	// expectedByEvidenceQuery selects the expected machines that share a hardware identifier with a
-	// machine.
+	// expectedByEvidenceQuery selects the expected machines (servers that an operator has listed in
+	// advance) that share a hardware identifier with the machine whose ID is $1.
 	expectedByEvidenceQuery = db.Define("expected/of-machine", `
 SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
 WHERE e.machine_id = $1`)
 )
 
-// matchImported matches a registered machine against the expected machines that an operator has
-// imported. A match neither approves the machine nor changes its registration; the imported values
-// become the defaults at approval.
+// matchImported looks for a registered machine among the expected machines, the servers that an
+// operator has imported in advance. A match neither approves the machine nor changes its registration;
+// the imported values, such as the hostname and labels, become the defaults at approval.
 //
-// A partial match is recorded as an identity anomaly. So is a full match that arises only after
-// approval, because a node could otherwise choose its labels, and with them its modules and secrets.
+// If only some hardware identifiers match, that is recorded as an identity anomaly. So is a full match
+// that arises only after approval. A node could otherwise report another server's identifiers to get
+// that server's labels, and with them its modules and secrets.
 func (t *Tx) matchImported(machineID string, r *Registration) error {
 	xs, err := FindExpectedByEvidence(t, machineID)
 	if err != nil {
@@ -38,6 +39,7 @@ func (t *Tx) matchImported(machineID string, r *Registration) error {
 	if len(xs) == 0 {
 		return nil
 	}
+	// Identifiers that many machines have in common must not count as a match.
 	sh, err := t.SharedEvidence()
 	if err != nil {
 		return err
@@ -46,7 +48,7 @@ func (t *Tx) matchImported(machineID string, r *Registration) error {
 	if err != nil {
 		return err
 	}
-	if v.Outcome == inventory.Same && r.admitted {
+	if v.Outcome == inventory.Same && r.admitted { // the machine was approved before this match
 		v = inventory.Verdict{Outcome: inventory.Conflict, Case: inventory.ImportDiffers,
 			Reason: fmt.Sprintf("it reported %s, which was imported for %s, only after it was approved", v.Reason, inventory.ExpectedName(x.ExpectedRow))}
 	}
@@ -59,9 +61,10 @@ func (t *Tx) matchImported(machineID string, r *Registration) error {
 	return nil
 }
 
-// SelectExpected chooses the expected machine among xs that matches the registration r. The verdict's
-// outcome is Same for a new match, and Conflict for a partial or ambiguous match. It is New if nothing
-// matches, or if r was already matched and that match still holds.
+// SelectExpected chooses, among the imported servers xs, the one that matches the registration r. sh
+// holds the hardware identifiers that are too common to count. verdict.Outcome is Same for a new match,
+// and Conflict for a partial or ambiguous match. It is New if there is nothing to record: nothing
+// matches, or r was already matched and that match still holds.
 func (t *Tx) SelectExpected(
 	xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared,
 ) (match api.ExpectedMachine, verdict inventory.Verdict, err error) {
@@ -106,8 +109,8 @@ func (t *Tx) SelectExpected(
 	return match, verdict, nil
 }
 
-// MatchExpected binds a registered machine to the expected machine x. If the machine is already a
-// node, it gets x's labels now; otherwise its setup plan offers them.
+// MatchExpected records that the registered machine r is x, a server that an operator has imported. If
+// the machine is already a node, it gets x's labels now; otherwise its setup plan proposes them.
 func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string) error {
 	seq, err := t.Audit(actionExpectedMatched, ExpectedSubject(x.ID), db.Detail{
 		"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname,
@@ -172,10 +175,10 @@ func ScanExpected(scan db.Scan) (x api.ExpectedMachine, err error) {
 	return x, nil
 }
 
-// UpdateImportedLabels applies a change of a machine's imported labels, from prev to now, to the
-// machine's node. If that node is decommissioned, it changes the labels that were kept from the node
-// instead.
-func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) error {
+// UpdateImportedLabels updates the labels of a machine's node, after the labels that an operator
+// imported for the machine have changed from oldImport to newImport. If the node is decommissioned, it
+// updates the copy of its labels that is kept for the machine's next setup instead.
+func (t *Tx) UpdateImportedLabels(uuid string, oldImport, newImport map[string]string) error {
 	n, err := FindNode(t, uuid)
 	if err != nil {
 		return err
@@ -184,7 +187,7 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 		return nil
 	}
 	if n.State != api.NodeDecommissioned {
-		return t.LabelNode(&n, importedChange(n.Labels, prev, now))
+		return t.LabelNode(&n, importedChange(n.Labels, oldImport, newImport))
 	}
 	kept, err := findKept(t, uuid)
 	if err != nil {
@@ -193,26 +196,27 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 	if kept.IsZero() {
 		return nil
 	}
-	if kept.Labels, _, err = importedChange(kept.Labels, prev, now).Apply(kept.Labels); err != nil {
+	if kept.Labels, _, err = importedChange(kept.Labels, oldImport, newImport).Apply(kept.Labels); err != nil {
 		return err
 	}
 	return t.setKept(uuid, kept)
 }
 
-// importedChange returns how to change a node's labels when its imported labels change from prev to
-// now. A label that an operator has changed or removed since the previous import is left alone.
-func importedChange(labels, prev, now map[string]string) api.LabelChange {
+// importedChange returns how to change a node's labels when the labels imported for its machine
+// change from oldImport to newImport. A label that an operator has changed or removed on the node since
+// the previous import is left alone.
+func importedChange(labels, oldImport, newImport map[string]string) api.LabelChange {
 	c := api.LabelChange{Set: map[string]string{}}
-	for key, value := range now {
-		before, imported := prev[key]
+	for key, value := range newImport {
+		before, imported := oldImport[key]
 		current, isSet := labels[key]
 		isUntouched := isSet == imported && current == before
 		if isUntouched && value != before {
 			c.Set[key] = value
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(prev)) {
-		if _, retained := now[key]; !retained && labels[key] == prev[key] {
+	for _, key := range slices.Sorted(maps.Keys(oldImport)) {
+		if _, retained := newImport[key]; !retained && labels[key] == oldImport[key] {
 			c.Remove = append(c.Remove, key)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 )
 
 // EverLinkedCondition is the SQL condition, on a row of nodes, that the node's agent has ever
-// connected. It checks the agent's stored reports too, because connection times are saved later than
-// reports.
+// connected. node_links holds the connection times, but is written with a delay. So the condition also
+// checks node_mirrors, which holds the agent's reports.
 const EverLinkedCondition = `EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = nodes.node_id
  UNION ALL SELECT 1 FROM node_links l WHERE l.node_id = nodes.node_id)`
 
@@ -20,7 +20,8 @@ SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE n
 	addCommandQuery = db.Define("node-commands/add", `
 INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-commands/drop", `DELETE FROM node_commands WHERE node_id = $1 AND kind = $2`)
-	// A pending agent key is valid only as long as the key that it replaces is valid.
+	// pendingKeyQuery selects the replacement agent key with the ID $1, but only while the key that it is
+	// to replace is still valid.
 	pendingKeyQuery = db.Define("node-commands/next-key", `
 SELECT o.node_id, o.key_hash, o.replaces, r.server_uuid FROM node_commands o JOIN registrations r ON r.node_id = o.node_id
 WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.replaces
@@ -33,7 +34,8 @@ const (
 	ActionCommandCanceled = "command_void"
 )
 
-// QueueCommand stores a command, with the node policy that was in effect when it was issued.
+// QueueCommand queues and audits a command for a node's agent. It stores the given node policy with the
+// command, so that a node that is drained for a reboot can return to that policy afterwards.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, policy api.NodePolicy) error {
 	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(policy)); err != nil {
 		return err
@@ -64,7 +66,7 @@ func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.Nod
 }
 
 // cancelObsoleteCommands cancels the commands that no longer apply to a node. For an expunged or
-// decommissioned node, that is all of them. A node that is being removed never becomes quiesced, so a
+// decommissioned node, that is all of them. A node that is being removed never counts as drained, so a
 // reboot that waits for its drain is canceled, unless the agent has already received it.
 func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 	removed := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
@@ -86,7 +88,7 @@ func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 	return nil
 }
 
-// CancelCommand deletes a command that its agent has not completed, and audits that.
+// CancelCommand deletes a command that the node's agent has not completed, and audits the cancellation.
 func (t *Tx) CancelCommand(n *api.Node, c api.NodeCommand) error {
 	if _, err := t.Exec(DeleteCommandQuery, n.ID, string(c.Kind)); err != nil {
 		return err
@@ -95,7 +97,8 @@ func (t *Tx) CancelCommand(n *api.Node, c api.NodeCommand) error {
 	return err
 }
 
-// PendingKey is a pending agent key, which replaces the current key on first use.
+// A PendingKey is a new API key for a node's agent, issued by a key rotation. When it is first used, it
+// replaces the current key, whose ID is in Replaces.
 type PendingKey struct {
 	NodeID, Replaces, UUID string
 	Hash                   []byte

@@ -24,7 +24,8 @@ FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOI
 	bootAttributesQuery = db.Define("boot-records/attributes", `SELECT `+BootRecordColumns+` FROM boot_records ORDER BY mac`)
 )
 
-// OfLimitedMachines is the db.List.Within of a table that has the column server_uuid.
+// OfLimitedMachines is the SQL condition that a row's server_uuid is that of a machine that the caller may
+// see, for an operator who is restricted to certain nodes. Lists use it as their db.List.Within.
 const OfLimitedMachines = "server_uuid IN (SELECT n.server_uuid FROM nodes n WHERE n.node_id IN " + db.LimitedNodes + ")"
 
 // NodeReference and ModuleReference let a list report that its filter names a node or module that does
@@ -74,7 +75,8 @@ func MatchNodes(from db.Querier, selector string) (map[string]bool, error) {
 	return matchEach(s, nodes.attributes()), nil
 }
 
-// SelectDisks is like SelectNodes for adopted disks.
+// SelectDisks reports, by disk ID, whether each adopted disk (one that muster manages) matches a
+// selector. It treats an empty selector and unknown labels as SelectNodes does.
 func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
@@ -90,9 +92,9 @@ func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
 	return selected, nil
 }
 
-// DiskMatcher returns a function that reports whether a disk matches a selector. The disk need not be
-// adopted. It also returns the adopted disks, which it has read to check the selector for unknown
-// labels.
+// DiskMatcher returns a function that reports whether a disk matches a selector. The function also
+// accepts disks that muster has not adopted (does not manage). DiskMatcher also returns the adopted
+// disks, which it has read to check the selector for unknown labels.
 func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) bool, adopted []api.NodeDisk, err error) {
 	nodes, err := findSelectableNodes(from, selector)
 	if err != nil {
@@ -108,7 +110,8 @@ func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) b
 	for _, d := range adopted {
 		known = append(known, d.Attributes(machines[d.NodeID]))
 	}
-	// The selector may also name a machine that has no disk.
+	// Add an empty disk for each machine, so that the name and labels of a machine without disks are not
+	// rejected as unknown.
 	for _, m := range machines {
 		known = append(known, api.NodeDisk{}.Attributes(m))
 	}
@@ -135,7 +138,8 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 	var known []api.Attributes
 	machines := map[string]*selectableNode{} // by server UUID: the live node, or else the newest
 	for _, n := range nodes {
-		// The selector may also name a machine that has no boot record.
+		// Add an empty record for each machine, so that the name and labels of a machine without boot
+		// records are not rejected as unknown.
 		known = append(known, api.BootRecord{}.Attributes(n.attributes()))
 		other := machines[n.ServerUUID]
 		if n.Registration != "" && (other == nil || other.NodeState == api.NodeDecommissioned) {
@@ -146,7 +150,7 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 	for _, r := range records {
 		if m := machines[r.ServerUUID]; m != nil {
 			all[r.MAC] = r.Attributes(m.attributes())
-		} else if db.LimitOfRead(from) == nil {
+		} else if db.LimitOfRead(from) == nil { // an operator restricted to certain nodes sees no other records
 			all[r.MAC] = r.Attributes(api.Attributes{})
 		}
 	}
@@ -158,8 +162,8 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 }
 
 // parseSelector parses a selector and checks it against the attributes of all objects, as keys.Parse
-// does. If the selector fails because it uses the key status, which only the list of machines has, the
-// error says what to use instead.
+// does. If the selector fails because it uses the key "status", which is supported only when listing
+// machines, the error says what to use instead.
 func parseSelector(keys api.SelectorKeys, selector string, all iter.Seq[api.Attributes]) (api.Selector, error) {
 	s, err := keys.Parse(selector, all)
 	if err == nil {
@@ -204,9 +208,9 @@ func (all selectableNodes) attributes() map[string]api.Attributes {
 	return byID
 }
 
-// findSelectableNodes returns the nodes, oldest first, with the fields that the selector needs. It
-// omits the nodes outside a limited operator's db.Limit, so that no error about the selector mentions
-// them.
+// findSelectableNodes returns the nodes, oldest first, with the fields that the selector needs. If the
+// operator is restricted to certain nodes (see db.Limit), it omits the others, so that no error about
+// the selector reveals them.
 func findSelectableNodes(from db.Querier, selector string) (selectableNodes, error) {
 	s, err := api.ParseSelector(selector)
 	if err != nil {
@@ -236,12 +240,12 @@ func scanSelectableNode(scan db.Scan) (*selectableNode, error) {
 	if n.NodeState != api.NodeDecommissioned {
 		n.RunningImage = api.ParseImageRef(image).Name
 	}
-	n.software = sync.OnceValue(func() *api.SoftwareSummary { // most selectors do not need it
+	n.software = sync.OnceValue(func() *api.SoftwareSummary { // decoded on demand, because few selectors need it
 		if n.NodeState == api.NodeDecommissioned || n.NodePolicy == api.PolicyExpunged {
 			return nil
 		}
 		s := new(api.SoftwareSummary)
-		_ = json.Unmarshal([]byte(software), s) // if it is unreadable, the properties are unknown
+		_ = json.Unmarshal([]byte(software), s) // after an error, selectors see an empty summary
 		return s
 	})
 	if labels == "" {

@@ -15,18 +15,18 @@ import (
 // backup. A node has a LostState until its workloads turn out to match the restored database, it has
 // applied a declaration from that database, or it is fenced.
 type LostState struct {
-	// Workloads are the workloads that the agent reports as running, except for those in the node's own
-	// declaration.
+	// Workloads are the workloads that the agent reports as running, except for those declared directly
+	// on the node instead of by a module.
 	Workloads []resource.Ref
 	// Unknown means that the node may be running anything else as well.
 	Unknown bool
-	// Accepted means that an admin has accepted the restored state for this node. Released means that
-	// the node may since have received a declaration from the restored database.
+	// Accepted means that an admin has accepted the restored state for this node. Released means that,
+	// after this acceptance, the node may have received a declaration from the restored database.
 	Accepted, Released bool
 }
 
-// Has reports whether the node has reported that it runs the workload, and cannot have received a
-// declaration since that stops it.
+// Has reports whether the node is known to run the workload: its agent has reported so, and the node
+// cannot yet have received a declaration from the restored database, which might stop the workload.
 func (s LostState) Has(ref resource.Ref) bool {
 	return !s.Released && slices.Contains(s.Workloads, ref)
 }
@@ -42,8 +42,9 @@ type Strays struct {
 	patterns map[*module.Module][]*regexp.Regexp // caches patternsOf
 }
 
-// FindStrays compares what nodes may be running, given by node ID, with their placements in b. b may
-// be nil. It returns nil if lost is empty.
+// FindStrays finds the workloads that nodes may be running although blueprint b, which may be nil, does
+// not place them there. The map lost describes, by node ID, what the nodes may be running after a restore
+// of the database. FindStrays returns nil if that map is empty.
 func FindStrays(b *api.Blueprint, lost map[string]LostState) *Strays {
 	if len(lost) == 0 {
 		return nil
@@ -76,7 +77,7 @@ func (s *Strays) unplacedWorkloads(nodeID string) []resource.Ref {
 	}
 	for at := range n.Placements {
 		if p := &n.Placements[at]; len(refs) > 0 && MayRun(p) {
-			current, anyPhase, _ := s.r.Refs(n, p) // a placement that cannot be rendered accounts for nothing
+			current, anyPhase, _ := s.r.Refs(n, p) // on an error, the placement matches no workload
 			refs = slices.DeleteFunc(refs, func(ref resource.Ref) bool {
 				return slices.Contains(current, ref) || slices.Contains(anyPhase, ref)
 			})
@@ -95,8 +96,8 @@ func (s *Strays) Having(ref resource.Ref) []string {
 }
 
 // Blocker returns the ID of another node that may be running a stray copy of p, so that node n must
-// not start p. It returns "" if there is none. modules holds versions to consider besides those in
-// the blueprint.
+// not start p. It returns "" if there is none. Copies are recognized by the workload names of p's
+// module, in the versions in the blueprint and in those passed as modules.
 //
 // Nothing blocks p if n already runs it, or if p is the destination of a live migration, because
 // neither starts another copy.
@@ -104,6 +105,7 @@ func (s *Strays) Blocker(n *api.BlueprintNode, p *api.BlueprintPlacement, module
 	if s == nil || len(s.nodes) == 0 || p.IsIncoming() {
 		return ""
 	}
+	// Collect the versions of p's module that have workloads.
 	versions := slices.DeleteFunc(slices.Concat(s.r.order, modules), func(m *module.Module) bool {
 		return m.Name != p.Module || len(s.patternsOf(m)) == 0
 	})
@@ -131,6 +133,7 @@ func (s *Strays) runs(n *api.BlueprintNode, p *api.BlueprintPlacement, m *module
 	if p.Guest != "" {
 		return s.lost[n.ID].Has(GuestRef(m, p.Number))
 	}
+	// Workload names can contain template variables, which must be filled in before names are compared.
 	known := s.r.templateValues(n, p)
 	value := func(name string) (string, bool) {
 		if s.r.modules[key{p.Module, p.Version}] == nil && !strings.HasPrefix(name, "placement.") {
@@ -180,7 +183,8 @@ func (s *Strays) belongsTo(ref resource.Ref, modules []*module.Module) bool {
 // patternsOf returns one regular expression for each workload of m. It matches the workload's
 // reference in any placement, whatever values the template variables in its name have.
 func (s *Strays) patternsOf(m *module.Module) []*regexp.Regexp {
-	// These control characters stand in for the variables until the rest of the name is quoted.
+	// These control characters stand in for the template variables while regexp.QuoteMeta escapes the
+	// rest of the name. They are then replaced with wildcards.
 	const anySuffix, anyText = "\x01", "\x02"
 	all, known := s.patterns[m]
 	if known {

@@ -22,14 +22,15 @@ const (
 	smartArchive = "platform/i86pc/amd64/boot_archive"
 	smartHash    = "platform/i86pc/amd64/boot_archive.hash"
 	// NetworkingPath and NodeConfigPath are the paths of a SmartOS machine's
-	// configuration files, relative to its URL. The platform shows both in
-	// /system/boot.
+	// configuration files, relative to the machine's base URL on the booter. SmartOS makes both
+	// files available in /system/boot.
 	NetworkingPath = "networking.json"
 	NodeConfigPath = "node.config"
 	// HashSuffix is appended to a path to get the file's hash.
 	HashSuffix = ".hash"
 )
 
+// fileRole returns which of the image's files a requested path refers to, or "" if none.
 func (smartOS) fileRole(d *Decision, path string) string {
 	rest, ok := strings.CutPrefix(path, "os/"+d.Image.Name+"/")
 	switch {
@@ -60,7 +61,7 @@ func (smartOS) render(w *script, in input) {
 		w.writeLine("module " + os + smartHash + " type=hash name=ramdisk || goto failed")
 	}
 	var names []string
-	if in.Address.IsValid() { // otherwise the platform uses the site's DHCP server
+	if in.Address.IsValid() { // otherwise SmartOS uses the site's DHCP server
 		names = append(names, NetworkingPath)
 	}
 	config, err := NodeConfig(in.Decision)
@@ -77,7 +78,8 @@ func (smartOS) render(w *script, in input) {
 }
 
 // bootProperties returns the value of the kernel's -B option. It ends with root_shadow, the root
-// password hash. That secret is a property, because the platform reads it before any file.
+// password hash. That secret is passed as a boot property and not in a file, because SmartOS reads it
+// before it reads any file.
 func bootProperties(w *script, in input) string {
 	managed := []string{"admin_nic=" + in.MAC.String(), "rabbitmq=" + in.site.bus()}
 	if n := in.rec.Networking; n != nil && api.ValidHostname(n.Hostname) && in.Mode != Rescue {
@@ -140,7 +142,7 @@ func FileHash(b []byte) []byte {
 }
 
 // Networking returns the networking.json of a SmartOS machine, which configures its
-// admin NIC with the reserved address. With this file the platform does not use DHCP.
+// admin NIC with the reserved address. With this file SmartOS does not use DHCP.
 func Networking(d Decision, rec *api.BootRecord) ([]byte, error) {
 	type tag struct {
 		Name string `json:"name"`

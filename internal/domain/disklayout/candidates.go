@@ -62,7 +62,8 @@ func usableDisks(
 		}
 	}
 
-	// The layout rules would mistake a slow eMMC or SD card for an SSD, and make it the log of faster disks.
+	// The layout rules would mistake a slow eMMC or SD card for an SSD, and use it as the ZFS log
+	// device of faster disks.
 	isMMC := func(d api.Disk) bool { return d.Transport == "MMC" }
 	if others := slices.DeleteFunc(slices.Clone(candidates), isMMC); len(others) > 0 && len(selected) == 0 {
 		for _, d := range candidates {
@@ -76,17 +77,18 @@ func usableDisks(
 	return candidates, unused, nil
 }
 
-// protectedDisks returns the devices that are excluded or in use, and cannot be identified reliably.
-// Such a device is never used itself. But it may be a second path to a disk that another device with
-// complete identifiers also leads to, so that other device must not be used either.
+// protectedDisks returns the block devices that cannot be identified reliably, and that are also excluded
+// by the operator or in use. A setup never uses such a device. But with multipath, the same physical
+// disk may appear again as a device with complete identifiers, which the setup must then avoid too.
 func protectedDisks(disks []Identified, excluded map[string]bool) []Identified {
 	return slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool {
-		isInUse := len(AtRest(d.Disk).Contents) != len(d.Contents)
+		isInUse := len(AtRest(d.Disk).Contents) != len(d.Contents) // AtRest drops mounts and other current users
 		return d.Problem == "" || (!excluded[d.Path] && !isInUse)
 	})
 }
 
-// protectedPathReason returns a reason if d may be the same disk as one of protected, or "".
+// protectedPathReason returns why d must not be used if it may be the same physical disk as one of the
+// given devices, which come from protectedDisks. Otherwise it returns "".
 func protectedPathReason(d api.Disk, protected []Identified) string {
 	for _, p := range protected {
 		if mayBeSameDisk(d, p.Disk) {
@@ -115,7 +117,8 @@ func resolveNames(field string, names []string, disks []Identified) (map[string]
 	return paths, nil
 }
 
-// namesAmong returns the unique names of some of a machine's disks.
+// namesAmong returns a name for each disk in the first list. Each name is unique within the second
+// list, which holds all of the machine's disks.
 func namesAmong(some, all []Identified) (names []string) {
 	for i, name := range UniqueNames(all) {
 		if slices.ContainsFunc(some, func(d Identified) bool { return d.Path == all[i].Path }) {
@@ -125,7 +128,8 @@ func namesAmong(some, all []Identified) (names []string) {
 	return names
 }
 
-// reservation returns the reason why d is reserved, or "".
+// reservation returns the reason recorded for d in the list of disks that belong to other machines, or
+// "" if d is not in that list.
 func reservation(d api.Disk, reserved []api.UnusedDisk) string {
 	for _, r := range reserved {
 		if slices.Contains(d.AllPaths(), r.Path) {

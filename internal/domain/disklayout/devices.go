@@ -23,7 +23,8 @@ func physicalDevices(disks []api.Disk) map[string]int {
 				firstWith[key] = d.Path
 				continue
 			}
-			// The two disks share a key, so merge their devices.
+			// The two disks share a hardware identifier, so they are on one physical device. Give the disks
+			// of both the same number.
 			from, to := devices[d.Path], devices[other]
 			for path, n := range devices {
 				if n == from {
@@ -115,8 +116,8 @@ func (groups deviceGroups) addOtherDisks(r *Result) {
 	}
 }
 
-// nthDisks returns the disk with index n on each of the physical devices that the disks in largest are
-// on, sorted by size. It returns nil if any of those devices has too few disks.
+// nthDisks takes the largest disks of several physical devices, and returns the disk with index n of
+// each of those devices, sorted by size. It returns nil if any of the devices has too few disks.
 func (groups deviceGroups) nthDisks(largest []Device, n int) (disks []Device) {
 	for _, d := range largest {
 		all := groups.disksOf(d)

@@ -11,16 +11,17 @@ import (
 
 // ExpungeInput holds what the steps of an expunge are derived from.
 type ExpungeInput struct {
-	Node    *api.NodeDetail    // its Fence is not nil
+	Node    *api.NodeDetail    // the expunged node; its Fence must not be nil
 	Planned *api.BlueprintNode // the node in the target blueprint, or nil
-	Power   api.MachinePower   // zero once the machine has no tombstone
+	Power   api.MachinePower   // the machine's power state; zero once the machine is no longer locked out
 	// Placements holds all placements, including ended ones, of each service that the node lost.
 	Placements map[string][]api.PlacementRecord
 	Secrets    []string // the names of the secrets that the node knows and that are still in use
 }
 
-// ExpungeSteps returns the progress of a node's expunge, as a checklist. It returns nil once the machine's
-// tombstone has been removed, unless a replacement still waits for the node to be fenced.
+// ExpungeSteps returns the progress of a node's expunge, as a checklist. It returns nil once the
+// machine is no longer locked out, unless the replacement of a placement still waits for the node to be
+// fenced, that is, for evidence that its workloads have stopped.
 func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 	awaited := in.remainingServices()
 	if in.Node.Expunged == nil && len(awaited) == 0 {
@@ -42,7 +43,7 @@ func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 }
 
 // remainingServices returns the names of the service placements that the target blueprint
-// still counts on the node.
+// still lists on the node, and that are not yet confirmed to be gone.
 func (in *ExpungeInput) remainingServices() (names []string) {
 	if in.Planned == nil {
 		return nil
@@ -96,8 +97,8 @@ func (in *ExpungeInput) powerStep() api.ExpungeStep {
 	return step
 }
 
-// fenceStep returns the step in which muster gets evidence that the node's workloads have stopped. awaited
-// names the placements whose replacements wait for that evidence.
+// fenceStep returns the step in which muster gets evidence that the node's workloads have stopped. The
+// argument awaited names the placements whose replacements wait for that evidence.
 func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
 	n := in.Node
 	if !n.Unfenced() {
@@ -129,8 +130,9 @@ func FenceEvidence(f *api.Fence) string {
 	return fmt.Sprintf("%s asserted at %s that it is off: %s", f.By, at, f.Reason)
 }
 
-// replacementStep returns the step in which the node's service placements are replaced on other nodes. awaited
-// names the placements that the target blueprint still counts on this node.
+// replacementStep returns the step in which the node's service placements are replaced on other nodes.
+// The argument awaited names the placements that the target blueprint does not yet consider gone from
+// the expunged node.
 func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
 	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster rollout plan"}
 	switch {

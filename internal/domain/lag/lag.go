@@ -1,5 +1,5 @@
-// Package lag describes when the control plane was behind, and postpones the deadlines that nodes may have
-// missed because of it.
+// Package lag records when the control plane was behind (stalled or overloaded), and postpones the
+// deadlines that nodes may have missed for that reason.
 package lag
 
 import (
@@ -47,10 +47,12 @@ func (p Period) recovery() time.Duration {
 	return min(max(minRecovery, 2*p.Until.Sub(p.From)), maxRecovery)
 }
 
-// isOpen reports whether a delay that begins at t extends p, instead of starting a new period.
+// isOpen reports whether a delay that begins at t follows p closely enough to extend p, instead of
+// starting a new period.
 func (p Period) isOpen(t time.Time) bool {
-	// Anyone who can connect can cause a queue, and so postpone deadlines. Keep such a period open for as
-	// long as it postpones them, so that repeated bursts merge into one long period, which the status shows.
+	// Anyone who can connect can make requests queue up, and could postpone deadlines unnoticed with
+	// repeated short bursts. So a period of queueing can be extended for as long as it postpones deadlines.
+	// The bursts then merge into one long period, which shows in the fleet's status.
 	if p.Cause == Queue {
 		return t.Sub(p.Until) < p.recovery()
 	}
@@ -60,8 +62,9 @@ func (p Period) isOpen(t time.Time) bool {
 // Periods is a list of periods, sorted by From. Its methods never modify the list.
 type Periods []Period
 
-// With returns the periods with one more delay, which has lasted until now. The delay is merged with any
-// open period of the same cause. Periods that ended long ago are dropped.
+// With returns a copy of the list that also covers a delay of the given length, ending at the time now.
+// The delay is merged with a period of the same cause that it closely follows (see isOpen). Periods that
+// ended long ago are dropped.
 func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods {
 	next := Period{Cause: cause, From: now.Add(-delay), Until: now, Delay: delay}
 	kept := make(Periods, 0, len(all)+1)
@@ -79,13 +82,14 @@ func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods
 	return slices.Insert(kept, at, next)
 }
 
-// Deadline returns the deadline of a node's step that began at start and may take limit. Time in which
-// the control plane was behind does not count against the limit.
+// Deadline returns when a node must have finished some work, given the work's start and its time limit.
+// Time in which the control plane was behind does not count against the limit.
 func (all Periods) Deadline(start time.Time, limit time.Duration) time.Time {
 	return all.postpone(start, limit, "")
 }
 
-// SilenceDeadline is like Deadline for an agent's next request, which slow planning does not delay.
+// SilenceDeadline returns when an agent's next request must have arrived. It is like Deadline, but
+// ignores periods of slow planning, because those do not delay agents' requests.
 func (all Periods) SilenceDeadline(lastContact time.Time, limit time.Duration) time.Time {
 	return all.postpone(lastContact, limit, Planning)
 }
@@ -101,19 +105,20 @@ func (all Periods) QueueEnd() (end time.Time) {
 	return end
 }
 
-// postpone returns start+limit, moved later by the periods that overlap that interval. Periods with the
-// cause ignored do not count. The deadline moves by at most MaxPostponement, except after a stall.
-func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause) time.Time {
+// postpone returns start+limit, moved later by the periods that overlap that interval. Periods whose
+// cause is ignoredCause do not count. The deadline moves by at most MaxPostponement, except after a stall.
+func (all Periods) postpone(start time.Time, limit time.Duration, ignoredCause Cause) time.Time {
 	due := start.Add(limit)
 	latest := due.Add(MaxPostponement)
 	for _, p := range all {
-		if p.Cause == ignored || !due.After(p.From) || start.After(p.Until.Add(margin)) {
+		if p.Cause == ignoredCause || !due.After(p.From) || start.After(p.Until.Add(margin)) {
 			continue
 		}
 		if p.Cause == Stalled {
 			// A stalled control plane could not receive any request, so even a very long stall is excused.
 			latest = later(latest, p.Until.Add(maxRecovery))
 		}
+		// Give back the time lost in p, and in any case leave agents time to reconnect after p.
 		lost := max(0, p.Until.Sub(later(start, p.From)))
 		due = later(due.Add(lost), p.Until.Add(p.recovery()))
 		if due.After(latest) {
@@ -123,7 +128,7 @@ func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause)
 	return due
 }
 
-// Current returns the periods that have not ended, or could still be continued.
+// Current returns the periods that have not ended, or ended so recently that a new delay would extend them.
 func (all Periods) Current(now time.Time) Periods {
 	return slices.DeleteFunc(slices.Clone(all), func(p Period) bool { return !p.isOpen(now) })
 }

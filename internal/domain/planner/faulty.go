@@ -7,9 +7,10 @@ import (
 )
 
 // avoidFaulty chooses the nodes that get no new placements because they have a critical hardware
-// condition. The budget limits their number, so that a hot room or a wrong rule cannot close the
-// whole fleet. The oldest faults come first, so that a new fault does not reopen another node. A
-// node that takes no placements for another reason does not count toward the limit.
+// condition. The fleet's budget limits the number of such nodes, so that an overheated room or a wrong
+// health rule cannot block placements everywhere. The nodes with the oldest faults are chosen, so that
+// a new fault never makes a node that is already avoided take placements again. A node that takes no
+// placements for another reason does not count toward the limit.
 func (p *plan) avoidFaulty() {
 	for i := range p.nodes {
 		n := &p.nodes[i]

@@ -42,7 +42,8 @@ func (p *plan) overlayConflict(m *module.Module) string {
 	return ""
 }
 
-// secondOverlayReason returns a refusal if both m and another module in all have an overlay, or "".
+// secondOverlayReason returns why m must be refused if both m and another of the given modules have an
+// overlay. Otherwise it returns "".
 func secondOverlayReason(m *module.Module, all []module.Module) string {
 	for i := range all {
 		if m.Overlay != nil && all[i].Overlay != nil && all[i].Name != m.Name {
@@ -59,7 +60,7 @@ func (p *plan) desiredOverlay() (found *module.Module) {
 		if m == nil || m.Overlay == nil {
 			continue
 		}
-		if found == nil || m.Name < found.Name { // independent of the order of the map
+		if found == nil || m.Name < found.Name { // choose by name, so that the map's order does not matter
 			found = m
 		}
 	}
@@ -86,7 +87,7 @@ func (n *node) overlayRequirement(m *module.Module) rejection {
 	case m.Overlay == nil:
 	case inNetwork(n.planned.Address, m.Overlay):
 		return insideOverlay.with(m.Overlay.Network)
-	case n.hasAddressIn(m.Overlay):
+	case n.hasAddressIn(m.Overlay): // the node can join
 	case !overlaykey.IsPublicKey(n.input.OverlayKey):
 		return overlayKeyMissing
 	default:
@@ -155,16 +156,18 @@ func (p *plan) assignOverlayAddresses() {
 	}
 }
 
-// suitsOverlay reports whether node n is trusted, and meets the requirements of m, the overlay's module.
+// suitsOverlay reports whether node n is trusted, has an agent that has reported, and meets the
+// requirements of m, the overlay's module.
 func (p *plan) suitsOverlay(n *node, m *module.Module) bool {
 	return n.mayPeer() && n.seen() != nil && p.unmetRequirement(n, m) == nil
 }
 
-// nextFreeAddress returns the first free address of the network after last, or "" if there is
-// none. It wraps around, and skips the network's first and last address.
-func nextFreeAddress(network netip.Prefix, last string, taken map[string]bool) string {
-	a, _ := netip.ParseAddr(last) // last is "" at first, and the loop then begins at the start of the network
-	for range len(taken) + 1 {
+// nextFreeAddress returns the first free address of the network after lastAssigned, or "" if
+// there is none. It wraps around, and skips the network's lowest and highest address.
+func nextFreeAddress(network netip.Prefix, lastAssigned string, taken map[string]bool) string {
+	// Before any address has been assigned, this fails and the loop begins at the start of the network.
+	a, _ := netip.ParseAddr(lastAssigned)
+	for range len(taken) + 1 { // enough tries to get past every taken address
 		a = a.Next()
 		if !network.Contains(a.Prev()) || !network.Contains(a.Next()) {
 			a = network.Addr().Next()
@@ -182,8 +185,8 @@ func (n *node) mayPeer() bool {
 }
 
 // updateOverlayPeers records each node's public key and endpoint, from which the list of peers is
-// derived. A node becomes a peer before its placement is created, so that a rollout does not change
-// the list with each batch.
+// derived. A node becomes a peer even before the overlay's module is placed on it, so that the module's
+// rollout does not change the list with each batch of nodes.
 func (p *plan) updateOverlayPeers() {
 	desired := p.desiredOverlay()
 	holders := map[string]*node{} // by public key
@@ -199,7 +202,7 @@ func (p *plan) updateOverlayPeers() {
 			m = desired
 		}
 		if m == nil || !n.mayPeer() {
-			return api.OverlayMember{Address: member.Address}
+			return api.OverlayMember{Address: member.Address} // without a key it is no peer, but it keeps its address
 		}
 		if p.acceptsOverlayKey(n, holders) {
 			if member.PublicKey != "" {
@@ -232,7 +235,7 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 		p.reportRefusal(subject{node: n.planned.ID},
 			"the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it",
 			n.title(), holders[reported].title())
-	case p.isTooSoon(current.KeyAt): // each change is sent to every peer
+	case p.isTooSoon(current.KeyAt): // limit the rate of key changes, because each is sent to every peer
 		p.reportNote(subject{node: n.planned.ID},
 			"node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), p.dampingInterval())
 	default:
@@ -241,8 +244,8 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 	return false
 }
 
-// setOverlayMembers calls next for each node that has an overlay address, stores the result, and
-// reports each change.
+// setOverlayMembers sets the overlay address, key and endpoint of each node that has an overlay address
+// to what the given function returns. It adds each change to the plan report.
 func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -278,9 +281,10 @@ func (p *plan) declaresOverlay(n *node) bool {
 	})
 }
 
-// RevokeOverlayPeers returns a child of in.Parent in which disabled and expunged nodes are no longer
-// overlay peers. After a restore of the database, it also gives the shared sets versions above those
-// that the nodes may have. It changes nothing else, so it is safe while planning is stopped.
+// RevokeOverlayPeers returns a successor of the blueprint in.Parent in which disabled and expunged nodes
+// are no longer overlay peers. After a restore of the database, it also gives the DNS zone and the
+// overlay's peer list higher version numbers than any that the nodes may have seen. It changes nothing
+// else, so it is safe while planning is stopped.
 // in.Parent must not be nil. The report's Blueprint is empty if there is nothing to do.
 func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 	b := *in.Parent
@@ -299,7 +303,7 @@ func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 		return api.OverlayMember{Address: n.planned.Overlay.Address}
 	})
 	reason := "overlay peers revoked"
-	if p.reissuesShared() {
+	if p.reissuesShared() { // the DNS zone or the peer list needs a new version
 		reason = "the database was restored"
 	} else if len(p.report.Done) == 0 {
 		return api.Blueprint{}, api.PlanReport{}
@@ -311,6 +315,7 @@ func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 	b.ID, b.Parent = in.ID, in.Parent.ID
 	b.CreatedAt, b.Reason = in.CreatedAt, reason
 	b.Nodes = p.blueprintNodes()
+	// Set the version numbers of the DNS zone and the peer list.
 	blueprint.VersionShared(in.Parent, &b, p.sharedFloors())
 	p.report.Parent, p.report.Blueprint = b.Parent, b.ID
 	return b, p.report

@@ -18,6 +18,7 @@ func (p *plan) removeUnwanted() {
 		}
 	}
 	slices.Sort(names)
+	// Take the placements out of DNS first. The result says, by module, why its removal must still wait.
 	waits := p.withdrawUnwanted(names)
 	for _, name := range names {
 		if reason := waits[name]; reason != "" {
@@ -28,8 +29,8 @@ func (p *plan) removeUnwanted() {
 	}
 }
 
-// removeModule removes the placements of a module that is no longer desired, and has left DNS. It
-// marks those with data as retained, so that they return if the module is deployed again.
+// removeModule removes the placements of a module that is no longer desired and has been withdrawn from
+// DNS. It marks those with data as Retained, so that they return if the module is deployed again.
 func (p *plan) removeModule(mod *moduleState) {
 	// If the first replica was lost before any other had joined it, the others have no data. Retaining
 	// them would keep the module from ever starting again, because only a first replica may start empty.
@@ -42,7 +43,8 @@ func (p *plan) removeModule(mod *moduleState) {
 	}
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
-		// A migration must first settle which node has the guest.
+		// Skip a node whose placements must not change in this pass. Also skip a virtual machine that is
+		// being migrated, until it is settled which node has it.
 		if pl.HasEnded() || n.fallback.level >= fallbackPlacements || pl.InMigration() {
 			continue
 		}
@@ -71,11 +73,13 @@ func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 }
 
 // restoreRetained brings back the placements that held data when their module was removed, once the
-// module is desired again. They return as suspended, and later steps start them.
+// module is desired again. They return as suspended (reserved but not running), and later steps of the
+// planning pass start them.
 func (p *plan) restoreRetained() {
 	for _, mod := range p.order {
-		// A module that has just been deployed again has no rollout yet. A guest can also return later, when
-		// the removal of its node is canceled.
+		// Placements return only just after their module is deployed again, when it has no rollout yet.
+		// Modules of virtual machines are checked in every pass, because a virtual machine can also return
+		// when the removal of its node is canceled.
 		if mod.desired == nil || p.moduleRollouts[mod.name] != nil && mod.guests == nil {
 			continue
 		}
@@ -84,7 +88,7 @@ func (p *plan) restoreRetained() {
 			if !pl.Retained {
 				continue
 			}
-			// Another placement may have taken its port meanwhile.
+			// Another placement may have taken the port while the module was removed.
 			port := pl.Port
 			hasPort := func(other *api.BlueprintPlacement) bool {
 				return other.Port == port && other.ID != pl.ID && !other.Gone()
@@ -143,14 +147,14 @@ func (p *plan) placeOnAllNodes(mod *moduleState) {
 			failing = append(failing, nodeWork{i, existing})
 		}
 	}
-	for _, f := range failing { // failing nodes come last, so that another node becomes the canary
+	for _, f := range failing { // these come last, so that the canary (the rollout's first trial) runs on another node
 		p.placeOnNode(mod, f.node, f.existing)
 	}
 	p.reportNoFit(mod)
 }
 
-// reportNoFit reports a module that has no placement and fits no node. If some node
-// fits, the module was placed or the reason is already in the report.
+// reportNoFit reports a module that has no placement and fits no node. It says nothing if some node
+// fits, because the report then already says why the module is not placed there.
 func (p *plan) reportNoFit(mod *moduleState) {
 	if p.anyPlacement(mod.placements, isNotGone) {
 		return
@@ -238,12 +242,16 @@ func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []pl
 		_, pl := p.resolve(r)
 		switch {
 		case pl.Gone() && pl.Forget == nil:
-			// It is out of the way. A pending forget task would still block: a new placement has the same name
-			// and disk, so the task could make the application forget the wrong one.
+			// This placement no longer blocks a new one. It would while its forget command is pending, which
+			// tells the application to drop the ended member: a new placement has the same name and disk, so
+			// the application could drop the wrong one.
 		case pl.HasEnded():
+			// Wait for the ended placement to go. The exception is a network configuration whose removal the
+			// node has reverted: if the module is selected again, a new placement takes it over.
 			awaitsPredecessor = awaitsPredecessor || !selected || !p.giveUpNetworkRemoval(n, r.at)
 		case !selected && pl.Declared() && n.input.Disconnected:
-			// It may be serving clients, and the budget cannot tell whether it is needed.
+			// The placement may still be serving clients. While its node is disconnected, the planner cannot
+			// tell whether removing it would exceed the disruption budget.
 			p.reportWait(n.subjectOf(pl),
 				"%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected",
 				pl.Name, n.title())
@@ -306,7 +314,8 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	pl = p.restartPlacement(n, r.at)
 	pl.AsOf = 0
 	p.advanceRunState(n, pl, lifecycle.StartPlacement)
-	// A placement that has run keeps its revision until the rollout has proven the desired one.
+	// Decide whether the placement gets the revision (module version and secrets) that new placements get.
+	// One that has run before keeps its old revision until the rollout has shown that the desired one works.
 	takesStartRevision := !hasRun || mod.mayGetDesiredRevision(n) || p.isSurplusCanary(mod, pl)
 	if takesStartRevision && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
 		p.setRevision(n, pl, mod.startRevision)
@@ -316,9 +325,10 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	return true
 }
 
-// mayGetDesiredRevision reports whether a stopped placement on node n may get the desired revision:
-// the canary has passed, and the rollout is not paused or halted. An unreachable node also waits for
-// the rollout to end, because the revision may fail before the node returns.
+// mayGetDesiredRevision reports whether a stopped placement on node n may get the module's desired
+// version and secrets. It may if the rollout's first trial (the canary) has passed, and the rollout is not
+// paused or halted. On an unreachable node it also waits for the rollout to end, because the desired
+// version may turn out to be faulty before the node returns.
 func (mod *moduleState) mayGetDesiredRevision(n *node) bool {
 	if mod.startVersion != mod.desired || mod.isOnHold() {
 		return false
@@ -326,9 +336,10 @@ func (mod *moduleState) mayGetDesiredRevision(n *node) bool {
 	return n.isReachable() || !mod.isRollingOut()
 }
 
-// isSurplusCanary reports whether pl should return to the stable revision when it starts again. That
-// is so if a drain stopped pl while it was the canary, another placement has become the canary
-// since, and pl has no data that the stable revision might be unable to read.
+// isSurplusCanary reports whether pl should go back to the version from before the rollout when it starts
+// again. It should if a drain stopped pl while it was the canary (the first to try the new version),
+// another placement has taken over that role, and pl has no data that the old version might be unable
+// to read.
 func (p *plan) isSurplusCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
 	if !mod.isUpdated(pl) || mod.canaryPassed() || mod.progress.updated < mod.desired.Rollout.CanarySize() {
 		return false
@@ -358,7 +369,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 			return
 		}
 	}
-	if deferred {
+	if deferred { // the node is cordoned, drained or faulty, and gets the module once that ends
 		mod.deferred = append(mod.deferred, n.planned.ID)
 		p.reportWait(about, "%s is pending on %s: its node is %s", mod.name, n.title(), ineligible)
 		return
@@ -373,6 +384,8 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 		mod.unplaced++
 		return
 	}
+	// If the module was pinned to another node before, and the data there has no known copy, a new
+	// placement would start empty. An operator must give up that data first.
 	if other, pl := p.unpinnedData(mod); pl != nil {
 		mod.unplaced++
 		p.reportReleaseNeeded(other, pl, noEvidence)
@@ -418,7 +431,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 		return
 	}
 	if m == mod.desired && n.isReachable() {
-		mod.countChange()
+		mod.countChange() // the rollout has one more updated placement to verify
 	}
 	where := n.title()
 	if disk != "" {
@@ -429,8 +442,8 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	p.reuseData(n, pl)
 }
 
-// activateNodes puts nodes in service once all their base modules are up, and after
-// they are resumed.
+// activateNodes puts a new node in service once all its base modules are up. It also returns a drained
+// node to service when the drain is ended, or when its placements must run to hand over their data.
 func (p *plan) activateNodes() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -482,8 +495,9 @@ func (p *plan) initializationWait(n *node) string {
 			continue
 		}
 		if p.unmetRequirement(n, mod.desired) != nil && !n.fallback.modules[mod.name] {
-			// The module does not apply to the node. But the agent reports its OS profile after its inventory,
-			// and until then every need of a module looks unmet.
+			// The module does not seem to apply to the node. But that may be only because the agent has not
+			// described its operating system yet, which it does after its first report. Until then, all of
+			// the module's Needs look unmet.
 			lacksProfile := n.input.Seen.Profile.Arch == "" && n.input.InitrdOnlyImage == ""
 			if lacksProfile && len(mod.desired.Needs) > 0 && module.Selects(mod.desired.Place.Where, n.input.Labels) {
 				return "it may need " + mod.name + ", and its agent has not reported its operating system yet"
@@ -542,10 +556,12 @@ func (p *plan) placePinned() {
 
 func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place.Pinned, n.planned.ID) }
 
-// repinWait returns why placement old must stay although its node is no longer pinned, or "". It
-// waits until the module is verified on every pinned node. A module that must not run twice stops
-// first, and so needs only a reserved placement there.
+// repinWait returns why the given placement must stay although its module is no longer pinned to its
+// node, or "". The placement stays until the module has proved healthy on every node that is pinned now.
+// A module that must not run twice has to stop the old placement before it starts a new one, so it waits
+// only until a placement is reserved on each of those nodes.
 func (p *plan) repinWait(mod *moduleState, old placementRef) string {
+	// There is no need to wait if the placement serves no clients, or if an operator has forced the rollout.
 	if mod.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || mod.isForced() {
 		return ""
 	}

@@ -44,8 +44,8 @@ func (p *plan) confirmProgress(n *node) {
 	}
 }
 
-// IsFinished reports whether a placement is confirmed gone, awaits no forget command, and has left
-// no data behind.
+// IsFinished reports whether a placement is confirmed gone, has left no data behind, and has
+// no pending forget command (which tells the application to drop the ended member).
 func IsFinished(pl *api.BlueprintPlacement) bool {
 	return pl.Gone() && pl.Forget == nil && !pl.LeftData()
 }
@@ -55,7 +55,8 @@ func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
 	return IsFinished(pl) && p.input.Cleaned[pl.ID]
 }
 
-// dropCleaned drops the node's placements that are gone and cleaned up from the blueprint.
+// dropCleaned removes from the blueprint those of the node's ended placements for which nothing remains
+// to be done.
 func (p *plan) dropCleaned(n *node) {
 	isCleaned := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) }
 	if len(p.input.Cleaned) == 0 || !slices.ContainsFunc(n.planned.Placements, isCleaned) {
@@ -73,8 +74,9 @@ func (p *plan) dropCleaned(n *node) {
 	n.copied, n.changed = true, true
 }
 
-// markPlaced marks a reserved placement as placed, because it has come up. The destination of a live
-// move also needs a new declaration then, and so waits if its node's declaration cannot change.
+// markPlaced marks a reserved placement as placed, because it has come up. If the placement is
+// the destination of a live move, its resources change at that point. It therefore stays reserved while
+// its node's declaration cannot be changed.
 func (p *plan) markPlaced(n *node, at int) {
 	m := p.versionOf(&n.planned.Placements[at])
 	endsLiveMove := m.HasMoveResources() && n.planned.Placements[at].Replaces != ""
@@ -83,7 +85,7 @@ func (p *plan) markPlaced(n *node, at int) {
 	}
 	pl := n.editPlacement(at)
 	if endsLiveMove {
-		pl.Since = n.bumpGeneration() // switch from the resources used during a live move to the module's own
+		pl.Since = n.bumpGeneration() // switch from the resources used during a live move to the normal ones
 	}
 	pl.State = api.PlacementPlaced
 	p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
@@ -96,15 +98,16 @@ func (p *plan) confirmGone(n *node, at int) {
 	if pl.DeclaredStopped() {
 		pending, done = "is still being stopped on", "has stopped on"
 	}
-	if s == nil || s.Reconciled < pl.AsOf {
+	if s == nil || s.Reconciled < pl.AsOf { // the agent has not applied the declaration that stops the placement
 		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
-	// A node that has reverted the removal of its network needs that network to finish leaving the fleet.
+	// If the agent has reverted the removal of a network configuration, the node needs that configuration.
+	// For a node that is leaving the fleet, count the placement as gone anyway, so that it can finish.
 	if n.input.Policy == api.PolicyGracefulRemove && p.giveUpNetworkRemoval(n, at) {
 		return
 	}
-	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // an agent reverts removals, but never stops
+	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // an agent can revert a removal, but not a stop
 		about := n.subjectOf(pl).because(api.PlanChangeReverted)
 		text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r)
 		if r.Retrying {
@@ -166,6 +169,7 @@ func (p *plan) expungeNode(n *node) {
 		default:
 			p.markLost(n, at, "with its node")
 		}
+		// Mark the placement as gone. If it must not run twice, this waits for evidence that it has stopped.
 		p.releaseIfFenced(n, at)
 	}
 	for i := range n.planned.Disks {
@@ -184,8 +188,8 @@ func (p *plan) expungeNode(n *node) {
 	}
 }
 
-// markLost records the unplanned loss of a placement. how completes the report's sentence, as in "is
-// lost with its node".
+// markLost records the unplanned loss of a placement. The last argument completes the report's
+// sentence "... is lost", as in "with its node".
 func (p *plan) markLost(n *node, at int, how string) {
 	pl := n.editPlacement(at)
 	p.reportDone(n.subjectOf(pl), "%s on %s is lost %s", pl.Name, n.title(), how)
@@ -200,7 +204,8 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	wasDeclared := pl.Declared()
 	pl.State, pl.Unverified = state, nil
 	pl.AbandonedFor, pl.AbandonedPath = 0, false
-	// Abandoned data stays listed only if it remains on a node of the fleet.
+	// Abandoned lists the placement's data as left behind. Keep it set only if that data still exists on
+	// a node of the fleet.
 	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.hasLeftFleet()
 	switch {
 	case wasDeclared:
@@ -219,7 +224,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 }
 
 // expungeDisk marks the placements on a disk as lost. A placement that used it only as
-// its transient disk restarts with another disk of the same node, if one has space.
+// its transient (scratch) disk restarts with another disk of the same node, if one has space.
 func (p *plan) expungeDisk(n *node, d *Disk) {
 	for at := range n.planned.Placements {
 		pl := &n.planned.Placements[at]
@@ -247,7 +252,7 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 	return p.findDisk(n, m, module.TransientDisk, pl.Disk)
 }
 
-// switchTransient restarts a placement with another transient disk, or returns what the restart
+// switchTransient restarts a placement with another transient (scratch) disk, or returns what the restart
 // waits for. reason is the explanation for the report.
 func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) stopWait {
 	if !n.planned.Placements[at].IsSuspended() {

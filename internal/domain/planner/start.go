@@ -8,8 +8,8 @@ import (
 )
 
 // This file decides whether an exclusive placement, which must not run twice, may start. Only
-// createPlacement and startSuspended declare a placement as running, and both ask startBlocker. No
-// override skips that check.
+// createPlacement and startSuspended declare a placement as running, and both ask startBlocker. An
+// operator cannot override that check.
 
 // A startWait says why a placement may not start. It is zero if it may.
 type startWait struct {
@@ -34,6 +34,7 @@ func (p *plan) startBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacemen
 		return startWait{}
 	}
 	if m.IsExclusive() {
+		// After a restore of the database, a node may run a copy that the blueprint does not know of.
 		if id := p.strays.Blocker(&n.planned, pl, m); id != "" {
 			return p.strayWait(id)
 		}
@@ -44,8 +45,9 @@ func (p *plan) startBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacemen
 	return startWait{}
 }
 
-// otherCopy reports whether starting pl would exceed the number of copies that its module, or its
-// guest, may run. If so, it also returns the placement that best explains the wait.
+// otherCopy reports whether starting pl would exceed the number of copies that may run at once:
+// the module's number of replicas or pinned nodes, or one if pl is a virtual machine (a guest). If so,
+// it also returns the placement that best explains the wait.
 func (p *plan) otherCopy(mod *moduleState, pl *api.BlueprintPlacement) (worst placementRef, blocks bool) {
 	m := mod.desired
 	limit := m.Copies()
@@ -58,7 +60,7 @@ func (p *plan) otherCopy(mod *moduleState, pl *api.BlueprintPlacement) (worst pl
 	}
 
 	// If the module starts a replacement before it stops the original, the two count as one copy. That
-	// is safe only while the original's node is reachable, and so can be told to stop it.
+	// is safe only while the original's node is reachable, and so can be told to stop the original.
 	sources := map[string]bool{} // IDs of the placements that a running replacement may overlap with
 	if m.StartsFirst() {
 		for _, r := range all {
@@ -87,8 +89,8 @@ func (p *plan) otherCopy(mod *moduleState, pl *api.BlueprintPlacement) (worst pl
 	return worst, copies >= limit && worstConcern > noConcern
 }
 
-// placementsOfGuest returns the module's placements that belong to the guest with the given ID. If
-// that is "", it returns those without a guest.
+// placementsOfGuest returns the module's placements of the virtual machine with the given ID. If the ID
+// is "", it returns the placements that belong to no virtual machine.
 func (p *plan) placementsOfGuest(mod *moduleState, guest string) []placementRef {
 	if mod.byGuest == nil {
 		mod.byGuest = map[string][]placementRef{}
@@ -102,15 +104,17 @@ func (p *plan) placementsOfGuest(mod *moduleState, guest string) []placementRef 
 	return mod.byGuest[guest]
 }
 
-// stillCountsAsCopy reports whether other, a stopped placement on node n, still counts as a copy against
-// the first start of pl. It normally does, because it is going to run again.
+// stillCountsAsCopy reports whether the argument other, a stopped placement on node n, counts toward the
+// module's limit on copies when pl starts for the first time. It normally does, because it is going to
+// run again.
 func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
 	case !other.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
 	case other.ID == pl.Replaces, len(mod.desired.Place.Pinned) > 0 && !isPinnedTo(mod.desired, n):
-		// other is going to be removed. A module that stops first still waits for it in two cases: it must
-		// run again to be evacuated, or its agent can confirm its removal.
+		// The stopped placement is going to be removed. If the module stops an old placement before it
+		// starts a new one, pl still waits in two cases: the stopped placement must run again to hand over
+		// its data, or its node is reachable and so can confirm the removal.
 		if mod.desired.StartsFirst() {
 			return false
 		}
@@ -119,8 +123,8 @@ func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, other, pl *api.Bluep
 	return true
 }
 
-// A concern ranks the other copies that a start may have to wait for. The report names the copy with
-// the highest.
+// A concern ranks a module's existing placements as reasons why another may not start yet. The plan
+// report names the placement with the highest rank.
 type concern int
 
 const (
@@ -131,7 +135,7 @@ const (
 	copyIsReplaced // the waiting placement replaces it
 )
 
-// concernAbout ranks other, a placement on node n, as a reason for pl not to start.
+// concernAbout ranks the argument other, a placement on node n, as a reason for pl not to start.
 func (p *plan) concernAbout(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
 	switch runs := blueprint.MayRun(other); {
 	case !p.isExclusive(other):
@@ -148,8 +152,8 @@ func (p *plan) concernAbout(mod *moduleState, n *node, other, pl *api.BlueprintP
 	return noConcern
 }
 
-// copyWait describes the wait of a start that placement r blocks, and gives the command that ends
-// it, if there is one.
+// copyWait explains that a placement cannot start because placement r is another copy of it. The result
+// includes a command with which an operator can end the wait, if there is one.
 func (p *plan) copyWait(r placementRef) startWait {
 	n, pl := p.resolve(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
@@ -174,8 +178,8 @@ func (p *plan) copyWait(r placementRef) startWait {
 	return w
 }
 
-// strayWait describes the wait of a start while the given node may be running a copy that the
-// restored database does not know of.
+// strayWait explains that a placement cannot start because the given node may be running a copy of it,
+// which the database has forgotten since it was restored from a backup.
 func (p *plan) strayWait(nodeID string) startWait {
 	n, title := p.findNode(nodeID), nodeID
 	if n != nil {
@@ -202,8 +206,9 @@ func (p *plan) strayWait(nodeID string) startWait {
 	return w
 }
 
-// reportStartWait reports w, after the text that format and args give. If w has a command, it asks
-// for a person, but only once for each module and awaited node.
+// reportStartWait adds a line to the plan report: the formatted text, followed by the reason in w. If w
+// has a command, the line is marked as needing an operator's attention, but only once for each pair of
+// module and awaited node.
 func (p *plan) reportStartWait(about subject, w startWait, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	need := fenceWait{about.module, w.node}
@@ -216,10 +221,11 @@ func (p *plan) reportStartWait(about subject, w startWait, format string, args .
 	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
 }
 
-// holdBackAccepted applies after the database was restored, to a held node that an admin has
-// accepted. That node would start its placements as soon as it gets its declaration. So
-// holdBackAccepted declares as stopped each exclusive placement that another node may be running. It
-// starts later, once startBlocker allows that.
+// holdBackAccepted keeps placements from running twice after the database was restored from a backup. A
+// node that differs from the restored state gets no declaration until an admin accepts the difference,
+// and would then start its placements at once. So on each node that has just been accepted, this declares
+// as stopped every exclusive placement that another node may be running. Those placements start later,
+// once startBlocker allows it.
 func (p *plan) holdBackAccepted() {
 	if p.strays == nil {
 		return

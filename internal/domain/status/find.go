@@ -7,13 +7,14 @@ import (
 	"muster.internal/api"
 )
 
-// Keys identifies the records of one server, so that they can be read again.
+// Keys holds the IDs of one server's database records, so that a caller who has found the server in a
+// Snapshot can read its current records.
 type Keys struct {
 	ID                                string // the api.MachineView.ID
 	MachineID, ServerUUID, ExpectedID string // empty if there is no such record
 	MACs                              []string
-	// ExpectedNote is the note of the server's expected machine. It is carried along, because deriving it
-	// again would take a scan of all expected machines.
+	// ExpectedNote is the note on the server's expected machine (the record that an operator imported in
+	// advance). It is copied from the snapshot, because deriving it again would scan all such records.
 	ExpectedNote string
 }
 
@@ -41,8 +42,8 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 		found = r.mostTrusted(found)
 	}
 	if !isAmbiguous() {
-		// The remaining entries are records of the same machine. Each preference narrows them down, unless
-		// no entry has it.
+		// The remaining entries are records of the same machine. Apply each test in turn to narrow them
+		// down, but skip a test that no entry passes.
 		for _, isPreferred := range []func(e *entry) bool{
 			func(e *entry) bool { return isNode(&e.MachineView) },
 			func(e *entry) bool {
@@ -68,7 +69,8 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 
 // IsAmbiguous reports whether the servers found for ref are different machines. They count as one machine if
 // they all match ref by the same hardware identifier, and at most one of them is registered. The others are then
-// an expected machine, a boot record or a conflict, and the caller chooses the record that it needs.
+// further records of that machine: one that an operator imported, a boot record, or a report with a
+// conflicting identity. The caller chooses the record that it needs.
 func IsAmbiguous(ref string, found []api.MachineView) bool {
 	r, registered := parseReference(ref), 0
 	bySerial, byMAC, byUUID := true, true, true
@@ -100,8 +102,8 @@ func parseReference(ref string) reference {
 
 func (r reference) is(name string) bool { return name != "" && strings.EqualFold(name, r.text) }
 
-// isReported reports whether r equals a name that a machine can choose for itself. Such a name never matches a
-// reference that is a UUID, so that a machine cannot pose as another.
+// isReported reports whether r equals the given name, which a machine may have chosen for itself. It returns
+// false if r is a UUID, so that a machine cannot pose as another by taking the other's UUID as its name.
 func (r reference) isReported(name string) bool { return r.uuid == "" && r.is(name) }
 
 func (r reference) isSerial(v *api.MachineView) bool { return r.isReported(v.Serial) }
@@ -112,7 +114,8 @@ func (r reference) isUUID(v *api.MachineView) bool {
 	return api.MatchesID(v.UUID, r.text) || api.MatchesID(api.SwapUUID(v.UUID), r.text)
 }
 
-// isIdentifier reports whether r matches something that a server keeps when it leaves the fleet.
+// isIdentifier reports whether r matches something that a server keeps when it leaves the fleet: its
+// serial number, MAC address, UUID, machine ID or node ID.
 func (r reference) isIdentifier(v *api.MachineView) bool {
 	isHardware := r.isSerial(v) || r.isMAC(v) || r.isUUID(v)
 	return isHardware || api.MatchesID(v.MachineID, r.text) || api.MatchesID(v.NodeID, r.text)
@@ -128,7 +131,8 @@ func (r reference) isName(e *entry) bool {
 	return e.NodeID == "" && r.isReported(e.expectedHostname)
 }
 
-// A trust ranks how reliably a server owns a name that it matches. Higher values win.
+// A trust ranks the servers that match the same name, by how certain it is that the name is really
+// theirs. The server with the highest value wins.
 type trust int
 
 const (
@@ -137,13 +141,14 @@ const (
 	unverified trust = iota
 	// accepted is for a name of a machine that an admin has approved or imported.
 	accepted
-	// ownUUID is for a registration's UUID. That is unique, but the machine has chosen it.
+	// ownUUID is for the UUID under which a machine is registered. It is unique, but ranks below ownID
+	// because the machine itself reports it.
 	ownUUID
 	// ownID is for an ID that muster has assigned. It always wins, so that every server can be named.
 	ownID
 )
 
-// trustIn returns how reliably the server v owns the name r, which it is assumed to match.
+// trustIn returns how certain it is that the name r really belongs to server v. v must match r.
 func (r reference) trustIn(v *api.MachineView) trust {
 	switch {
 	case hasID(v, r.text):
@@ -174,9 +179,10 @@ func (r reference) mostTrusted(found []*entry) []*entry {
 	return filter(found, func(e *entry) bool { return r.trustIn(&e.MachineView) == best })
 }
 
-// MostTrusted returns those of the found servers that have the most reliable claim to the name ref. found is the
-// result of listing the servers with that name. A command that destroys something must not use MostTrusted,
-// because the operator may have meant one of the other servers.
+// MostTrusted takes the servers that match the name ref, and returns those to which the name most certainly
+// belongs, such as an approved machine rather than an unapproved one.
+// A command that destroys something must not use MostTrusted, because the operator
+// may have meant one of the other servers.
 func MostTrusted(ref string, found []api.MachineView) (best []api.MachineView) {
 	entries := make([]*entry, len(found))
 	for i := range found {
@@ -188,10 +194,10 @@ func MostTrusted(ref string, found []api.MachineView) (best []api.MachineView) {
 	return best
 }
 
-// lookUp returns every server that an operator can have meant by r. These are the servers with the most trusted
-// claim to the name, and less trusted servers that have the name as a hardware identifier, which the operator
-// may have read off a chassis. The less trusted servers are left out if r is an ID. If r is a registered UUID,
-// only machines in conflict are included among them.
+// lookUp returns every server that an operator can have meant by r. These are the matching servers that trustIn
+// ranks highest, and also lower-ranked servers that have r as a hardware identifier, which the operator may have
+// read off a chassis. The lower-ranked servers are left out if r is an ID that muster has assigned. If r is the
+// UUID of a registered machine, they are included only if their identity is in conflict.
 //
 // newNameIndex must index every field that is matched here.
 func (r reference) lookUp(all []*entry) []*entry {
@@ -205,7 +211,8 @@ func (r reference) lookUp(all []*entry) []*entry {
 	})
 }
 
-// Selects reports whether name selects the registered machine with the given UUID, and no other server.
+// Selects reports whether the given name, used in a command, would select the registered machine with
+// the given UUID and no other server.
 func (s *Snapshot) Selects(name, serverUUID string) bool {
 	found := parseReference(name).lookUp(s.entries())
 	return len(found) == 1 && found[0].ServerUUID == serverUUID
@@ -264,8 +271,9 @@ func (index nameIndex) sharedNames(e *entry) (shared []string) {
 	return shared
 }
 
-// Argument returns the argument that selects server v in a suggested command. That is name, the server's name or
-// serial number, if it is safe to paste and selects no other server. Otherwise it is the server's UUID or ID.
+// Argument returns the word that selects server v in a command that is suggested to an operator. The caller
+// passes the server's name or serial number, which is returned if it is safe to paste into a shell and selects
+// no other server. Otherwise the result is the server's UUID or ID.
 func Argument(v *api.MachineView, name string) string {
 	return argumentOr(v, name, FullID(v))
 }

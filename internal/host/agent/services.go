@@ -88,6 +88,8 @@ func DescribeServices(units map[string]Unit, installed []string, declared map[st
 		g.describe(&s, name)
 	}
 	for _, name := range installed {
+		// Leave out a service that a socket, timer or path unit starts on demand, unless it is declared
+		// as running.
 		if _, keptRunning := g.declaration(name); g.triggered[name] && !keptRunning {
 			continue
 		}
@@ -122,12 +124,14 @@ func (g unitGraph) describe(s *api.Services, name string) {
 	switch {
 	case starter == onDemand:
 	case u.isFailing():
-		// A socket fails when the agent keeps its service from starting, which is not a fault.
+		// A socket unit fails if the service that it activates is declared as stopped, because the agent
+		// then blocks that service from starting. Such a failure is not reported.
 		if !u.Transient && !slices.ContainsFunc(u.Triggers, g.isDeclaredStopped) {
 			s.Failed = append(s.Failed, name)
 		}
 	case starter == atBoot && g.triggered[name]:
-		// A service that can be activated may exit when it is idle, so only its failure is reported.
+		// A service that a socket, timer or path unit can start may exit when it is idle, so it is reported
+		// only if it fails.
 	case u.State == UnitStarting:
 		s.Starting = append(s.Starting, name)
 	default:

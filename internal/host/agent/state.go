@@ -20,11 +20,12 @@ type PersistedState struct {
 	// hash of its content.
 	Newest int64  `json:"newest"`
 	Digest string `json:"digest,omitempty"`
-	// Capability is the capability level of the agent version that accepted the
+	// Capability is the value of api.Capability in the version of the agent that accepted the
 	// declaration. That version may have ignored fields that a later one understands.
 	Capability int `json:"capability,omitempty"`
-	// Declaration is the declaration in effect: the newest one, with the parts in Reverts put back
-	// and the access in Withheld left out.
+	// Declaration is the declaration in effect. It is the newest one, except that the parts listed in
+	// Reverts have their earlier content, and the accounts, SSH keys and group memberships listed in
+	// Withheld are left out.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
 	// Delivered is the newest declaration as it was sent, or nil if that is the same as Declaration.
 	Delivered *resource.Declaration `json:"delivered,omitempty"`
@@ -42,8 +43,9 @@ type PersistedState struct {
 	// CutOff is set to the reason once the agent has verified that this machine was
 	// expunged. From then on nothing is applied and the fleet's workloads stay stopped.
 	CutOff string `json:"cut_off,omitempty"`
-	// MemberBoot is the ID of the last boot in which exclusive placements were allowed to start. If
-	// only the agent restarts, they therefore need not wait for the control plane again.
+	// MemberBoot is the ID of the last boot in which exclusive placements (those that must not run twice)
+	// were allowed to start. After a reboot they wait for the control plane, but not after a mere restart
+	// of the agent.
 	MemberBoot string `json:"member_boot,omitempty"`
 }
 
@@ -51,7 +53,7 @@ type PersistedState struct {
 // after applying them.
 type PendingConfirm struct {
 	Before *resource.Declaration `json:"before,omitempty"` // nil if there was no previous declaration
-	Within time.Duration         `json:"within"`
+	Within time.Duration         `json:"within"`           // the time allowed for reaching the control plane
 	// Since is when the apply began or, once Applied is set, when it ended.
 	Since   Moment `json:"since"`
 	Applied bool   `json:"applied,omitempty"`
@@ -68,8 +70,8 @@ type Moment struct {
 
 // Remaining returns the time left to reach the control plane before the declaration is
 // reverted. Within one boot it ignores the wall clock, which anyone can set. Across
-// boots only the wall clock is available, so it may shorten the period but never extend
-// it.
+// boots only the wall clock is available. If that clock has gone backwards, the result is
+// still no more than t.Within.
 func (t *PendingConfirm) Remaining(now Moment) time.Duration {
 	if t.Since.Boot == now.Boot {
 		return t.Within - (now.Up - t.Since.Up)
@@ -86,6 +88,7 @@ func (t *PendingConfirm) retryDelay(now Moment, usual, elapsed time.Duration) ti
 	if remaining < elapsed+minHeartbeat {
 		return max(remaining, 0)
 	}
+	// Wait at most half of the time that is left once another poll is allowed for.
 	return min(usual, max((remaining-elapsed)/2, minHeartbeat))
 }
 
@@ -102,8 +105,8 @@ func (h PersistedState) currentGeneration() int64 {
 // Accept returns the state after receiving declaration d from the control plane. It
 // rejects what a healthy control plane never sends: an older generation, the same
 // generation with different content, an invalid declaration, and resources that are
-// allowed only in a bootstrap bundle or local file. A resource that this version cannot
-// decode does not cause rejection.
+// allowed only in a declaration that is applied from a local file. A resource that this
+// version of the agent cannot decode does not cause rejection.
 func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedState, error) {
 	refuse := func(format string, args ...any) (PersistedState, error) {
 		return h, fmt.Errorf("declaration %d rejected: %s", d.Generation, fmt.Sprintf(format, args...))
@@ -144,10 +147,13 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		// Rotating a secret creates a new generation, which must not bring back a retiring node's resources.
 		return next.Retired(), nil
 	}
+	// Carry over the reverts and the revocations of access that still apply, and derive the declaration
+	// in effect from them and d.
 	next.Reverts, next.Revocations = h.standingReverts(&d), h.revocationsAfter(&d)
 	next = next.withDeclaration(&d, h.Declaration)
 
-	// Decide whether the changes must be confirmed. The retry of a reverted change always must.
+	// Decide whether the changes are to be reverted unless the agent can reach the control plane after
+	// applying them. That always holds for the second attempt at a change that was reverted before.
 	within := confirmTimeout(next.Declaration, h.Declaration)
 	retry := h.isRetriedBy(&d)
 	if retry {

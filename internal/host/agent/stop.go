@@ -8,9 +8,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file stops workloads that are declared as stopped, and exclusive ones that are no longer
-// declared. The control plane takes a line that is ok or changed as proof that the workload does
-// not run, so every other result must be a failure.
+// This file stops workloads that are declared as stopped, and exclusive ones (which must not run twice)
+// that are no longer declared. The control plane takes the outcome ok or changed in the workload's
+// report line as proof that the workload does not run. So the outcome must be a failure whenever the
+// workload may still run.
 
 const reasonNotOurs = "still running or enabled, and the agent stops only what it has created or adopted; " +
 	"stop and disable it, or declare it in an each_node module if it must keep running"
@@ -51,7 +52,8 @@ func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 }
 
 // ensureStopped stops a workload if the agent is allowed to, verifies that it has stopped, and records
-// that in the ledger. o is the workload's ledger entry, with an empty Origin if there is none.
+// that in the ledger, the agent's record of the resources that it manages. o is the workload's ledger
+// entry, with an empty Origin if there is none.
 func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	current, err := a.machine.Read(o.Ref)
@@ -73,7 +75,7 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 		if a.DryRun {
 			return line, nil
 		}
-		o.Halted = true   // so that the workload's next start is not mistaken for reverting drift
+		o.Halted = true   // so that its next start is not reported as the repair of an outside change
 		o.Stopped = false // until the stop is verified
 		if err := a.recordDurably(o); err != nil {
 			return line, err
@@ -96,8 +98,8 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 }
 
 // judgeUnreadableStop returns the report line of a workload that must be stopped, but whose state could
-// not be read because of cause. That is a failure, unless the ledger entry o gives a reason to treat the
-// workload as stopped.
+// not be read. The argument cause is the read error. The line is a failure, unless the workload's ledger
+// entry o gives a reason to treat the workload as stopped.
 func (a *applier) judgeUnreadableStop(o resource.Owned, cause error) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	switch excuse := whyNotAwaited(o); {
@@ -149,8 +151,9 @@ func whyMayStillRun(s resource.State) string {
 	return s[resource.FieldLeftover]
 }
 
-// mayStop reports whether the agent is allowed to stop a workload, because it has created or fully
-// adopted it. o is the workload's ledger entry, and current is its state.
+// mayStop reports whether the agent is allowed to stop a workload. It is if the agent has created
+// the workload, or has adopted it and no conflict with its declaration awaits an operator. o is the
+// workload's ledger entry, and the argument current is its state.
 func mayStop(o resource.Owned, current resource.State) bool {
 	if isForeign(o, current) || o.Ref == agentService {
 		return false
@@ -167,9 +170,10 @@ func isStopped(ref resource.Ref, s resource.State) bool {
 	return ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked
 }
 
-// removeExclusive releases an exclusive workload that is no longer declared. The control plane starts
-// the replacement on another node once the ledger entry is gone. The removal therefore fails, and the
-// entry stays, until the workload has stopped, even if the agent never managed it.
+// removeExclusive removes a workload that must not run twice and is no longer declared.
+// The control plane starts the replacement on another node once the workload's ledger entry o is gone.
+// The removal therefore fails, and the entry stays, until the workload has stopped, even if the agent
+// never managed it.
 func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 	stop, err := a.ensureStopped(o)
 	if err != nil {
@@ -191,7 +195,8 @@ func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 	return line, err
 }
 
-// noteDeclared updates the fields of a ledger entry that follow from the declaration of r.
+// noteDeclared updates o, the ledger entry of resource r, to match r's declaration. It records whether r
+// is exclusive, and clears Stopped and GivenUp if r is no longer declared as stopped.
 func (a *applier) noteDeclared(r *resource.Resource, o resource.Owned) error {
 	exclusive := r.Exclusive || (a.Local && o.Exclusive) // a local apply cannot make a workload non-exclusive
 	stopped, givenUp := o.Stopped && r.Stopped, o.GivenUp && r.Stopped

@@ -2,7 +2,8 @@
 // docs/how-to/erase-a-disk.md lists the methods and what they cover.
 //
 // A request names a disk by its identity, and exactly one device must match. The device is opened
-// exclusively, identified again and held until the end, and tools receive it instead of a path.
+// exclusively, identified again and kept open until the end. External tools are given the open device
+// instead of a path.
 // A command that erases a whole drive is sent only if the drive shows that it has no other
 // namespace or logical unit. Each step is saved before it starts, and every check is repeated
 // after an interruption. A failed verification has no fallback to another method.
@@ -42,7 +43,8 @@ type eraser struct {
 	// poll is the time between two checks of a busy drive. Every wait is counted in polls, so
 	// that a step of the clock does not shorten it.
 	poll time.Duration
-	// interval is the least time between two reports of progress, and between two checkpoints.
+	// interval is the least time between two reports of progress, and between two saves of the
+	// progress for resuming.
 	interval time.Duration
 }
 
@@ -130,7 +132,7 @@ func (j *job) eraseAndVerify(ctx context.Context) (err error) {
 		return err
 	}
 	defer j.disk.close()
-	if !j.Modified {
+	if !j.Modified { // describe the disk as it was before the erasure first wrote to it
 		j.Result.Disk = j.disk.Disk
 	}
 	if j.Phase != api.ErasurePhaseVerifying {
@@ -159,8 +161,8 @@ func (j *job) erase(ctx context.Context) error {
 	}
 	if s, ok := controller.(sanitizer); ok && s.canSanitize() {
 		// A drive resumes a sanitize by itself after a power cut, so wait for any that is running. If this
-		// erasure had sent a sanitize and the marker blocks are gone, the drive's result is the result of
-		// that command. Otherwise the result belongs to some earlier sanitize, and does not matter.
+		// erasure had sent a sanitize and the test blocks written beforehand (the markers) are gone, err
+		// is the result of that command. Otherwise it belongs to some earlier sanitize, and does not matter.
 		err := j.waitForSanitize(ctx, s)
 		sentSanitize := j.Phase == api.ErasurePhaseErasing && isSanitize(j.Plan.Method)
 		if sentSanitize && j.markersAreGone() {
@@ -264,7 +266,8 @@ func (j *job) sleep(ctx context.Context) error { return ctxtime.Sleep(ctx, j.pol
 // A failure is an error that ends an erasure for good. After any other error, the erasure can be resumed.
 type failure struct {
 	api.ErasureFailure
-	// heldByTool means that an erase tool, which an interrupted run may have left, still has the disk open.
+	// heldByTool means that the process of an erase tool still has the disk open. Such a process can be
+	// left over from an interrupted run.
 	heldByTool bool
 }
 

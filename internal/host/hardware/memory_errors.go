@@ -36,7 +36,8 @@ func (m *System) MemoryErrors() api.MemoryErrors {
 		if rest.Corrected+rest.Uncorrected == 0 {
 			continue
 		}
-		// Subtract each DIMM's errors from the controller's, so that rest keeps those of no known DIMM.
+		// Subtract each DIMM's errors from the controller's, so that the variable rest is left with the
+		// errors that the kernel could not attribute to a DIMM.
 		parts, _ := fs.ReadDir(m.Sys, path.Join(edacControllers, mc.Name()))
 		for _, part := range parts { // a DIMM's directory is named dimmN, or rankN if the controller addresses ranks
 			if c, found := counter(mc.Name()+"/"+part.Name(), "dimm_"); found && c.Corrected+c.Uncorrected > 0 {

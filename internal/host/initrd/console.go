@@ -22,7 +22,7 @@ type Console struct {
 }
 
 // Consoles is an io.Writer that writes to each console. It never blocks or fails: a
-// console that takes no more output loses it.
+// console whose buffer is full misses the output.
 type Consoles []Console
 
 // screen is the virtual terminal that a machine shows when it boots.
@@ -42,7 +42,8 @@ func kernelConsoles(sys fs.FS) (all Consoles) {
 	return all
 }
 
-// SecondaryConsoles returns the kernel's consoles that output to /dev/console misses.
+// SecondaryConsoles returns the kernel's consoles other than the one behind /dev/console. Writing to
+// /dev/console does not reach them.
 func SecondaryConsoles(sys fs.FS) Consoles {
 	all := kernelConsoles(sys)
 	return all[:max(0, len(all)-1)]
@@ -103,7 +104,7 @@ func (c Console) open() (int, error) {
 	return fd, nil
 }
 
-// Open sets the console to line mode, whatever an earlier program left, and returns it for
+// Open sets the console to line mode, whichever mode an earlier program left it in, and returns it for
 // blocking reads and writes. It ignores the modem lines, which many cables and BMCs lack.
 func (c Console) Open() (*os.File, error) {
 	fd, err := c.open()

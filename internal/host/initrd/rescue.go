@@ -24,7 +24,7 @@ import (
 const (
 	rescueHostKey    = "/etc/ssh/rescue_host_key"
 	rescueSSHDConfig = "/etc/ssh/rescue_sshd_config"
-	// rescueMark exists in the initrd once the root is ready.
+	// rescueMark is a file that exists in the initrd once the root file system is unpacked and configured.
 	rescueMark = "/rescue-ready"
 )
 
@@ -127,6 +127,7 @@ var passiveUdevRules = strings.Fields(`50-udev-default.rules 55-dm.rules 60-bloc
 func StartRescueUdev(ctx context.Context) error {
 	rules, _ := filepath.Glob(sysroot + "/usr/lib/udev/rules.d/*")
 	local, _ := filepath.Glob(sysroot + "/etc/udev/rules.d/*")
+	// Delete all other rules from the in-memory root, because they could assemble arrays or import pools.
 	for _, rule := range append(rules, local...) {
 		if slices.Contains(passiveUdevRules, filepath.Base(rule)) {
 			continue
@@ -136,7 +137,7 @@ func StartRescueUdev(ctx context.Context) error {
 		}
 	}
 	commands := []string{"/usr/bin/udevadm trigger --subsystem-match=block --action=add", "/usr/bin/udevadm settle --timeout=60"}
-	if _, err := os.Stat("/run/udev/control"); err != nil {
+	if _, err := os.Stat("/run/udev/control"); err != nil { // udevd is not running yet
 		commands = slices.Insert(commands, 0, "/usr/lib/systemd/systemd-udevd --daemon")
 	}
 	for _, command := range commands {

@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// ReadLine reads a line and returns its first limit bytes, without the newline.
+// ReadLine reads a whole line, and returns it without the newline and cut to the given number of bytes.
 func ReadLine(in *bufio.Reader, limit int) (line []byte, err error) {
 	for {
 		part, err := in.ReadSlice('\n')
@@ -18,7 +18,8 @@ func ReadLine(in *bufio.Reader, limit int) (line []byte, err error) {
 	}
 }
 
-// ReadRecord reads size bytes and returns at most MaxRawMessage of them.
+// ReadRecord reads a record of the given size. It returns the first MaxRawMessage bytes, and discards
+// the rest.
 func ReadRecord(in io.Reader, size int64) ([]byte, error) {
 	record := make([]byte, min(size, MaxRawMessage))
 	if _, err := io.ReadFull(in, record); err != nil {

@@ -22,8 +22,9 @@ import (
 )
 
 // btrfs manages a pool that is a single btrfs file system. The file system's label, "zones:UUID", holds both the
-// pool's name and the UUID of the machine that owns it (the stamp). So even an interrupted setup leaves no pool
-// without an owner. The UUID is also written to stampFile once the subvolume zones/var exists.
+// pool's name and the UUID of the machine that owns it (the stamp). mkfs writes the label, so even an
+// interrupted setup leaves no pool without an owner.
+// The UUID is also written to stampFile once the subvolume zones/var exists.
 type btrfs struct{ m *PoolManager }
 
 const stampFile = "muster-host/server_uuid"
@@ -64,7 +65,7 @@ func (b *btrfs) dryRun(p api.SetupPlan) error {
 	if _, err := exec.LookPath("mkfs.btrfs"); err != nil {
 		return errors.New("mkfs.btrfs is not in this image")
 	}
-	known, _ := fs.ReadFile(b.m.Proc, "filesystems") // an unreadable list shows no support either
+	known, _ := fs.ReadFile(b.m.Proc, "filesystems") // an unreadable list counts as lacking btrfs
 	if !strings.Contains(string(known), "\tbtrfs\n") {
 		return errors.New("this kernel does not support btrfs")
 	}
@@ -135,8 +136,8 @@ func (b *btrfs) stamp(p api.SetupPlan) error {
 	if err := b.mount(paths); err != nil {
 		return err
 	}
-	// New files, directories and subvolumes inherit the property, so it is set on the
-	// top level while that is still empty.
+	// New files, directories and subvolumes inherit the compression property, so it is set on the
+	// top-level directory while that is still empty.
 	if c := btrfsCompress[p.Compression]; c != "" {
 		if err := unix.Setxattr(b.mountPoint(), "btrfs.compression", []byte(c), 0); err != nil {
 			return fmt.Errorf("enabling compression: %w", err)
@@ -194,7 +195,7 @@ func createSubvolume(path string) error {
 
 // memberDisks returns the disks of the file system with this GUID.
 func (b *btrfs) memberDisks(guid string) ([]api.Disk, error) {
-	if b.m.surveyed == nil {
+	if b.m.surveyed == nil { // Disks scans the disks, and stores the result in this field
 		if _, err := b.m.Disks(); err != nil {
 			return nil, err
 		}

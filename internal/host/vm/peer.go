@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// protocol names the framing in TLS's protocol negotiation (RFC 7301).
+	// protocol is the ALPN name (RFC 7301) of the protocol by which two agents migrate a virtual machine.
 	protocol = "muster-migration/1"
 	// Each end sends something every pingInterval, and gives up after silenceTimeout. That also
 	// limits how long a network failure can keep a guest paused at its source.
@@ -31,10 +31,11 @@ const (
 	socketRoot      = "/run/muster-vm"
 )
 
-// The source opens every connection, and names its purpose in the first line.
+// The purposes of a connection. The agent on the migration's source node opens every connection, and
+// sends one of these in the first line.
 const (
 	streamControl = "control"
-	streamRelease = "release" // repeats a release whose control connection broke
+	streamRelease = "release" // hands the guest over to the destination again, if the control connection broke during the handover
 	streamMemory  = "memory"
 	streamDisks   = "disks"
 )
@@ -57,15 +58,15 @@ type message struct {
 	Error  string `json:"error,omitempty"`
 	Cookie []byte `json:"cookie,omitempty"` // opaque migration data that the two libvirtd processes exchange
 
-	// An offer describes the running guest.
+	// These fields describe the running guest. They are set in a message of kindOffer.
 	Definition resource.State       `json:"definition,omitempty"`
 	Hypervisor *resource.Hypervisor `json:"hypervisor,omitempty"`
 	Seed       []byte               `json:"seed,omitempty"`
 }
 
-// tlsConfig returns a configuration for mutual TLS that accepts a node's certificate if allowed returns true
-// for the node's ID. Node certificates are client certificates without a host name, so both ends verify
-// them in the same way.
+// tlsConfig returns a configuration for mutual TLS that accepts a node's certificate if the given function
+// returns true for the node's ID.
+// Node certificates are client certificates without a host name, so both ends verify them in the same way.
 func (s *server) tlsConfig(allowed func(node string) bool) (*tls.Config, error) {
 	certificate, authorities, err := s.Identity()
 	if err != nil {
@@ -88,7 +89,8 @@ func (s *server) tlsConfig(allowed func(node string) bool) (*tls.Config, error) 
 	}, nil
 }
 
-// dial opens a stream to the destination.
+// dial connects to the agent on the destination of migration m. It sends the guest's name, the ID
+// of the attempt and the connection's purpose, such as streamControl.
 func (s *server) dial(ctx context.Context, name string, m resource.Migration, stream string) (*tls.Conn, error) {
 	config, err := s.tlsConfig(func(node string) bool { return node == m.Peer })
 	if err != nil {
@@ -111,7 +113,7 @@ type peer struct {
 	conn     *tls.Conn
 	sending  sync.Mutex
 	messages chan message
-	// ctx ends with the connection or with kindFailed, and then has the reason as its cause.
+	// ctx is canceled when the connection ends or the other agent sends kindFailed. Its cause says why.
 	ctx   context.Context
 	close context.CancelCauseFunc
 }
@@ -192,7 +194,7 @@ func (p *peer) await(ctx context.Context, kind string) (message, error) {
 	}
 }
 
-// ask sends m and waits for the answer.
+// ask sends m and waits for the next message, which must be of the kind given as the last argument.
 func (p *peer) ask(ctx context.Context, m message, answer string) (message, error) {
 	if err := p.send(m); err != nil {
 		return message{}, fmt.Errorf("the connection between the agents failed: %w", err)

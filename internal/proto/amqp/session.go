@@ -15,8 +15,8 @@ type Policy struct {
 	MaxChannels int
 	MaxQueues   int
 	MaxBindings int
-	MaxTags     int // consumers
-	MaxWaiting  int // messages per queue
+	MaxTags     int // the number of consumers, each of which has a consumer tag
+	MaxWaiting  int // the number of undelivered messages per queue
 	// Login checks a user's password.
 	Login func(user, password string) bool
 	// Declare authorizes a new queue by returning nil. An error closes the channel or
@@ -28,7 +28,7 @@ func (p Policy) withDefaults() Policy {
 	p.Heartbeat = cmp.Or(p.Heartbeat, 30)
 	p.MaxBody = cmp.Or(p.MaxBody, 6<<20)
 	// SmartOS's stock agent opens one more channel on every reconnect, for as long as
-	// it runs: channels are cheap and must not run out soon.
+	// it runs. So the limit is high, which is affordable because channels use little memory.
 	p.MaxChannels = cmp.Or(p.MaxChannels, 1024)
 	p.MaxTags = cmp.Or(p.MaxTags, 1024)
 	p.MaxQueues = cmp.Or(p.MaxQueues, 16)
@@ -76,8 +76,8 @@ const (
 
 // A Session is the server side of one connection. Queues are private to a session: two
 // clients that declare the same name get separate queues. Delivery is at most once.
-// Unacknowledged or rejected messages are not redelivered, because a script must never
-// run twice.
+// Unacknowledged or rejected messages are not redelivered, because a message can hold
+// a script for the client, which must never run twice.
 type Session struct {
 	policy    Policy
 	state     sessionState
@@ -259,6 +259,7 @@ func (s *Session) handleFrame(f Frame) error {
 		} else {
 			err = s.channelMethod(f.Channel, m)
 		}
+		// Name the method that failed, unless the error already names one.
 		if e, ok := err.(*Error); ok && e.Class == 0 {
 			e.Class, e.Method = class, id
 		}
@@ -295,7 +296,7 @@ func (s *Session) connectionMethod(m Method) error {
 		s.events = append(s.events, Opened{s.user, s.product})
 		return nil
 	}
-	if class, _ := ClassMethod(m); class != connection>>16 {
+	if class, _ := ClassMethod(m); class != connection>>16 { // the constant holds the class ID in its upper 16 bits
 		return errorf(CommandInvalid, "channel method received on channel 0")
 	}
 	return errorf(CommandInvalid, "method not expected now")
@@ -349,8 +350,8 @@ func (s *Session) handleTune(m *ConnectionTuneOK) error {
 		s.frameMax = int(m.FrameMax)
 		s.split.Max = s.frameMax
 	}
-	// SmartOS's stock agent always answers channel-max 0; the server's limit still
-	// applies.
+	// SmartOS's stock agent always answers channel-max 0, which means no limit. The server's
+	// limit then still applies.
 	if n := int(m.ChannelMax); n != 0 && n < s.policy.MaxChannels {
 		s.policy.MaxChannels = n
 	}

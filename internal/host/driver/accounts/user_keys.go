@@ -180,7 +180,7 @@ func (u *localUser) isSafeHome(st *unix.Stat_t) bool {
 
 // keysState returns the value of resource.FieldSSHKeys. A problem with the keys file is described
 // in the value instead of being an error. If keys are declared, the value then differs from them and
-// the agent rewrites the file. If no keys are declared, the problem does not fail the user.
+// the agent rewrites the file. If no keys are declared, the problem does not make the user resource fail.
 func (u *localUser) keysState() string {
 	text, ignored, err := u.readKeys()
 	state := resource.FormatSSHKeys(text)
@@ -320,7 +320,8 @@ func (d *Driver) BackupKeys(ref resource.Ref) (string, error) {
 }
 
 // RestoreKeys replaces a user's authorized_keys with the backup, or removes the file if the user
-// had no keys before. state gives the user's home directory and IDs.
+// had no keys before. o is the agent's record of the user resource, and holds the backup's path. The
+// argument state gives the user's home directory and IDs.
 func RestoreKeys(o resource.Owned, state resource.State) error {
 	u := &localUser{name: o.Ref.Key(), home: state[resource.FieldHome]}
 	if _, err := fmt.Sscan(state[resource.FieldUID]+" "+state[resource.FieldGroupID], &u.uid, &u.gid); err != nil {
@@ -357,8 +358,8 @@ func readOriginalKeys(o resource.Owned) (string, error) {
 	return string(text), nil
 }
 
-// RevokeKeys removes those of a user's keys that are not in declared. It never adds a key. If
-// declared is nil, it keeps the keys that the user had before the agent changed them. It reports
+// RevokeKeys removes those of a user's SSH keys that are not in the given list. It never adds a key. If
+// the list is nil, it keeps the keys that the user had before the agent changed them. It reports
 // whether there was anything to remove.
 func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	u, err := d.findUser(o.Ref.Key())
@@ -378,8 +379,8 @@ func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	return u.keepOnlyKeys(declared)
 }
 
-// keepOnlyKeys removes the keys that are not in allowed from authorized_keys, and reports whether
-// there were any.
+// keepOnlyKeys removes all but the allowed keys from authorized_keys, and reports whether there was
+// anything to remove.
 func (u *localUser) keepOnlyKeys(allowed []string) (bool, error) {
 	text, _, err := u.readKeys()
 	if isKeysObstacle(err) {
