@@ -14,7 +14,7 @@ type DiskService interface {
 	// UnadoptedDisks returns one page of the disks that are attached to nodes but not adopted. A
 	// page covers at most f.Limit nodes, so it may be empty although more pages follow.
 	UnadoptedDisks(ctx context.Context, f UnadoptedDiskFilter) (Page[UnadoptedDisk], error)
-	// AdoptDisk adds a disk from a node's inventory to the fleet.
+	// AdoptDisk adds a disk from a node's inventory to the fleet, so that muster manages the disk.
 	AdoptDisk(ctx context.Context, nodeID string, a AdoptDiskRequest) (AdoptedDisk, error)
 	// TransitionDisk applies the event remove_disk, keep_disk or expunge_disk.
 	TransitionDisk(ctx context.Context, diskID string, e Event) (NodeDisk, error)
@@ -24,8 +24,8 @@ type DiskService interface {
 	// same node. The old disk leaves the fleet once the agent reports that the new one
 	// has all its data.
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
-	// LabelDisks changes the labels of several disks in one transaction. The Impact that must be
-	// confirmed is that of all the changes together.
+	// LabelDisks changes the labels of several disks in one transaction. If the changes affect
+	// workloads, the caller confirms their combined Impact, not that of each change.
 	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
 
@@ -105,19 +105,20 @@ type Disk struct {
 	Contents  []Content `json:"contents,omitempty"`
 	// SectorSize is the logical sector size in bytes. It is omitted if it is 512 or unknown.
 	SectorSize int `json:"sector_size,omitempty"`
-	// Failing is the reason why the drive reports that it is failing. Only a survey sets it.
+	// Failing is the reason why the drive reports that it is failing. It is set only in a Survey,
+	// the read-only inspection of a machine's disks that a booter runs.
 	Failing string `json:"failing,omitempty"`
-	// Warning is the reason why the drive's condition is DiskWarning. Only a survey sets it.
+	// Warning is the reason why the drive's condition is DiskWarning. It is set only in a Survey.
 	Warning string `json:"warning,omitempty"`
 	// Unusable is the reason why the machine can neither read nor write the drive. Size is then 0.
 	Unusable string `json:"unusable,omitempty"`
-	// KnownAs overrides the disk's Identity. The control plane sets it if another disk has the same
-	// WWN.
+	// KnownAs, if set, is the value that the method Identity returns. The control plane sets it if
+	// another disk has the same WWN, so that the WWN cannot tell the two disks apart.
 	KnownAs string `json:"known_as,omitempty"`
 }
 
-// Content is a pool, file system or partition table found on a disk. Stamp is the
-// server UUID recorded on a pool that muster created.
+// Content is a pool, file system or partition table found on a disk. If muster created the pool,
+// Stamp is the server UUID of the machine for which it did so.
 type Content struct {
 	Kind  string `json:"kind"`           // zpool, btrfs, partitions, ext4, lvm, unknown, …
 	Name  string `json:"name,omitempty"` // pool name, volume group or file system label
@@ -161,20 +162,21 @@ type NodeDisk struct {
 	// Member is set if the disk belongs to the node's storage pool and is not available
 	// for placements.
 	Member bool `json:"pool_member,omitempty"`
-	// Encrypted is set if the disk was adopted while the quorum policy applied to its node, so that
-	// its key comes from a trust quorum. A pool member is never encrypted.
+	// Encrypted is set if the disk's key comes from a trust quorum, a group of nodes that each hold
+	// a share of a secret. That is the case if the fleet's quorum policy applied to the node when
+	// the disk was adopted. A pool member is never encrypted.
 	Encrypted bool              `json:"encrypted,omitempty"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Claims    []Claim           `json:"claims,omitempty"`
 	// MissingSince is set while the agent does not see the disk. Neither the disk's disappearance
 	// nor its return changes Policy or State.
 	MissingSince *time.Time `json:"missing_since,omitempty"`
-	// Slot is where the disk was last seen. Only lists set Health and Slot, and only for disks in
-	// service.
+	// Health is the drive's reported condition, and Slot is the drive bay in which it was last seen.
+	// Both are set only in responses that list disks, and only for disks in service.
 	Health DiskHealth `json:"health,omitzero"`
 	Slot   string     `json:"slot,omitempty"`
-	// FoundIn is set if the disk is missing from its node and another machine reports it. Only
-	// lists set it.
+	// FoundIn is set if the disk is missing from its node and another machine reports it. It is
+	// set only in responses that list disks.
 	FoundIn *DiskLocation `json:"found_in,omitempty"`
 	// ReplacedBy is the ID of the disk that is replacing, or has replaced, this one in
 	// the pool.
@@ -183,10 +185,11 @@ type NodeDisk struct {
 	// agent reports that the replacement is complete. If this disk is itself being removed, the
 	// replacement was canceled.
 	Replaces string `json:"replaces,omitempty"`
-	// NodeName is the hostname or else the serial number of the node. Only lists set it.
+	// NodeName is the hostname or else the serial number of the node. It is set only in responses
+	// that list disks.
 	NodeName string `json:"node_name,omitempty"`
-	// HandOvers lists the disk's placements for which the module's evacuate or forget command is in
-	// progress. Only lists set it.
+	// HandOvers lists the placements on this disk for which their module's "evacuate" or "forget"
+	// command has yet to finish. It is set only in responses that list disks.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 
@@ -209,8 +212,8 @@ func DiskTitle(id string, d Disk) string {
 	return name + " (" + ShortID(id) + ")"
 }
 
-// A ReplaceDiskRequest names the new disk by serial number, WWN, path or, if it is
-// adopted, ID. It must be on the same node.
+// A ReplaceDiskRequest names the disk that is to replace a pool member, by serial number, WWN,
+// path or, if it is adopted, ID. Both disks must be on the same node.
 type ReplaceDiskRequest struct {
 	By string `json:"by"`
 }

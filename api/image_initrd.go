@@ -20,8 +20,8 @@ func (i Image) InitrdOnly() bool {
 func (i Image) RunsAgent() bool { return i.Kind == LinuxImage && !i.InitrdOnly() }
 
 // ImageProblem explains why the node's image keeps it from applying declarations and running
-// commands, and how to fix that. It returns "" if the image is no obstacle. That is also the case
-// while the agent is connected, because an initrd-only image that is assigned to a running node
+// commands, and how to fix that. It returns "" unless the image lacks a root file system. It also
+// returns "" while the agent is connected, because an image that is assigned to a running node
 // takes effect only at the next boot.
 func (d NodeDetail) ImageProblem() string {
 	isConnected := d.Link != nil && d.Link.Linked

@@ -23,11 +23,12 @@ type ModuleCertificateRequest struct {
 // A ModuleCertificate holds the PEM files for mutual TLS within a module and with its clients.
 // The control plane accepts none of them for its own API.
 type ModuleCertificate struct {
-	// Chain is the certificate, followed by the certificates that link its issuer to the CA's
-	// earlier versions.
+	// Chain is the issued certificate, followed by the certificates that link the version of the
+	// module's CA that signed it to the earlier versions of that CA.
 	Chain string `json:"chain"`
 	CA    string `json:"ca"` // the versions of the module's CA that are not retired
-	// CRL is a revocation list for the machines that are disabled, have left the fleet, or whose
-	// node other hardware has taken over. Only the module's own placements get it.
+	// CRL revokes the certificates of machines that are disabled, have left the fleet, or were
+	// replaced by other hardware. Only placements of the CA's module get it; those of modules that
+	// are merely its clients do not.
 	CRL string `json:"crl,omitempty"`
 }

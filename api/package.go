@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// PackageService manages the agent's own packages. A node whose declaration names a version
-// of the package muster-host downloads it from the control plane.
+// PackageService manages the packages that install the agent, muster-host. A node whose declaration
+// names a version of muster-host downloads that version's package from the control plane.
 type PackageService interface {
 	// Packages returns one page of packages, ordered by file name.
 	Packages(ctx context.Context, f PackageFilter) (Page[AgentPackage], error)
@@ -80,7 +80,7 @@ func PackageConflict(name string, ref PackageRef) error {
 		"build another version, or run muster image agent rm %s first", name, ref, ref.Version)
 }
 
-// A PackageFile is the name and content of a package.
+// A PackageFile identifies the file of a package by its name, digest and size.
 type PackageFile struct {
 	Name   string `json:"name" maxLength:"128"`  // file name, as "make package" writes it; see ParsePackageName
 	Digest string `json:"digest" maxLength:"71"` // "sha256:" and 64 hex digits
@@ -109,7 +109,8 @@ type PackageFilter struct {
 	Search string `query:"search" maxLength:"256" doc:"Text in the file name, ignoring case"`
 }
 
-// packageNames has the pattern of each format's file name. V is the version and A the architecture.
+// packageNames has a regular expression for each format's file name. ParsePackageName replaces V and
+// A in it with groups that match the version and the architecture.
 var packageNames = map[PackageFormat]string{
 	DebPackage:     `^muster-host_V_A\.deb$`,
 	ServerPackage:  `^muster_V_A\.deb$`,

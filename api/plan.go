@@ -10,7 +10,7 @@ type PlanService interface {
 	// Plan returns what the planner would do next.
 	Plan(ctx context.Context) (PlanPreview, error)
 	// DryRun runs requests without changing anything, and returns their combined impact. Each
-	// request needs the permission that it would need for real. A request that would be refused is
+	// request needs the same permission as outside a dry run. A request that would be refused is
 	// left out of the impact; if all would be refused, DryRun returns the first refusal. A request
 	// that only lacks the confirmation of its impact does not count as refused.
 	DryRun(ctx context.Context, r DryRunRequest) (DryRunResult, error)
@@ -31,7 +31,7 @@ var (
 		Route: "POST /v1/dry-runs", Actions: []Action{ActPlanRead},
 		ID: "dry-run", Summary: "Run requests without changing anything, and return the impact of all of them together",
 		Retry: RetryNever, Limits: Limits{Body: MaxApplyBytes + SmallBodyLimit, Values: 2 * DefaultValueLimit, Queue: ExpensiveQueue},
-		Limited: LimitedUnaffected, // the operator's limit is checked for each of the requests
+		Limited: LimitedUnaffected, // if the operator is limited to some nodes, each request in the body is checked instead
 		Timeout: LongTimeout,
 	}
 	OpExplain = &Operation{
@@ -78,17 +78,17 @@ type PlanLine struct {
 	// Guest is set on a refusal that concerns a virtual machine which is lost or cannot leave its
 	// node. It is the name of that guest.
 	Guest string `json:"guest,omitempty"`
-	// Attention is set on a wait or note that needs a person. It is the kind of the attention item
-	// that the line becomes in the fleet status. Need then describes the problem, Command is what
-	// the person can run, and Text contains both.
+	// Attention is set on a line of PlanReport.Waits or Notes that needs a person to act. The fleet
+	// status lists such a line under "Needs attention", as an item of this kind. Need then describes
+	// the problem, Command is what the person can run, and Text contains both.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Need      string        `json:"need,omitempty"`
 	Command   string        `json:"command,omitempty"`
-	// Forecast rewords Text for a preview, whose reader has not made the request yet. Few lines
-	// have a forecast. It is known only inside the control plane.
+	// Forecast, if set, replaces Text in the preview of a change that an operator has not made yet,
+	// as in "the removal of node web1 will wait". It is not sent to clients.
 	Forecast string `json:"-"`
-	// Since is when this replica of musterd first saw a wait about the same objects. It is known
-	// only inside the control plane.
+	// Since is set on waits and notes. It is the time from which every plan has had a corresponding
+	// line about the same objects. It is not sent to clients.
 	Since time.Time `json:"-"`
 }
 
@@ -103,8 +103,8 @@ const (
 	PlanDeclarationInvalid PlanReason = "declaration_invalid" // the node keeps its previous declaration
 	PlanChangeReverted     PlanReason = "change_reverted"     // the node reverted the change to the placement
 	PlanStopsInPlace       PlanReason = "stops_in_place"      // a drain stops a replica for which no other node has room
-	PlanAwaitsAcceptance   PlanReason = "awaits_acceptance"   // a start waits for an admin to accept a held node
-	PlanRetainedData       PlanReason = "retained_data"       // the data of a removed module blocks a removal
+	PlanAwaitsAcceptance   PlanReason = "awaits_acceptance"   // an admin must run "muster admin recovery accept" for the node
+	PlanRetainedData       PlanReason = "retained_data"       // data that a removed module left behind keeps its node or disk from being removed
 )
 
 // A PlanRun is the most recent planner run of the control plane replica that answered.
@@ -117,7 +117,7 @@ type PlanRun struct {
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the
-// target blueprint, and lists the steps after it.
+// target blueprint, which is the one in effect. It also predicts the later blueprints.
 type PlanPreview struct {
 	Diff   BlueprintDiff `json:"diff"`
 	Report PlanReport    `json:"report"`
@@ -150,7 +150,8 @@ const (
 	SubjectDisk      Subject = "disk"
 	SubjectPlacement Subject = "placement"
 	SubjectModule    Subject = "module" // identified by its name
-	// SubjectMachine is identified by server UUID, machine ID or expected machine ID.
+	// SubjectMachine is identified by server UUID, by machine ID, or by the ID of the record with
+	// which an operator announced the machine before it first booted (an expected machine).
 	SubjectMachine Subject = "machine"
 )
 

@@ -19,8 +19,8 @@ func (m RestartMethod) Describe() string {
 	return "its agent"
 }
 
-// TypeRestart is a problem type for an agent that presents its key after a factory reset of its
-// machine. It tells the agent to restart the machine, as RestartByAgent requires.
+// TypeRestart is the type of the error response to an agent that still uses its API key after a
+// factory reset of its machine. It tells the agent to reboot the machine; see RestartByAgent.
 const TypeRestart = "urn:muster:problem:restart"
 
 // A ResetPlan says what a factory reset would do to a machine.

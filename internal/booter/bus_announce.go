@@ -19,8 +19,9 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// announceLoop announces this connection's machine to the control plane whenever it
-// sends its sysinfo, and surveys its disks on request.
+// announceLoop announces this connection's machine to the control plane whenever the machine sends
+// its sysinfo (its hardware description). It also surveys the machine's disks if the control
+// plane's answer asks for that.
 func (c *busConn) announceLoop(ctx context.Context) {
 	if !c.awaitIdentity(ctx) {
 		return
@@ -38,6 +39,7 @@ func (c *busConn) announceLoop(ctx context.Context) {
 			c.bus.counts.add("bus_refused_announcements")
 			c.bus.logRejection(c.source, c.uuid, c.mac, err.Error())
 		}
+		// Wait for a sysinfo that is worth announcing.
 		for {
 			select {
 			case <-c.sysinfoArrived:
@@ -104,11 +106,13 @@ func (c *busConn) requestSysinfo() {
 // reports whether the control plane wants a survey of the machine's disks.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	err = retry(ctx, func() error {
-		// SmartOS reconnects to the bus after its setup. If that announcement reached the control
-		// plane before the setup's success, the control plane would cancel the setup as interrupted.
+		// SmartOS reconnects to the booter after its setup. If the control plane heard of the new
+		// connection before it heard that the setup succeeded, it would cancel the setup as interrupted.
 		if c.bus.hasUnreportedSuccess(c.uuid) {
 			return errors.New("the result of its setup must reach the control plane first")
 		}
+		// First report what happened to the machine's earlier connections, so that the control plane
+		// sees the events in order.
 		unlock := c.bus.changes.locks.lock(c.uuid)
 		defer unlock()
 		if err := c.bus.flushChanges(ctx, c.uuid); err != nil {
@@ -116,7 +120,7 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 		}
 		if ctx.Err() != nil {
 			// The connection has ended, and flushChanges may just have reported that. An
-			// announcement now would make the session look live again.
+			// announcement now would make the control plane believe that it is open again.
 			return ctx.Err()
 		}
 		// The latest sysinfo is about to be sent, so discard a pending signal of its arrival.
@@ -164,7 +168,8 @@ func (c *busConn) surveyDisks(ctx context.Context) error {
 		return ctx.Err()
 	}
 	c.bus.counts.add("bus_survey_failures")
-	// The caller logs the cause, so it is not lost if this report is rejected too.
+	// Report the failure. An error from reportSurvey is ignored, because the caller logs why the
+	// survey failed in any case.
 	c.reportSurvey(ctx, api.Survey{Session: c.session, Disks: []api.Disk{}, Error: setup.CutReason(err.Error())})
 	return fmt.Errorf("cannot survey disks: %w", err)
 }
@@ -190,6 +195,7 @@ func (c *busConn) surveyScript() string {
 	var system struct {
 		Type string `json:"System Type"`
 	}
+	// Stock SmartOS calls itself SunOS, and its sysinfo has no public key.
 	if json.Unmarshal(c.sysinfo, &system) == nil && system.Type == "SunOS" && c.publicKey == "" {
 		return setup.SmartOSSurveyScript
 	}
@@ -241,7 +247,7 @@ func retry(ctx context.Context, call func() error, onError func(error)) error {
 // doubles with n, the number of earlier retries, up to about 30 seconds.
 func retryDelay(n int) time.Duration {
 	bound := backoff.Delay(time.Second, 30*time.Second, n)
-	return bound/10 + rand.N(bound)
+	return bound/10 + rand.N(bound) // the first term keeps the delay from being near zero
 }
 
 // isTransient reports whether a retry may succeed. Only a 4xx response from the control

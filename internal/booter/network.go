@@ -23,7 +23,7 @@ const (
 
 var causes = []cause{causeNoInterface, causeDown, causeNoCarrier, causeNoAddress, causeBind, causeUnreachable}
 
-// A problem keeps the booter from serving all or some machines. The zero value is none.
+// A problem keeps the booter from serving all or some machines. The zero value means no problem.
 type problem struct {
 	cause cause
 	text  string
@@ -52,15 +52,16 @@ func (l *link) fault() problem {
 	return problem{}
 }
 
-// A localAddress is an address at which the booter serves TFTP, HTTP and the boot bus.
+// A localAddress is an address at which the booter serves TFTP, HTTP and the boot bus (the
+// AMQP service through which it runs scripts on machines).
 type localAddress struct {
 	addr  netip.Addr
 	index int     // the interface that has the address; 0 for Config.Address, which is advertised on any interface
 	fault problem // why that interface passes no packets; zero if it works
 }
 
-// A hostNetwork is the booter's use of its host's interfaces at one time. It is immutable
-// once published, so the packet path reads it without a lock.
+// A hostNetwork is a snapshot of the addresses at which the booter serves, and of the problems
+// with them. It does not change once it is in use, so packet handlers read it without a lock.
 type hostNetwork struct {
 	index     int            // the index of Config.Interface; 0 if that is not set or does not exist
 	addresses []localAddress // most preferred first
@@ -132,8 +133,8 @@ func (n *hostNetwork) addConfigured(c *Config, links, served []link) {
 	n.addresses = append(n.addresses, localAddress{addr: c.Address, fault: through.fault()})
 }
 
-// addWithin adds each interface's first address in prefix, unless the booter already serves that
-// prefix on that interface.
+// addWithin adds, for each of the links, its first address that lies within the given prefix. It
+// skips a link on which the booter already has an address in that prefix.
 func (n *hostNetwork) addWithin(prefix netip.Prefix, links []link) {
 	for _, l := range links {
 		i := slices.IndexFunc(l.addrs, prefix.Contains)
@@ -143,7 +144,8 @@ func (n *hostNetwork) addWithin(prefix netip.Prefix, links []link) {
 	}
 }
 
-// addFirst adds the interface's first address that a router could forward to.
+// addFirst adds the first address of interface l that is not link-local. If the booter is then
+// still without any address, it records that as a problem.
 func (n *hostNetwork) addFirst(l *link) {
 	i := slices.IndexFunc(l.addrs, func(a netip.Addr) bool { return !a.IsLinkLocalUnicast() })
 	if i >= 0 && !n.owns(l.addrs[i]) {
@@ -155,9 +157,11 @@ func (n *hostNetwork) addFirst(l *link) {
 	}
 }
 
-// checkNetworks adds a problem for each admin network that is meant for this booter and cannot
-// reach it. Any other network may belong to another booter, and becomes a problem only when one of
-// its machines sends a request here. served are the interfaces that machines boot on.
+// checkNetworks adds a problem for each admin network that is meant for this booter, but whose
+// machines cannot reach the booter. A network is meant for this booter if it names one of the
+// interfaces in the argument served, or if it is the only network and names no interface. Any other
+// network may belong to another booter, and becomes a problem only when one of its machines sends a
+// request here.
 func (n *hostNetwork) checkNetworks(served []link, networks []api.AdminNetwork) {
 	for _, an := range networks {
 		prefix, err := netip.ParsePrefix(an.Prefix)
@@ -204,8 +208,8 @@ type arrival struct {
 }
 
 // serverFor returns the booter address to advertise to a machine on the given network, and whether
-// the machine can reach that address. network is invalid if the machine's network is unknown.
-// routed is whether the machine has a gateway.
+// the machine can reach that address. Pass the zero Prefix if the machine's network is unknown.
+// The argument routed says whether the machine has a gateway.
 func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) (server netip.Addr, reachable bool) {
 	if len(n.addresses) == 0 {
 		return n.main, false
@@ -229,7 +233,7 @@ func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) 
 	return n.main, reachable
 }
 
-// reported returns the addresses for the booter's status.
+// reported returns the booter's main address and its other addresses as text, for its status.
 func (n *hostNetwork) reported() (main string, others []string) {
 	for _, a := range n.addresses {
 		if a.addr != n.main {

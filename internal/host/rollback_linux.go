@@ -38,8 +38,8 @@ const (
 // installedProgram is where packages install the agent.
 const installedProgram = "/usr/bin/muster-host"
 
-// connectTimeout is how long the last working agent version tries to reach the control
-// plane. If it succeeds, the new version is to blame for not connecting.
+// connectTimeout is how long the last working agent version tries to reach the control plane, after a
+// new version has not connected in time. If the old version succeeds, the new one is at fault.
 const connectTimeout = 20 * time.Second
 
 // A rollback is one check of whether to undo an agent update. The last version that reached the control
@@ -86,7 +86,8 @@ flags:
 // empty if the process has not exited.
 func isAbnormalExit(result string) bool { return result != "" && result != "success" }
 
-// check judges the installed agent version, and then rolls it back or updates its record as a candidate.
+// check decides whether the installed agent version must be rolled back, and does so if it must. While a
+// new version still has time to connect, check keeps the record of its progress in candidateFile.
 func (r *rollback) check(ctx context.Context) (err error) {
 	if r.installed, err = digestFile(r.program); err != nil {
 		return err // the program was removed or is being replaced
@@ -107,7 +108,8 @@ func (r *rollback) check(ctx context.Context) (err error) {
 
 	candidate, verdict, cause := saved.Judge(r.installed, r.proven, r.last, r.failed, r.within, momentOf(boot))
 	if verdict == agent.Overdue {
-		// The new version is to blame only if this version can connect, and no outage explains the delay.
+		// The new version has not connected in time. It is at fault only if the old version, which runs
+		// this code, can connect, and no outage of the control plane explains the delay.
 		if err := r.tryConnect(ctx); err != nil {
 			r.e.logf("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
 			verdict = agent.Probation
@@ -124,7 +126,7 @@ func (r *rollback) check(ctx context.Context) (err error) {
 				return err
 			}
 			if proven != r.proven {
-				return nil // the new version connected in the meantime
+				return nil // the new version connected during tryConnect, and saved itself as provenFile
 			}
 		}
 	}
@@ -172,13 +174,14 @@ func openNodeClient(dir string) (remote *client.Client, ca []byte, err error) {
 }
 
 // restoreProven replaces the installed executable with the last version that reached
-// the control plane. It records the rollback first, so that repeating it after a power
-// loss loses nothing.
+// the control plane. It records the rollback before it replaces the file, so that a power loss
+// between the two steps cannot leave a rollback unrecorded.
 func (r *rollback) restoreProven(cause string) error {
 	if r.installed != r.last.Digest || r.proven != r.last.Restored {
 		record := agent.RolledBack{Digest: r.installed, Package: packageVersion(r.dir), Reason: cause, At: time.Now(), Restored: r.proven}
-		// If the package still has this working version, someone replaced the executable manually. The
-		// package's version must then not be blocked.
+		// If the installed package has the version that is running this code, the faulty executable did not
+		// come from the package: someone put it there by hand. The record must then not name the package's
+		// version, which would block that version as faulty.
 		if agent.IsAgentVersion(record.Package, api.Build) {
 			record.Package = ""
 		}
@@ -203,8 +206,8 @@ var ownDigest = sync.OnceValue(func() string {
 })
 
 // readRollback returns the rollback of the agent that is in effect according to the state directory dir, or
-// nil. ever reports whether any rollback is recorded there. A record that is damaged, or unreadable because
-// the caller is not root, counts as none.
+// nil. It also reports whether any rollback, even an outdated one, is recorded there. A record that is
+// damaged, or unreadable because the caller is not root, counts as none.
 func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
 	var record agent.RolledBack
 	if err := loadFile(filepath.Join(dir, rolledBackFile), &record); err != nil {
@@ -214,7 +217,8 @@ func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
 		return nil, false
 	}
 	if record.Restored != ownDigest() {
-		// InEffect would return nil too, but only after the package database has been read.
+		// The running agent is not the one that the rollback restored. InEffect would return nil too, but
+		// this shortcut avoids reading the package database for its argument.
 		return nil, true
 	}
 	return record.InEffect(ownDigest(), packageVersion(dir)), true
@@ -227,6 +231,7 @@ func (l *link) Rollback() (*resource.AgentRollback, bool) { return readRollback(
 // packageVersion returns the installed version of the muster-host package, or "" if it
 // is unknown.
 func packageVersion(dir string) string {
+	// An agent that was installed from a tarball is unknown to the package manager.
 	if program := tarballProgram(localUnitDir); program != "" {
 		digest, _ := digestFile(program)
 		return tarballVersion(dir, digest)
@@ -291,15 +296,15 @@ func saveProven(dir string) error {
 	return credential.Drop(filepath.Join(dir, candidateFile))
 }
 
-// copyProgram atomically replaces the file to with a copy of the executable from. It streams the content,
-// because reading it whole would double the agent's memory.
-func copyProgram(from, to string, mode fs.FileMode) error {
-	program, err := os.Open(from)
+// copyProgram atomically replaces the file dst with a copy of the executable src. It streams the content,
+// because reading it whole would double the agent's memory use.
+func copyProgram(src, dst string, mode fs.FileMode) error {
+	program, err := os.Open(src)
 	if err != nil {
 		return err
 	}
 	defer program.Close()
-	return atomicfile.ReplaceFrom(to, program, mode)
+	return atomicfile.ReplaceFrom(dst, program, mode)
 }
 
 // digestFile returns the SHA-256 of a file in hexadecimal.
@@ -316,7 +321,8 @@ func digestFile(path string) (string, error) {
 	return hex.EncodeToString(sum.Sum(nil)), nil
 }
 
-// loadFile decodes a small JSON file. If the file is missing, into is unchanged.
+// loadFile decodes a small JSON file into the value that the second argument points to. If the file is
+// missing, it leaves that value unchanged and returns nil.
 func loadFile(path string, into any) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

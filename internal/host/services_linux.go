@@ -7,15 +7,16 @@ import (
 	"muster.internal/internal/host/driver/systemd"
 )
 
-// A serviceWatch decides when the agent reads the state of the systemd units: after an apply, for each probe
-// that the control plane requests, and otherwise as often as the inventory. That is enough, because the
-// planner requests a probe whenever a reboot or patch depends on the units.
+// A serviceWatch decides when the agent reads the state of the systemd units: after an apply, for each health
+// probe that the control plane requests, and otherwise every inventoryInterval. More frequent readings are not
+// needed, because the planner requests a probe whenever a reboot or patch depends on the units.
 type serviceWatch struct {
 	declared map[string]bool // the declared units, and whether each is kept running
 	dueAt    time.Duration   // time since boot of the next reading
 }
 
-// sendServices reads the units if that is due, and sends them unless the control plane has them.
+// sendServices reads the state of the systemd units if a reading is due, and sends it unless the control plane
+// already has the same report.
 func (l *link) sendServices() error {
 	watch, up := &l.reporting.services, l.Moment().Up
 	if up < watch.dueAt {

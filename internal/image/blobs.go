@@ -184,7 +184,7 @@ func (b *Blobs) Missing(i api.Image) []api.ImageFile {
 	return ms
 }
 
-// Sweep removes every blob for which keep returns false.
+// Sweep removes every blob for which the function keep returns false.
 func (b *Blobs) Sweep(keep func(digest string) bool) error {
 	ds, err := b.List()
 	if err != nil {

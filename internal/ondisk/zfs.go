@@ -13,7 +13,7 @@ import (
 // holding the pool's configuration as an XDR name-value list (On-Disk Format, chapter
 // 1).
 const (
-	zfsLabelSize  = 128 << 10 // bytes read from each label; the list ends there
+	zfsLabelSize  = 128 << 10 // bytes to read from each label; its name-value list ends within them
 	zfsListOffset = 16 << 10
 	zfsListMax    = 112 << 10
 )
@@ -21,7 +21,7 @@ const (
 // zfsLabelOffsets returns where a device of size bytes has its four labels, or nil if it is too small for them.
 func zfsLabelOffsets(size int64) []int64 {
 	const label = 256 << 10
-	end := size / label * label
+	end := size / label * label // the size, rounded down to a multiple of the label size
 	if end < 4*label {
 		return nil
 	}
@@ -69,8 +69,8 @@ const (
 	nvString = 9
 )
 
-// parseNVList reads the relevant pairs of an XDR name-value list (RFC 4506) and skips
-// the others. It reports false if the list is malformed or has no relevant pair.
+// parseNVList reads the pairs "name", "pool_guid" and "state" from a name-value list in XDR encoding
+// (RFC 4506), and skips the others. It reports false if the list is malformed or has none of the three.
 func parseNVList(b []byte) (nvlist, bool) {
 	var l nvlist
 	const headerSize, xdrEncoding = 12, 1

@@ -54,7 +54,8 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	cfg.OnEvent = screen.Print
 	eventFile := filepath.Join(cfg.Dir, "events.log")
 	if cfg.Demo {
-		// The demo's hundreds of events would scroll the instructions away, so they go to a file.
+		// The demo's hundreds of events would scroll the sign-in instructions away, so they go to a
+		// file. On the screen, Track only updates the status area.
 		f, err := os.Create(eventFile)
 		if err != nil {
 			return err

@@ -186,7 +186,8 @@ func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string,
 		return uuid, err
 	}
 
-	// The serial number of a deleted machine is known only from its erasures.
+	// ref may be the serial number of a deleted machine, which only the records of its erasures
+	// still contain.
 	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref})
 	if err != nil {
 		return "", err

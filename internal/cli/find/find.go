@@ -1,7 +1,8 @@
 // Package find resolves what a user types, such as a hostname, a serial number or an ID prefix, to one
 // object of the fleet. A reference that matches several objects is an error.
 //
-// A destructive command also refuses a name that a less trusted machine has as a hardware identifier.
+// If several machines have the same name, most commands choose the machine whose name is most reliable,
+// such as an approved machine over an unapproved one. A destructive command refuses to choose.
 // A command acts on the IDs that the user has confirmed, and never looks a name up again.
 package find
 
@@ -35,8 +36,9 @@ func firstFew[T any](all []T, describe func(T) string) string {
 }
 
 // ByIDPrefix returns the ID of the one object whose ID is ref or starts with ref. A full UUID is
-// returned without calling fetch, because its object may have been deleted. noun, which names the kind
-// of object, and listCommand, which lists such objects, appear in errors.
+// returned without calling fetch, so that it can name a deleted object, which fetch would not list.
+// Two arguments appear only in errors: noun names the kind of object, and listCommand is the command
+// that lists such objects.
 func ByIDPrefix[T any](noun, listCommand, ref string, fetch func() ([]T, error), idOf func(T) string) (string, error) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	if _, err := api.ParseUUID(low); err == nil {

@@ -100,9 +100,9 @@ func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (m
 	return machines, nil
 }
 
-// selectBatch returns the machines that match --selector and await setup. It joins two lists instead of
-// fetching each machine, because every request for a single machine can make the control plane rebuild
-// the status of the whole fleet.
+// selectBatch returns the machines that match --selector and await setup. It joins the list of machines
+// with the list of registrations instead of fetching each machine, because every request for a single
+// machine can make the control plane rebuild the status of the whole fleet.
 func (o *approver) selectBatch(ctx context.Context, f api.Fleet) (machines []api.MachineDetail, err error) {
 	matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
 	if err != nil {
@@ -154,7 +154,7 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 			if e.NeedsSerial() {
 				contents = display.Label{Text: "DATA, needs its serial number", Severity: display.Danger}
 			}
-			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents, e.Offered()} // A cell without a heading is not printed.
+			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents, e.Offered()} // The last cell is printed only if the header has OFFERED.
 		}))
 		for _, text := range g.Warnings {
 			a.Warn(w, "%s", text)
@@ -170,7 +170,8 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 	}))
 }
 
-// dryRunBatch lets the control plane check every approval, and prints the digest.
+// dryRunBatch sends every approval of the review as a dry run. It then prints the review's digest, which
+// a script can pass to --confirm to approve exactly these plans.
 func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval.Review) error {
 	for _, e := range review.Entries() {
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
@@ -194,8 +195,8 @@ func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval
 }
 
 // printConfirmHint prints the flags with which a script can approve the plans of a dry run. withData is
-// the number of machines that also need their serial numbers. The hint has only placeholders for those,
-// so that the operator has to fill them in deliberately.
+// the number of machines whose disks hold data, and which must therefore be confirmed by serial number.
+// The hint has placeholders for the serial numbers, so that the operator has to fill them in deliberately.
 func printConfirmHint(w io.Writer, digest string, withData int) {
 	flags := "--yes --confirm " + display.ShortDigest(digest)
 	if withData == 1 {
@@ -206,7 +207,8 @@ func printConfirmHint(w io.Writer, digest string, withData int) {
 	fmt.Fprintf(w, "to approve exactly this in a script, replace --dry-run with %s\n", flags)
 }
 
-// requireSerials returns an error if any machines with data are missing from --serial.
+// requireSerials returns a usage error unless the argument missing is empty. That argument lists the
+// serial numbers that --serial lacks, of machines whose disks hold data.
 func requireSerials(missing []string) error {
 	if len(missing) == 0 {
 		return nil
@@ -215,8 +217,9 @@ func requireSerials(missing []string) error {
 		display.Clean(strings.Join(missing, ",")))
 }
 
-// confirmBySerialFlag confirms every machine of the review, and returns the same map as confirmBatch. It
-// fails unless serials, the comma-separated value of --serial, lists every machine that has data.
+// confirmBySerialFlag confirms every machine of the review without a prompt. The argument serials is the
+// comma-separated value of --serial, and must list every machine whose disks hold data. The result maps
+// each machine's UUID to its serial number if that was listed, and otherwise to "".
 func confirmBySerialFlag(review approval.Review, serials string) (map[string]string, error) {
 	// The list is searched rather than split, because a serial number can contain a comma.
 	unused := "," + serials + ","
@@ -242,8 +245,8 @@ func confirmBySerialFlag(review approval.Review, serials string) (map[string]str
 	return confirmed, nil
 }
 
-// confirmBatch asks once for all machines with empty disks, and then for the serial number of each
-// machine with data. The result maps each confirmed machine's UUID to the serial number that the user
+// confirmBatch asks for one confirmation of all machines with empty disks, and then for the serial number
+// of each machine whose disks hold data. The result maps each confirmed machine's UUID to the serial number that the user
 // gave for that machine, or to "".
 func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (map[string]string, error) {
 	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches the review.
@@ -280,9 +283,10 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 }
 
 // withDataFirst moves the machines that have data to the front, and otherwise keeps the order. If two
-// machines share a serial number that --serial lists once, it then confirms the machine that needs it.
+// machines share a serial number that --serial lists once, this order makes confirmBySerialFlag use that
+// entry for the machine with data, which cannot be approved without it.
 func withDataFirst(entries []approval.Entry) []approval.Entry {
-	hasData := func(e approval.Entry) int { return min(len(e.Data), 1) }
+	hasData := func(e approval.Entry) int { return min(len(e.Data), 1) } // 1 for yes, 0 for no
 	slices.SortStableFunc(entries, func(a, b approval.Entry) int { return hasData(b) - hasData(a) })
 	return entries
 }

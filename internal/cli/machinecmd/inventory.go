@@ -23,7 +23,7 @@ import (
 
 func machineInventory(a *cmdutil.App) *cobra.Command {
 	var history, diff, profile bool
-	var numbers [2]int64 // the arguments FROM and TO; zero selects the last two collections
+	var numbers [2]int64 // the arguments FROM and TO; if both are zero, --diff compares the last two hardware snapshots
 	c := &cobra.Command{
 		Use:   "inventory MACHINE [FROM TO]",
 		Short: "Show a node's hardware, its changes, or the system profile",
@@ -81,7 +81,7 @@ status of the node's pool, and the facts that file templates can use.`,
 			case diff:
 				return cmdutil.Show(a, printHardwareDiff)(f.DiffInventory(c.Context(), id, numbers[0], numbers[1]))
 			}
-			return cmdutil.Show(a, printInventory)(f.NodeInventory(c.Context(), id, 0))
+			return cmdutil.Show(a, printInventory)(f.NodeInventory(c.Context(), id, 0)) // 0 selects the newest snapshot
 		}),
 	}
 	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
@@ -102,6 +102,7 @@ func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, er
 	}
 	if m.NodeID == "" && m.ServerUUID == "" {
 		missing := api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name)
+		// If the machine is still in its first network boot, Lacking says so instead.
 		return "", find.Lacking(ctx, f, m.MachineView, missing)
 	}
 	return cmp.Or(m.NodeID, m.ServerUUID), nil

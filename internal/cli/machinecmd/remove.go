@@ -63,7 +63,8 @@ func (o *remover) checkArgs(c *cobra.Command, args []string) error {
 	return nil
 }
 
-// run confirms and requests the removal of one node. was is the node before the removal.
+// run confirms and requests the removal of one node. The argument was holds the node's state before
+// the request.
 func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err error) {
 	ctx := c.Context()
 	r := o.request // a copy, because run is called for each of several nodes
@@ -80,7 +81,8 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	if earlierErasure != "" {
 		change.Warning += "; " + earlierErasure
 	}
-	// If a removal is repeated without --keep-boot-records, the choice of the earlier removal stays.
+	// If a removal is requested again without --keep-boot-records, keep the value of that option from
+	// the earlier request.
 	if !o.erase && !c.Flags().Changed("keep-boot-records") {
 		r.KeepBootRecords = was.KeepBootRecords
 	}
@@ -91,6 +93,7 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	if err != nil {
 		return err
 	}
+	// Give up the data on this node of the modules that --abandon-data names.
 	if err := modulecmd.AbandonForRemoval(ctx, o.App, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
 		return err
 	}
@@ -147,7 +150,8 @@ func (o *remover) describe(ctx context.Context, f cmdutil.Fleet, n api.Node) cmd
 	if !o.Flags.Yes || o.Flags.Serial != "" {
 		change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	}
-	// An error is ignored, because it only costs a warning, and many nodes have no declaration at all.
+	// Warn that the resources declared directly on the node, not by a module, will be removed. If the
+	// declaration cannot be read, only this warning is lost, and many nodes have no declaration at all.
 	if d, _ := f.Declaration(ctx, n.ID); len(d.OwnResources()) > 0 && n.State != api.NodeDecommissioned {
 		change.Warning += "; first, " + explain.OwnRemoval
 	}

@@ -44,7 +44,8 @@ type bmcCandidate struct {
 	cause   error                 // the error behind Error, if an API call failed
 }
 
-// confirm sends the password to the candidate's BMC, unless ctx is a dry run.
+// confirm asks the control plane to log in to the candidate's BMC with the password, and to store the
+// credentials. If ctx marks a dry run, the password is not sent to the BMC.
 func (b *bmcCandidate) confirm(ctx context.Context, f cmdutil.Fleet, password string) (api.MachinePower, error) {
 	r := b.request
 	r.Address, r.Fingerprint, r.Password = b.Address, b.Fingerprint, password
@@ -147,7 +148,7 @@ func forEachBMC(a *cmdutil.App, all []bmcCandidate, do func(*bmcCandidate) error
 	})
 }
 
-// callBMCs runs call for 0 to n-1, at most maxConcurrentBMCCalls at a time, and waits for all.
+// callBMCs runs call(0) to call(n-1), at most maxConcurrentBMCCalls at a time, and waits for all of them.
 func callBMCs(n int, call func(i int)) {
 	var calls sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentBMCCalls)
@@ -205,7 +206,8 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
 		}
 
-		// The pinned certificate and the accepted identity carry over only at the same address.
+		// The certificate fingerprint and the --accept-identity value of an earlier confirmation still
+		// apply only if the BMC's address is unchanged.
 		if m.BMC != nil && m.BMC.Address == b.Address {
 			pinned[m.ID] = m.BMC.Fingerprint
 			if !c.Flags().Changed("accept-identity") && m.BMC.Protocol == b.request.Protocol {
@@ -238,8 +240,9 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 	return all
 }
 
-// commonRefusal returns the error with which the control plane has refused all candidates alike, such as a
-// missing permission, so that the command can exit with that error's code. Otherwise it returns nil.
+// commonRefusal checks whether the control plane has refused all candidates with the same error, such as a
+// missing permission. If so, it returns that error, so that the command can exit with the error's code.
+// It returns nil if the errors differ, or if they are conflicts or general failures.
 func commonRefusal(all []bmcCandidate) error {
 	first := all[0]
 	if code := cmdutil.ExitCode(first.cause); code == cmdutil.ExitConflict || code == cmdutil.ExitFailed {

@@ -52,7 +52,8 @@ contain lowercase letters, digits and underscores.`,
 			if err := api.ValidateSecretName(args[0]); err != nil {
 				return err
 			}
-			// Show the impact before prompting for the value. The dry run therefore uses a placeholder value.
+			// ConfirmChange sends a dry run to show what the change would restart. The real value has not
+			// been read yet, so the dry run uses a placeholder.
 			change := cmdutil.Change{Action: "set secret " + args[0], Request: func(ctx context.Context) error {
 				return cmdutil.ErrorOf(f.SetSecret(ctx, args[0], api.SecretValue{Value: "dry run"}))
 			}}

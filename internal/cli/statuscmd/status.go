@@ -1,5 +1,5 @@
-// Package statuscmd implements the commands that report on the fleet and the control plane: status
-// and doctor with its support bundle.
+// Package statuscmd implements the commands that report on the fleet and the control plane: "muster
+// status" and "muster doctor", including the creation of support bundles.
 package statuscmd
 
 import (

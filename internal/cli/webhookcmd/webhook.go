@@ -249,8 +249,9 @@ attempt fails, the command exits with 1 and the delivery is retried like a new o
 	}
 }
 
-// attemptTimeout is how long the CLI waits for the first attempt of a new delivery. It allows for an earlier
-// delivery that is still being attempted, for the backoff if that attempt fails, and for the new attempt.
+// attemptTimeout is how long the CLI waits for the first attempt of a new delivery. It is long enough for
+// three things in a row: a running attempt of an earlier delivery, the backoff if that attempt fails, and
+// the attempt of the new delivery.
 const attemptTimeout = 2 * time.Minute
 
 // reportAttempt waits for the first attempt of a queued delivery and prints the result. It

@@ -34,12 +34,12 @@ type Service struct {
 	cache *authCache
 	sso   *sso.Client // nil unless configured
 
-	throttledLookups chan struct{}             // semaphore for secret lookups from throttled sources
+	throttledLookups chan struct{}             // limits concurrent credential lookups for addresses that sent too many wrong secrets
 	loginLimiter     *ratelimit.FailureLimiter // limits wrong passwords per source
 	operatorLimiter  *ratelimit.FailureLimiter // limits wrong passwords per operator
 	loginSources     ratelimit.KnownSources    // addresses from which operators have logged in
 	ssoStartLimiter  *ratelimit.FailureLimiter // limits new single sign-on logins
-	ssoFinishLimiter *ratelimit.FailureLimiter // limits attempts to finish such logins, including polls
+	ssoFinishLimiter *ratelimit.FailureLimiter // limits attempts to finish single sign-on logins, including polls
 	// These queues limit concurrent password checks, which are deliberately slow, so that attackers
 	// cannot occupy every CPU. knownHashing is reserved for devices and addresses from which the
 	// operator has logged in before.
@@ -53,6 +53,7 @@ func New(c *core.Core, cfg Config) *Service {
 	s.Watcher.Observe(func(ctx context.Context, _ []api.AuditEntry) { s.cache.refresh(ctx, s.Now()) })
 
 	s.throttledLookups = make(chan struct{}, 2)
+	// Each limiter gets two rates: the first for each source, and the second for all sources together.
 	s.loginLimiter = ratelimit.NewFailureLimiter("failed attempts", loginRate, ratelimit.Rate{Interval: time.Second / 20, Burst: 200})
 	// One address may fail once every six seconds, so exhausting an operator's limit takes many addresses.
 	s.operatorLimiter = ratelimit.NewFailureLimiter("failed attempts for this operator",
@@ -61,6 +62,7 @@ func New(c *core.Core, cfg Config) *Service {
 		ratelimit.Rate{Interval: 2 * time.Second, Burst: 30}, ratelimit.Rate{Interval: time.Second / 10, Burst: 200})
 	s.ssoFinishLimiter = ratelimit.NewFailureLimiter("single sign-on requests",
 		ratelimit.Rate{Interval: time.Second / 2, Burst: 60}, ratelimit.Rate{Interval: time.Second / 20, Burst: 400})
+	// The arguments are the number of concurrent password checks in total, and for one queue key.
 	s.hashing = ratelimit.NewQueue(max(1, runtime.GOMAXPROCS(0)/2), 1)
 	s.knownHashing = ratelimit.NewQueue(1, 1)
 	return s

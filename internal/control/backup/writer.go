@@ -45,7 +45,7 @@ func NewWriter(out io.Writer, m Manifest, recipients []age.Recipient) (w *Writer
 	return w, w.addBytes(manifestName, text)
 }
 
-// AddFile adds a file of the state directory.
+// AddFile adds a file from musterd's state directory to the archive.
 func (w *Writer) AddFile(name string, content []byte) error {
 	return w.addBytes(filesDir+"/"+name, content)
 }

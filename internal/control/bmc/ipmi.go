@@ -25,7 +25,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// IPMI runs over UDP, so a request is repeated until RequestTimeout has passed.
+// ipmiRetryInterval is how long to wait for an answer before a request is sent again. IPMI runs over
+// UDP, so a request is repeated until RequestTimeout has passed.
 const ipmiRetryInterval = 2 * time.Second
 
 const ipmiKeepalive = 10 * time.Second
@@ -54,11 +55,12 @@ var ipmiPort = "623"
 
 var errCipherSuite = errors.New("the BMC refused the cipher suite")
 
-// An identityCheck decides whether the system that IPMI reports is the expected machine. It is an
-// expectation, or the Redfish driver when that opens a console over IPMI.
+// An identityCheck decides whether the computer that a BMC reports over IPMI is the machine that muster
+// means to control. The type expectation implements it, and so does the Redfish driver, for when it
+// opens a console over IPMI.
 type identityCheck interface {
-	// checkIPMI receives the same system twice, with its GUID read in each of the two byte orders. It
-	// returns the version that matches the machine, or an error if neither does.
+	// checkIPMI receives two descriptions of the reported computer, which differ only in the byte order
+	// of the GUID. It returns the one that matches the machine, or an error if neither does.
 	checkIPMI(ctx context.Context, smbios, reversed system) (system, error)
 }
 
@@ -78,7 +80,7 @@ type ipmiDriver struct {
 	identity identityCheck
 	conn     *sessionConn
 	client   *ipmi.Client // nil without a session
-	verified bool         // the identity was checked in this session
+	verified bool         // in this session, the BMC was found to control the right machine
 	found    Info
 	sol      *solConsole
 }
@@ -107,7 +109,7 @@ func (d *ipmiDriver) exchange(ctx context.Context, request types.Request, respon
 	return d.query(ctx, func(ctx context.Context) error { return d.client.Exchange(ctx, request, response) })
 }
 
-// change checks the machine's identity, and sends a command that changes something.
+// change checks that the BMC controls the right machine, and then sends a command that changes something.
 func (d *ipmiDriver) change(ctx context.Context, command func(context.Context) error) error {
 	if err := d.verify(ctx); err != nil {
 		return err
@@ -364,8 +366,9 @@ func (d *ipmiDriver) readProduct(ctx context.Context, info *Info) error {
 		return err
 	}
 
-	// After three bytes come five fields: the manufacturer, name, part number, version and serial
-	// number. The first byte of a field has the encoding in its top two bits and the length in the rest.
+	// The area has a header of three bytes, and then five fields: the manufacturer, name, part number,
+	// version and serial number. The first byte of a field has the encoding in its top two bits and the
+	// length in the rest.
 	const endOfFields, textEncoding = 0xc1, 3
 	var fields [5]string
 	rest := area[3:]
@@ -445,7 +448,7 @@ var ipmiControls = map[powerRequest]chassis.ChassisControl{
 	shutDown: chassis.ChassisControlSoftShutdown,
 }
 
-// clock returns zero, because IPMI's time has no reliable zone.
+// clock returns the zero time instead of the BMC's, because IPMI gives no reliable time zone.
 func (d *ipmiDriver) clock(context.Context) time.Time { return time.Time{} }
 
 var ipmiBootDevices = map[api.BootDevice]types.BootDeviceSelector{
@@ -461,6 +464,7 @@ func (d *ipmiDriver) requestNextBoot(ctx context.Context, device api.BootDevice)
 		// off, so the error is ignored.
 		d.client.SetSystemBootOptionsParamFor(ctx,
 			&types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
+		// The third argument is true for UEFI. The last one limits the setting to the next boot.
 		return d.client.SetBootDevice(ctx, want, types.BIOSBootType(!d.LegacyBoot), false)
 	})
 	return func(ctx context.Context) error {
@@ -483,7 +487,7 @@ func (d *ipmiDriver) requestIdentify(ctx context.Context, on bool) (readBack, er
 		if err != nil {
 			return err
 		}
-		// Reporting the light is optional in IPMI.
+		// A BMC need not report the state of the identify light. If it does not, assume success.
 		isOn := status.ChassisIdentifyState != chassis.ChassisIdentifyStateOff
 		if status.ChassisIdentifySupported && isOn != on {
 			return errLightUnchanged
@@ -512,8 +516,8 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 	return d.sol, nil
 }
 
-// streamConsole relays the active serial-over-LAN payload until the console is closed or ctx
-// ends, and then deactivates it.
+// streamConsole returns a console that relays the serial-over-LAN stream (in IPMI's terms, a payload)
+// that the caller has activated. When the console is closed or ctx ends, the stream is deactivated.
 func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 	ctx, cancel := context.WithCancel(ctx)
 	keysIn, keysOut := io.Pipe()
@@ -556,7 +560,7 @@ func (d *ipmiDriver) keepAlive(ctx context.Context) {
 	}
 }
 
-// A solConsole is an active serial-over-LAN payload.
+// A solConsole is an open serial-over-LAN console. Reads return its output, and writes send keystrokes.
 type solConsole struct {
 	io.Reader
 	io.Writer

@@ -10,16 +10,16 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// CopySQLite writes a consistent copy of the SQLite database at url to the path to, readable only by
-// its owner. An existing file at that path is replaced only once the copy is durable. The database is
-// not migrated.
+// CopySQLite writes a consistent copy of the SQLite database at url to a file that only its owner can
+// read. The last argument is that file's path. An existing file there is replaced only once the copy
+// is durable. No schema migrations are run.
 func CopySQLite(ctx context.Context, url, to string) error {
 	d, err := openPools(ctx, url, nil)
 	if err != nil {
 		return err
 	}
 	defer d.closePools()
-	partial, err := filepath.Abs(to + ".partial") // a relative path could pass for a URI
+	partial, err := filepath.Abs(to + ".partial") // SQLite would treat a relative path that starts with "file:" as a URI
 	if err != nil {
 		return err
 	}

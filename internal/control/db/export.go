@@ -12,15 +12,15 @@ import (
 	"github.com/pressly/goose/v3"
 )
 
-// A Chunk holds rows of one table, in a form that suits both engines. Each value is nil, or a
-// bool, int64, string or []byte.
+// A Chunk holds rows of one table, in a form that suits both SQLite and PostgreSQL. Each value is
+// nil, or a bool, int64, string or []byte.
 type Chunk struct {
 	Table   string
 	Columns []string
 	Rows    [][]any
 }
 
-// chunkBytes is the estimated size in memory at which a Chunk is passed on and the next is begun.
+// chunkBytes is the estimated size in memory at which an export ends one Chunk and begins the next.
 const chunkBytes = 1 << 20
 
 // An Export is a consistent snapshot of a database of any schema version.
@@ -74,7 +74,7 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 	return f(e)
 }
 
-// AuditArchives returns the archives that the audit log refers to.
+// AuditArchives returns the records of the archives into which old audit entries were moved.
 func (e *Export) AuditArchives() ([]Archive, error) {
 	return Select[Archive](e, archivesAfterQuery, 0, math.MaxInt32)
 }
@@ -166,7 +166,7 @@ func portableValue(v any, column *sql.ColumnType) (any, error) {
 		if kind == "text" {
 			return string(v), nil
 		}
-		if v == nil { // the drivers would store NULL
+		if v == nil { // an import would store a nil slice as NULL instead of as an empty value
 			v = []byte{}
 		}
 		return v, nil
@@ -185,7 +185,7 @@ func valueSize(v any) int {
 // allowLongTransaction lifts PostgreSQL's time limits, which suit requests but not a copy of
 // the whole database.
 func (d *DB) allowLongTransaction(ctx context.Context, tx *sql.Tx) error {
-	if !d.Shared() {
+	if !d.Shared() { // SQLite
 		return nil
 	}
 	_, err := tx.ExecContext(ctx, `SELECT set_config(name, '0', true) FROM pg_settings
@@ -199,13 +199,14 @@ type sqlQuerier interface {
 
 // listTables returns the sorted names of all tables.
 func (d *DB) listTables(ctx context.Context, from sqlQuerier) ([]string, error) {
-	if d.Shared() {
+	if d.Shared() { // PostgreSQL
 		return queryColumn[string](ctx, from, `SELECT tablename::text FROM pg_tables WHERE schemaname = current_schema() ORDER BY tablename`)
 	}
 	return queryColumn[string](ctx, from, `SELECT name FROM sqlite_schema WHERE type = 'table' AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name`)
 }
 
-// dataTables returns tables without the table of applied migrations and the marker of a restore.
+// dataTables returns the given table names except for two that hold no fleet data: the table of applied
+// migrations, and the table whose existence marks an unfinished restore.
 func dataTables(tables []string) []string {
 	return slices.DeleteFunc(slices.Clone(tables), func(name string) bool { return name == goose.DefaultTablename || name == importMarker })
 }

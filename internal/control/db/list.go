@@ -23,8 +23,9 @@ type List struct {
 	Select     string // SELECT and FROM, without WHERE
 	Key        []Key  // unique, immutable and indexed
 	Descending bool
-	// Within is the SQL condition that selects the rows of the nodes in LimitedNodes. It is added if
-	// the context has a Limit. Every list that limited operators can read must set it.
+	// Within is the SQL condition that hides rows from an operator who may see only some nodes, such
+	// as "node_id IN " + LimitedNodes. It is added to the query if the context has a Limit. Every
+	// list that such an operator can read must set it.
 	Within string
 
 	statements sync.Map // *Query by text: one for each combination of filters in use
@@ -42,10 +43,11 @@ func TextKey(column string) Key { return Key{column: column} }
 // IntKey returns a key column of type bigint.
 func IntKey(column string) Key { return Key{column, true} }
 
-// DefineList registers a list's unfiltered statement, as Define does.
+// DefineList passes the SQL for an unfiltered page of l to Define, so that a test can prepare it. It
+// returns l.
 func DefineList(l *List) *List {
 	q := l.Page(api.Paging{})
-	q.seek(make([]any, len(l.Key)))
+	q.seek(make([]any, len(l.Key))) // include the condition for a cursor; its values do not matter
 	Define(l.Name, q.text())
 	return l
 }
@@ -164,9 +166,10 @@ func (q *PageQuery) Search(text string, columns ...string) {
 	q.WhereIf(text != "", strings.Join(matches, " OR "), "%"+likeEscaper.Replace(text)+"%")
 }
 
-// Named selects the rows that an operator could mean by name, ignoring case. name must equal one of
-// the columns in names, or be a prefix or the short form of one of the columns in ids, as for
-// api.MatchesID. It does nothing if name is empty.
+// Named selects the rows that match a name typed by an operator, ignoring case. The arguments names and
+// ids list columns. A row matches if the typed name equals one of its name columns, or is a prefix or
+// the last api.ShortIDLength characters of one of its ID columns, as in api.MatchesID. Named does
+// nothing if the typed name is empty.
 func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	if name == "" {
 		return
@@ -235,15 +238,16 @@ func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan Scan) (T, err
 	return readPage(from, q, q.limit+1, scanRow, nil) // one extra row tells whether another page follows
 }
 
-// readPage reads at most rows rows, and returns a page of the items that keep accepts. A nil keep
-// accepts all items.
-func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Scan) (T, error), keep func(T) bool) (api.Page[T], error) {
+// readPage reads at most maxRows rows, and returns a page of the items for which the function keep
+// returns true. If keep is nil, all items are kept.
+func readPage[T any](from Querier, q *PageQuery, maxRows int, scanRow func(scan Scan) (T, error), keep func(T) bool) (api.Page[T], error) {
 	if q.err != nil {
 		return api.Page[T]{}, q.err
 	}
 	if limit := LimitOfRead(from); limit != nil {
-		// Add the limit to a copy, so that q stays usable for a retry. The copy omits the checks in
-		// ifEmpty, whose errors would list objects outside the limit.
+		// The operator may see only some nodes. Add that condition to a copy, so that q stays usable for
+		// a retry. The copy omits the checks in ifEmpty, whose errors would name objects that the
+		// operator may not see.
 		q = &PageQuery{list: q.list, limit: q.limit, conditions: slices.Clip(q.conditions), args: slices.Clip(q.args)}
 		q.WhereIf(q.list.Within != "", q.list.Within, limit.encoded)
 	}
@@ -255,7 +259,7 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Sca
 		dest[i] = &key[i]
 	}
 	page := api.Page[T]{Items: []T{}}
-	err := from.Each(statement.(*Query), append(slices.Clip(q.args), rows), func(scan Scan) error {
+	err := from.Each(statement.(*Query), append(slices.Clip(q.args), maxRows), func(scan Scan) error {
 		if len(page.Items) == q.limit {
 			// A row follows the full page. If keep rejects all such rows, the next page will be empty.
 			if page.Next == "" {
@@ -282,14 +286,14 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Sca
 	return page, nil
 }
 
-// QueryPage is ReadPage for a list that needs no other statement. name describes the
-// operation, as for Read.
+// QueryPage runs ReadPage by itself, for a caller that has nothing else to read. The argument name
+// describes the operation, as in DB.Read.
 func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan Scan) (T, error)) (api.Page[T], error) {
 	return Load(ctx, d.Read, name, func(r *ReadTx) (api.Page[T], error) { return ReadPage(r, q, scanRow) })
 }
 
-// ColumnOf returns the distinct results of value for the items, in the form that EachBatch takes as
-// keys.
+// ColumnOf calls the function value on each item, and returns the distinct results in the form that
+// EachBatch takes as keys.
 func ColumnOf[T any](items []T, value func(T) string) []any {
 	keys, seen := make([]any, 0, len(items)), make(map[string]bool, len(items))
 	for _, item := range items {
@@ -301,9 +305,10 @@ func ColumnOf[T any](items []T, value func(T) string) []any {
 	return keys
 }
 
-// EncodeCursor returns the cursor of a key, which consists of strings and int64s. A single
-// integer is its own cursor, so that callers can start at a sequence number. Other cursors
-// are opaque and name their list.
+// EncodeCursor returns the cursor for the page after the row with the given sort key, which consists of
+// strings and int64s. If the key is a single integer, the cursor is that number in decimal, so that
+// clients can start at a sequence number of their choice. Any other cursor is opaque, and contains the
+// list's name so that other lists reject it.
 func EncodeCursor(list string, key ...any) string {
 	if n, ok := key[0].(int64); ok && len(key) == 1 {
 		return strconv.FormatInt(n, 10)

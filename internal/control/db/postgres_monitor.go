@@ -29,20 +29,20 @@ import (
 // other replicas that are frozen while they hold a lock.
 const (
 	monitorInterval = time.Second
-	// stalledAfter is how long a replica's session may wait for that replica while it holds a lock that
-	// another replica needs. After that, the session is ended.
+	// stalledAfter is how long a replica may stay silent while its database session holds a lock that
+	// another replica needs. After that, the monitor of another replica ends the session.
 	stalledAfter = 4 * time.Second
-	// slowStalledAfter replaces stalledAfter for a replica whose last transaction took that long. Such
-	// a replica is slow rather than frozen, and might otherwise never finish a transaction. It must be
-	// less than lockTimeout.
+	// slowStalledAfter replaces stalledAfter for a replica whose last transaction took stalledAfter or
+	// longer. Such a replica is slow rather than frozen, and might otherwise never finish a
+	// transaction. slowStalledAfter must be less than lockTimeout.
 	slowStalledAfter = 15 * time.Second
 	// slowApplication is the application_name with which a transaction asks for slowStalledAfter.
 	slowApplication = "muster (slow)"
 	// serverSilence is how long the server may take to answer the monitor.
 	serverSilence = 8 * time.Second
-	// timelineMemory is how long a former primary is refused after its successor was last seen. The
-	// refusal must end eventually, because a database that was restored from files also has an older
-	// timeline.
+	// timelineMemory is how long a former primary is refused after its successor was last seen. A
+	// former primary is recognized by its lower timeline, a number that every failover increases. The
+	// refusal must end eventually, because a database restored from files also has a lower timeline.
 	timelineMemory = time.Minute
 )
 
@@ -79,8 +79,9 @@ type monitor struct {
 	timelineAt time.Time // when the primary was last seen
 }
 
-// newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
-// current primary: any other server's data may be stale, and include revoked credentials.
+// newMonitor hooks a monitor into config. If the argument primaryOnly is true, connections are made
+// only to the current primary, because any other server may have stale data in which revoked
+// credentials are still valid.
 func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
 	m := &monitor{log: log, config: config, target: config, tracked: map[*trackedConn]bool{}}
 	m.conns, m.closeConns = context.WithCancel(context.Background())
@@ -108,9 +109,9 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = target.Host, target.Port, target.TLSConfig, target.Fallbacks
 	preferHost(ctx, config, primary)
 	trackReads(&config.Config)
-	// pgx dials again to send a cancel request for a broken connection. After abandonServer, that dial
-	// must fail at once, or the cancel request would occupy the connection's place in the pool for 15
-	// seconds.
+	// pgx dials again to send a cancel request for a broken connection. Once abandonServer has given
+	// up on a silent server and canceled the context conns, that dial must fail at once. Otherwise the
+	// cancel request would occupy the connection's place in the pool for 15 seconds.
 	dial := config.DialFunc
 	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if conns.Err() != nil {
@@ -151,6 +152,7 @@ SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_
 	if err != nil && !errors.As(err, new(*pgconn.PgError)) {
 		return err
 	}
+	// The first eight hex digits of a WAL file's name are the timeline. If they are hidden, it is 0.
 	timeline, _ := strconv.ParseUint(value(2), 16, 32)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -199,8 +201,8 @@ func (m *monitor) start(onReset func()) {
 }
 
 // watch connects to the server, and looks for stalled replicas and dropped connections until its own
-// connection fails. It does not log connection errors, because the operations that they affect already
-// do.
+// connection fails. It does not log connection errors, because the database operations that fail for
+// the same cause log them.
 func (m *monitor) watch(ctx context.Context) {
 	config := m.config.Copy()
 	_ = m.beforeConnect(ctx, config) // it never fails
@@ -232,7 +234,7 @@ func (m *monitor) watch(ctx context.Context) {
 
 // evictStalled ends the sessions of frozen replicas that block other replicas, and logs each.
 func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
-	// ForEachRow returns the error.
+	// The error of Query can be ignored, because ForEachRow returns it too.
 	rows, _ := c.Query(ctx, evictStalledSQL, stalledAfter.Seconds(), slowApplication, slowStalledAfter.Seconds())
 	var address string
 	var ended bool
@@ -275,6 +277,7 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	if err := identifyBackend(ctx, c.PgConn()); err != nil {
 		return err
 	}
+	// A replica with a login of its own acts as the database's owner, who then owns any new tables.
 	if strings.HasPrefix(c.Config().User, loginPrefix) {
 		if _, err := c.Exec(ctx, becomeOwnerSQL); err != nil {
 			return err
@@ -284,9 +287,9 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// beginPostgresWrite starts a transaction that holds the write lock, which migrations also take. All
-// writers extend the same audit chain, so if two overlapped, one would fail and have to run its batch
-// again.
+// beginPostgresWrite starts a transaction that holds the write lock, which migrations also take. The
+// lock makes writers take turns. They all append to the audit log's hash chain, so if two overlapped,
+// one would fail and have to repeat its writes.
 //
 // The lock is first taken for the session, and then handed to the transaction. If the transaction
 // itself waited for the lock, its snapshot would lack the previous writer's commit.

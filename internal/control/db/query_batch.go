@@ -5,18 +5,18 @@ import (
 	"strings"
 )
 
-// BatchQuery is a statement that handles several rows or keys at once, prepared in one
-// variant per batch size. Round trips cost more than rows, especially over a network.
+// BatchQuery is a statement that handles several rows or keys at once, to save round trips to the
+// database. It holds one variant of the statement for each of batchSizes.
 type BatchQuery [len(batchSizes)]*Query
 
-// batchSizes lists the batch sizes in descending order. A remainder uses the next smaller
-// size.
+// batchSizes lists the batch sizes in descending order. Rows that do not fill a batch of one size
+// are sent in batches of the smaller sizes.
 var batchSizes = [...]int{MaxBatchRows, 10, 6, 3, 1}
 
 // MaxBatchRows is the most rows that one batch statement handles.
 const MaxBatchRows = 100
 
-// DefineBatch defines a batch statement. text returns the SQL for n rows.
+// DefineBatch defines a batch statement. The function text must return its SQL for n rows.
 func DefineBatch(name string, text func(n int) string) *BatchQuery {
 	m := new(BatchQuery)
 	for i, n := range batchSizes {
@@ -25,8 +25,8 @@ func DefineBatch(name string, text func(n int) string) *BatchQuery {
 	return m
 }
 
-// ValuesList returns the placeholders for n rows of values. casts gives the column types
-// where the database cannot infer them, as in a joined VALUES list.
+// ValuesList returns the placeholders for n rows of values, such as "($1, $2), ($3, $4)". Pass the
+// SQL type of each column in casts if the database cannot infer the types, as in a joined VALUES list.
 func ValuesList(n, columns int, casts ...string) string {
 	b := new(strings.Builder)
 	for i := range n * columns {
@@ -81,8 +81,8 @@ func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan Scan) error) e
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return r.Each(q, part, f) })
 }
 
-// DefineLookup defines a batch query for a set of keys. text has one %s, which stands for
-// their parenthesized list.
+// DefineLookup defines a batch query for a set of keys. The SQL in the argument text has one %s,
+// which stands for the parenthesized list of keys, as in "WHERE id IN %s".
 func DefineLookup(name, text string) *BatchQuery {
 	return DefineBatch(name, func(n int) string { return strings.Replace(text, "%s", ValuesList(1, n), 1) })
 }

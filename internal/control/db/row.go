@@ -21,14 +21,15 @@ type Scan = func(dest ...any) error
 // each column to the exported field of the same name, ignoring case and underscores; use AS in the
 // query where the names differ. A field that is a struct, a map or a list is decoded from JSON.
 //
-// A column without a field is an error. So is a field without a column, if an unexported or anonymous
-// struct declares it. An exported type serves many queries, each of which may select a part of it.
+// A column without a field is an error. If T is an unexported or anonymous struct type, a field without
+// a column is an error too. That is allowed for an exported type, which serves many queries that may
+// each select only some of its fields.
 func Fields[T any](of *T) any { return fieldsDest{reflect.ValueOf(of).Elem()} }
 
 type fieldsDest struct{ row reflect.Value }
 
-// JSON returns a destination that decodes a column into the value that into points to. NULL leaves
-// the value unchanged.
+// JSON returns a Scan destination that decodes a column of JSON text. The argument points to the
+// value that receives the result. NULL leaves that value unchanged.
 func JSON(into any) any { return jsonDest{into} }
 
 type jsonDest struct{ into any }
@@ -71,8 +72,8 @@ func (d optionalTimeDest) Scan(column any) error {
 type rowScanner struct {
 	rows    *sql.Rows
 	dest    []any        // reused for each row
-	rowType reflect.Type // of the last Fields destination
-	fields  []field      // of rowType, by column
+	rowType reflect.Type // the struct type that was last passed to Fields
+	fields  []field      // the field of rowType that receives each column
 }
 
 func (s *rowScanner) scan(dest ...any) error {
@@ -135,7 +136,8 @@ type matchKey struct {
 
 var matches sync.Map // []field by matchKey
 
-// matchFields returns the field of row for each column, by the rules of Fields.
+// matchFields returns, for each column, the field of the struct type row that receives it. The rules
+// are described at Fields.
 func matchFields(row reflect.Type, columns []string) ([]field, error) {
 	key := matchKey{row, strings.Join(columns, ",")}
 	if cached, ok := matches.Load(key); ok {

@@ -53,7 +53,8 @@ const (
 	maxName   = 128 // bytes per field name, which the client may have chosen
 )
 
-// newRequestError is like newError, but can name the limit of the request's route.
+// newRequestError is like newError, except that the error for an oversized body states the size
+// limit of the request's route.
 func newRequestError(ctx huma.Context, status int, msg string, errs ...error) huma.StatusError {
 	if status == http.StatusRequestEntityTooLarge {
 		return (*Problem)(routeOf(ctx).tooLarge())
@@ -73,7 +74,8 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	}
 	code := api.CodeForStatus(status)
 	if isUnreadable {
-		// A meteredBody refuses a request by returning a problem from Read.
+		// The reader that wraps request bodies, meteredBody, refuses a request by returning a problem
+		// from Read. Pass that problem on.
 		if p, ok := errors.AsType[*api.Problem](errors.Join(errs...)); ok {
 			return (*Problem)(p)
 		}
@@ -110,6 +112,7 @@ func fieldError(err error) api.FieldError {
 	}
 	detail := d.ErrorDetail()
 	field, msg := detail.Location, detail.Message
+	// An error from markedError carries the name of its field inside the message.
 	if f, m, ok := splitMark(msg); ok {
 		field, msg = "body."+f, m
 	}
@@ -167,7 +170,8 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 }
 
 // rejectRequest responds with p from a middleware or a stream, where there is no handler that could return
-// the problem to huma. It also saves the problem and the credentials for the log and the audit of refusals.
+// the problem to huma. It also saves the problem and the request's credentials in the requestInfo, so that
+// the refusal can be logged and audited.
 func (a *API) rejectRequest(ctx huma.Context, p *api.Problem) {
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.err = cmp.Or[error](q.err, p)

@@ -37,7 +37,8 @@ func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	return err
 }
 
-// nodeBootRecords returns a node with its link, and the boot records that are bound to its machine.
+// nodeBootRecords returns a node, with its Link field (its agent's connection) filled in, and the boot
+// records of the node's machine.
 func (s *Service) nodeBootRecords(ctx context.Context, nodeID string) (n api.Node, records []api.BootRecord, err error) {
 	err = s.Snapshot(ctx, "reading a node's boot records", func(r *db.ReadTx) (err error) {
 		if n, err = store.FindNodeByID(r, nodeID); err != nil {
@@ -57,8 +58,8 @@ func (s *Service) nodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 }
 
 // bootOutlooks calls visit with each node and a prediction of whether it would come back from a reboot.
-// image is the image to reboot into, or "" for the node's current one. The prediction treats the boot
-// records of the MAC addresses in unserved as decommissioned.
+// The argument image names the image to reboot into, or is "" for the node's current one. The argument
+// unserved lists MAC addresses whose boot records the prediction treats as decommissioned.
 func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
 	visit func(api.Node, boot.Outlook) error) error {
 	f := status.Fleet{AsOf: s.Now(), BooterSilence: api.BooterSilence}
@@ -118,8 +119,9 @@ func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w
 	})
 }
 
-// CheckCanBoot returns a conflict if one of the nodes would not come back from a reboot into image. With
-// inRollout, it accepts an image that the booters have not downloaded yet, because a rollout waits for that.
+// CheckCanBoot returns a conflict if one of the nodes would not come back from a reboot into the named
+// image. If inRollout is true, it accepts an image that the booters have not downloaded yet, because a
+// rollout waits for the download.
 func (s *Service) CheckCanBoot(ctx context.Context, nodeIDs []string, image string, inRollout bool) error {
 	return s.bootOutlooks(ctx, nodeIDs, image, nil, func(n api.Node, o boot.Outlook) error {
 		if o.Obstacle == boot.NoObstacle || (o.Obstacle == boot.ImageNotStaged && inRollout) {
@@ -144,6 +146,8 @@ func (s *Service) LocalBoot(ctx context.Context, n api.Node) (*api.LocalBoot, er
 	if n.Link == nil || n.Link.Image.Digest == "" || hasLeftFleet(n) {
 		return nil, nil
 	}
+	// Read the control plane's copy of the profile that the agent last reported. The document is the
+	// third column of the query.
 	var document []byte
 	err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		_, err := r.Get(store.MirrorQuery, []any{n.ID, store.ProfileMirror}, new(int64), new([]byte), &document)

@@ -24,7 +24,8 @@ var (
 	machineImagesQuery = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
 )
 
-// registrationColumn returns SQL for a column of a node's registration.
+// registrationColumn returns a subquery, for use in a query on the table nodes, that selects a column
+// from the registration of the node's machine.
 func registrationColumn(column string) string {
 	return "(SELECT r." + column + " FROM registrations r WHERE r.server_uuid = nodes.server_uuid)"
 }
@@ -71,6 +72,7 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 	if e == lifecycle.Quiesce {
 		return op.DrainNode(ctx, nodeID, api.Override{})
 	}
+	// In a dry run, this tells the impact preview which change to simulate.
 	core.Assume(ctx, planner.WhatIf{Event: e, Nodes: []string{nodeID}})
 	err := op.Write(ctx, string(e), now, op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
@@ -121,7 +123,7 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 			return err
 		}
 		nodeIsRemoved := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
-		d.Claims = store.BlockingClaims(claims, "", nodeIsRemoved)
+		d.Claims = store.BlockingClaims(claims, "", nodeIsRemoved) // without a disk ID: the claims on the whole node
 		for i := range d.Disks {
 			disk := &d.Disks[i]
 			diskIsRemoved := disk.Policy == api.DiskPolicyExpunged || disk.State == api.DiskDecommissioned
@@ -144,6 +146,7 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 		if m.Tombstone != nil && m.Tombstone.NodeID == nodeID {
 			expunged := m.Tombstone.Expunged
 			d.Expunged = &expunged
+			// List for each booter whether it has learned of the expunge.
 			expunged.Booters, err = s.BooterConfirmations(r, expunged.Seq)
 		}
 		return err
@@ -151,7 +154,9 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 	return d, err
 }
 
-// addLiveDetails fills in the parts of d that exist only while d is the current node of the machine m.
+// addLiveDetails fills in the parts of d that exist only while d is the current node of the machine m:
+// the workloads that muster does not manage, the commands, and problems with the image, the agent's
+// version and the delivery of the declaration.
 func addLiveDetails(r *db.ReadTx, m *store.Machine, d *api.NodeDetail) error {
 	blockers, err := store.FindRemovalBlockers(r, m)
 	if err != nil {

@@ -31,6 +31,7 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 			"that has left data behind or waits for an operator; an evacuate command cannot be skipped; see muster module explain",
 			r.Placement, module)
 	}
+	// In a dry run, tell the impact preview which change to simulate.
 	if r.Placement == "" {
 		core.Assume(ctx, planner.WhatIf{AbandonData: []string{module}})
 	} else if !all[0].Ended {
@@ -55,8 +56,8 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if err != nil {
 		return err
 	}
-	// This transaction may have written the target itself. FindTargetBlueprint would then put an
-	// uncommitted blueprint into the cache.
+	// Do not use FindTargetBlueprint, which caches its result. This transaction may itself have written
+	// the target blueprint, and an uncommitted blueprint must not get into the cache.
 	parent, err := t.Store.FindBlueprint(t, prev.ID)
 	if err != nil {
 		return err
@@ -102,11 +103,11 @@ func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 }
 
 // checkLoss refuses to treat the given nodes or disks as lost if one of them still works and has the
-// last copy of a module's data, unless abandon names that module.
+// last copy of a module's data, unless the argument abandon lists that module.
 //
-// seen is the planner's input from before the transaction, which has the agents' reports. The target
-// and the expunged hardware are read again within the transaction. Otherwise two concurrent requests
-// could each expunge one of the last two copies.
+// The argument seen is the planner's input as read before the transaction, and supplies the agents'
+// reports. The target blueprint and the expunged hardware are read again within the transaction.
+// Otherwise two concurrent requests could each expunge one of the last two copies.
 func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
 	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return err
@@ -123,8 +124,8 @@ func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 	return api.Unconfirmed("abandon_data", impacts)
 }
 
-// checkKeepsData refuses b if it gives up a module's data without an operator's consent, or if it
-// relies on a copy of the data on a node or disk that was expunged while b was being planned.
+// checkKeepsData refuses the blueprint b if it gives up a module's data without an operator's consent,
+// or if it relies on a copy of the data on a node or disk that was expunged while b was being planned.
 func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) error {
 	if copies := blueprint.CopiesCountedOn(parent, b.Blueprint); len(copies) > 0 {
 		isLost, err := findLostHardware(t)
@@ -146,8 +147,9 @@ func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) erro
 		b.ID, api.ListData(unnamed))
 }
 
-// CheckNoData returns a conflict if the target blueprint protects data on a node. If disk is not "",
-// only data on that disk counts. operation is a verb phrase for the error, which begins with "cannot".
+// CheckNoData returns a conflict if, according to the target blueprint, a node has module data that
+// must not be lost. If a disk is given, only data on that disk counts. The argument operation is a verb
+// phrase that follows "cannot" in the error.
 func CheckNoData(t *store.Tx, operation, nodeID, disk string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {

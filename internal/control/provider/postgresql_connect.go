@@ -77,7 +77,8 @@ func (p postgresql) Values(r Role) map[string]string {
 	}
 }
 
-// withConfig calls use with the connection settings, and removes the password from its error.
+// withConfig calls the function use with the connection settings. It returns that function's error,
+// with the password hidden.
 func (p postgresql) withConfig(use func(*pgx.ConnConfig) error) error {
 	// Check the URL first, because pgx would take a part of some malformed passwords for the host, and
 	// quote that part in its errors.
@@ -104,7 +105,7 @@ func (p postgresql) withConfig(use func(*pgx.ConnConfig) error) error {
 	return fmt.Errorf("%.1000s", strings.Join(strings.Fields(text), " "))
 }
 
-// withPrimary calls use with a connection to the first server that is not a standby.
+// withPrimary calls the function use with a connection to the first server that is not a standby.
 func (p postgresql) withPrimary(ctx context.Context, use func(*pgx.Conn) error) error {
 	return p.withConfig(func(conf *pgx.ConnConfig) error {
 		conf.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
@@ -147,9 +148,9 @@ func inParallel(n int, f func(i int) error) error {
 	return errors.Join(failures...)
 }
 
-// withServers connects to all servers in the URL, and calls use with those that respond, provided that one
-// of them is a primary. Even if use succeeds, an unreachable server is an error, because it may still be
-// serving nodes.
+// withServers connects to all servers in the URL, and passes those that respond to the function use,
+// provided that one of them is a primary. Even if that function succeeds, an unreachable server is an
+// error, because nodes may still be able to reach it.
 func (p postgresql) withServers(ctx context.Context, use func(primaries, standbys []server) error) error {
 	return p.withConfig(func(conf *pgx.ConnConfig) error {
 		hosts := splitByHost(conf)

@@ -11,9 +11,10 @@ import (
 
 // An AuditLimiter limits the audit entries that anonymous clients, nodes and booters cause.
 //
-// Each caller has one budget for all of its entries. It also has a smaller budget for each action on
-// each subject, so that one flapping value cannot use up the first budget. Entries are counted after
-// they were written, so a large transaction succeeds, and the caller then has to wait longer.
+// Each caller has an overall budget, which is a rate limit on all the audit entries that the caller
+// causes. The caller also has a smaller budget for each pair of action and subject, so that one flapping
+// value cannot use up the overall budget. Entries are counted only after they were written. A transaction
+// that exceeds the budget therefore succeeds, and the caller then has to wait longer.
 type AuditLimiter struct {
 	mu      sync.Mutex
 	buckets map[auditKey]auditBucket
@@ -28,7 +29,7 @@ type auditBucket struct {
 	omitted int // entries that were left out since the last one that was written
 }
 
-// NewAuditLimiter returns a limiter in which every budget is full.
+// NewAuditLimiter returns a limiter in which no caller has spent any of its budgets.
 func NewAuditLimiter() *AuditLimiter {
 	return &AuditLimiter{buckets: map[auditKey]auditBucket{}, sweepAt: maxSources}
 }
@@ -38,8 +39,9 @@ type auditTotal struct {
 	rate Rate
 }
 
-// auditTotals returns the budgets that every entry of a caller counts against. The first is the caller's
-// own. Anonymous callers also share a second budget.
+// auditTotals returns the overall budgets against which each audit entry of the given caller counts. The
+// first belongs to that caller alone. For an anonymous caller there is a second one, which all anonymous
+// callers share.
 func auditTotals(by api.Caller) []auditTotal {
 	switch {
 	case by.KeyID == "":
@@ -75,12 +77,14 @@ func DescribeAuditLimits(by api.Caller) string {
 	return text
 }
 
-// Record counts an entry that was written. size is the length of its detail in bytes.
+// Record charges an audit entry that was written to the caller's budgets. The argument size is the
+// length of the entry's detail in bytes.
 func (lim *AuditLimiter) Record(now time.Time, by api.Caller, subject, action string, size int) {
 	totals := auditTotals(by)
 	lim.mu.Lock()
 	defer lim.mu.Unlock()
-	// Unlike Rate.Add, this does not cap the backlog at one burst.
+	// add charges a budget by postponing the time at which it is fully restored. Unlike Rate.Add, it
+	// sets no upper bound, so a caller who overspends has to wait until all of it is paid back.
 	add := func(key auditKey, cost time.Duration) {
 		backlog := max(0, lim.buckets[key].arrival.Sub(now))
 		lim.buckets[key] = auditBucket{arrival: now.Add(backlog + cost)}
@@ -90,6 +94,7 @@ func (lim *AuditLimiter) Record(now time.Time, by api.Caller, subject, action st
 	for _, t := range totals {
 		add(auditKey{caller: t.name}, time.Duration(units)*t.rate.Interval)
 	}
+	// Bound the map's size by forgetting the budgets that are fully restored.
 	if len(lim.buckets) > lim.sweepAt {
 		maps.DeleteFunc(lim.buckets, func(_ auditKey, b auditBucket) bool { return !b.arrival.After(now) })
 		lim.sweepAt = max(maxSources, 2*len(lim.buckets))

@@ -24,7 +24,8 @@ import (
 var (
 	revokeUnusedTokensQuery = db.Define("recovery/revoke-tokens", `
 UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS NULL AND revoked_at IS NULL AND expires_at > $1`)
-	// endDeadlinesQueries move deadlines to the present. The task that expires overdue state does the rest.
+	// endDeadlinesQueries move the deadlines of enrollment windows, approval codes and rescue mode to
+	// the present. The background task that expires overdue state then ends them.
 	endDeadlinesQueries = []*db.Query{
 		db.Define("recovery/close-windows", `UPDATE windows SET closes_at = $1 WHERE ended = '' AND closes_at > $1`),
 		db.Define("recovery/end-codes", `UPDATE registrations SET code_expires = $1 WHERE code_expires > $1`),
@@ -51,9 +52,9 @@ ORDER BY server_uuid`)
 	demoteOperatorQuery = db.Define("recovery/demote-operator", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
 )
 
-// withdrawSingleUse withdraws the permissions that work once or for a short time, because the database no
-// longer knows whether they were used or ended: the tokens of machines and booters, enrollment windows,
-// approval codes, rescue mode, power actions, and approvals to wipe disks.
+// withdrawSingleUse withdraws the permissions that work once or for a short time, because a database that
+// has lost recent changes cannot tell whether they were used or ended. These are the tokens of machines and
+// booters, enrollment windows, approval codes, rescue mode, power actions, and approvals to wipe disks.
 func withdrawSingleUse(t *store.Tx) error {
 	if _, err := t.Exec(revokeUnusedTokensQuery, t.Now, t.Caller.String()); err != nil {
 		return err
@@ -94,13 +95,15 @@ func withdrawSingleUse(t *store.Tx) error {
 	return nil
 }
 
-// withdrawn is the repeater for a lost revocation of something that withdrawSingleUse withdraws in every
-// recovery. It has nothing left to do.
+// withdrawn handles a change that the database has lost, and that ended enrollment tokens or enrollment
+// windows. It only reports success, because every recovery ends all such tokens and windows in
+// withdrawSingleUse.
 func withdrawn(lostChange) (outcome, error) {
 	return repeated(true, "unused enrollment tokens are revoked, and enrollment windows are closed"), nil
 }
 
-// removeBooterNetworks takes from a booter the networks that a lost change took from it.
+// removeBooterNetworks repeats part of a change to a booter that the database has lost: it takes away the
+// networks that the change removed, but does not give the booter those that the change added.
 func removeBooterNetworks(c lostChange) (outcome, error) {
 	d := detailOf[struct{ Was, Networks []string }](c)
 	removed := missing(d.Was, d.Networks)
@@ -135,8 +138,9 @@ func endSession(c lostChange) (outcome, error) {
 	return repeated(n > 0, "the session has ended"), err
 }
 
-// restrictOperator repeats an operator's lost demotion, password change or removal. For the last two, it
-// ends the operator's sessions and invalidates the password. It does not delete a removed operator, so that
+// restrictOperator repeats an operator's demotion, password change or removal that the database has lost.
+// It ends the operator's sessions and invalidates the password after a password change or a removal, and
+// also if the operator's selector cannot be restored. It does not delete a removed operator, so that
 // musterd reset-password still has an account to work on if the database lost the only other admin.
 func restrictOperator(c lostChange) (o outcome, err error) {
 	d := detailOf[struct {
@@ -161,7 +165,8 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 	if err != nil {
 		return o, err
 	}
-	// A single sign-on operator is never locked, and needs no admin: their next login sets the selector.
+	// An admin must correct the selector of an operator whose password was just invalidated. A single
+	// sign-on operator has no password, so locked is 0, and their next login sets the selector.
 	if selectorsDiffer && locked > 0 {
 		return notRepeated("the operator has another selector, and is locked; set the selector and a password "+
 			"with muster auth operator set %s", c.name), nil
@@ -169,8 +174,9 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), nil
 }
 
-// demoteOperator applies the role and selector of a lost change, but only where they reduce access. The
-// operator gets the lower of the two roles, and gets the selector only if they have none.
+// demoteOperator applies the role and selector from a change that the database has lost, but only where
+// they reduce access. The operator gets the given role if it is lower than the stored one, and gets the
+// given selector, which limits them to the matching nodes, only if they have no selector yet.
 //
 // Replacing an existing selector would give the operator other nodes, which a later lost change may have
 // taken away again. So demoteOperator keeps the stored selector, and reports selectorsDiffer.
@@ -199,8 +205,9 @@ func demoteOperator(c lostChange, role api.Role, selector string) (_ outcome, se
 	return repeated(changed, note), selectorsDiffer, nil
 }
 
-// distrustLabels marks the labels of a node that a lost change removed or replaced. Marked labels match no
-// operator's selector, so the restored labels cannot give the node back to an operator who had lost it.
+// distrustLabels marks those labels of a node that were removed or replaced by a change that the database
+// has lost. Marked labels match no operator's selector. Otherwise the old labels could give an operator
+// access to the node again, after the change had taken that access away.
 func distrustLabels(c lostChange) (outcome, error) {
 	if c.kind != "node" {
 		return outcome{}, nil
@@ -230,9 +237,10 @@ func distrustLabels(c lostChange) (outcome, error) {
 	return repeated(true, note), c.MarkLabelsLost(&n, keys)
 }
 
-// disableMachine disables the machine whose agent key a lost change revoked. That also revokes its
-// certificate, its grants and its membership in the overlay network. Even after a lost expunge the machine
-// is only disabled, because an expunge cannot be undone.
+// disableMachine disables a machine whose agent key was revoked by a change that the database has lost.
+// Disabling also revokes the machine's certificate, the credentials granted to it, and its membership in
+// the overlay network. Even if the lost change was an expunge, the machine is only disabled, because an
+// expunge cannot be undone.
 func disableMachine(c lostChange) (outcome, error) {
 	keyID := detailOf[struct {
 		RevokedKey string `json:"revoked_key"`
@@ -262,10 +270,11 @@ func disableMachine(c lostChange) (outcome, error) {
 	return repeated(true, note), c.EndWithReason(m, e, lifecycle.Facts{}, "its key was revoked by a change that the database lost")
 }
 
-// supersedeMachine repeats a lost takeover, in which another machine replaced a node's machine. A takeover
-// has two audit entries. For the machine's entry, the old machine is disabled. For the node's entry, the
-// node's count of takeovers is increased, which revokes the old machine's module certificates. It also keeps
-// the node's next machine from getting a certificate serial number that has already been revoked.
+// supersedeMachine repeats the revocations of a takeover that the database has lost. In a takeover, a new
+// machine replaces a node's machine. It leaves one audit entry about the old machine and one about the
+// node, and supersedeMachine is called for each. For the first, it disables the old machine. For the
+// second, it increases the node's count of takeovers. The higher count revokes the old machine's module
+// certificates, and keeps the node's next machine from getting an already revoked serial number.
 func supersedeMachine(c lostChange) (outcome, error) {
 	if c.kind != "node" {
 		return disableMachine(c)
@@ -274,7 +283,8 @@ func supersedeMachine(c lostChange) (outcome, error) {
 	return repeated(n > 0, "the module certificates of the node's previous machine are revoked"), err
 }
 
-// restrictBootPolicy repeats the parts of a lost change to the boot policy that reduced access.
+// restrictBootPolicy handles a change to the boot policy that the database has lost. It repeats only the
+// parts that reduced access: removing SSH keys, and turning off automatic enrollment.
 func restrictBootPolicy(c lostChange) (outcome, error) {
 	d := detailOf[struct{ Was, Policy api.BootPolicy }](c)
 	removedKeys := missing(d.Was.SSHKeys, d.Policy.SSHKeys)
@@ -286,9 +296,9 @@ func restrictBootPolicy(c lostChange) (outcome, error) {
 	return repeated(changed, "only its removal of SSH keys or of auto_enroll"), err
 }
 
-// missing returns the elements of was that next lacks.
-func missing(was, next []string) []string {
-	return slices.DeleteFunc(slices.Clone(was), func(s string) bool { return slices.Contains(next, s) })
+// missing returns the elements of a that are not in b.
+func missing(a, b []string) []string {
+	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) })
 }
 
 func clearRootPassword(c lostChange) (outcome, error) {
@@ -296,8 +306,9 @@ func clearRootPassword(c lostChange) (outcome, error) {
 	return repeated(changed, "the earlier root password is deleted"), err
 }
 
-// revokeAccounts repeats the lost removal of access to user accounts, from a module or from a node's own
-// declaration.
+// revokeAccounts repeats a change that the database has lost, and that took away access to user accounts
+// on nodes. It removes that access again from the module, or from the resources declared directly on the
+// node.
 func revokeAccounts(c lostChange) (outcome, error) {
 	revoked := detailOf[struct{ Access []resource.Access }](c).Access
 	if len(revoked) == 0 {
@@ -315,9 +326,9 @@ func revokeAccounts(c lostChange) (outcome, error) {
 	return repeated(changed, "the node's declaration lacks "+what), err
 }
 
-// denyMasterKey repeats a lost change that denied a node the master key. It does not revoke the node's
-// database login, because this very replica may be running on that node. A background task does that once
-// no replica runs there.
+// denyMasterKey denies a node the master key again, after the database has lost that change. It does not
+// revoke the node's database login, because this very replica may be running on that node. A background
+// task revokes the login once no replica runs there.
 func denyMasterKey(c lostChange) (outcome, error) {
 	changed, err := selfhost.DenyKeyHolder(c.Tx, c.name)
 	if !changed && c.entry.Action == selfhost.ActionMasterKeyExposed {
@@ -341,7 +352,8 @@ func removeWebhook(c lostChange) (outcome, error) {
 	return repeated(changed, "the webhook is removed"), err
 }
 
-// retireCA repeats the lost retirement of the old CA, unless the database has also lost the new CA.
+// retireCA retires the earlier versions of the CA again, after the database has lost their retirement. If
+// the database has also lost the version that replaced them, it only tells the admin what to do.
 func retireCA(c lostChange) (outcome, error) {
 	version := detailOf[struct {
 		Before int64 `json:"before_version"`
@@ -369,8 +381,8 @@ func replaceSecret(c lostChange) (outcome, error) {
 	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), nil
 }
 
-// exposeSecret records again that an expunged node knows a secret. If the version that the node knew is
-// lost too, it assumes that the node also knew the newest version that the database has.
+// exposeSecret records again that an expunged node knows a secret. If the database has also lost the
+// version of the secret that the node knew, it assumes that the node knew the newest stored version.
 func exposeSecret(c lostChange) (outcome, error) {
 	d := detailOf[struct {
 		NodeID  string `json:"node_id"`
@@ -392,8 +404,8 @@ func exposeSecret(c lostChange) (outcome, error) {
 	return repeated(true, "the status lists the secret until it is changed"), err
 }
 
-// revokeOwnAccess removes the revoked access from a node's own declaration, and reports whether the
-// declaration had any of it.
+// revokeOwnAccess removes the given access to user accounts from the resources that are declared directly
+// on a node, not by a module. It reports whether those resources granted any of that access.
 func revokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
 	own, err := store.FindOwnDeclaration(t, nodeID)
 	if err != nil {

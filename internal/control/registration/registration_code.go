@@ -16,8 +16,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// parseSysinfo parses a machine's sysinfo and checks it against the UUID that the machine
-// presented. hostname, unless it is empty, overrides the one in the sysinfo.
+// parseSysinfo parses a machine's sysinfo (its hardware description), and checks that it has the UUID
+// that the machine presented. It also returns that UUID in canonical form. A non-empty hostname
+// argument overrides the hostname in the sysinfo.
 func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sysinfo, error) {
 	uuid, err := api.ParseUUID(serverUUID)
 	if err != nil {
@@ -45,9 +46,9 @@ func (op Operations) Register(ctx context.Context, r api.RegisterRequest) (api.R
 	return op.SaveRegistration(ctx, now, op.by, r)
 }
 
-// SaveRegistration starts enrollment by approval code. It is anonymous and creates no boot record.
-// While an auto-approve window is open, it approves the machine instead of issuing a
-// code.
+// SaveRegistration records a machine's unauthenticated request to join, and issues a code with which an
+// operator can approve the machine. It creates no boot record. While an auto-approve window (a period
+// that an operator has opened for that purpose) lasts, it approves the machine instead of issuing a code.
 func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
 	uuid, info, err := parseSysinfo(q.ServerUUID, q.Hostname, q.Sysinfo)
@@ -66,8 +67,8 @@ func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Ca
 	var rejection error
 	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
 		reply, rejection, err = applyRegistration(t, uuid, q, info)
-		// An approval by the auto-approve window is exempt from the audit budget, because the window has
-		// its own limits.
+		// Rate-limit the audit entries that this anonymous caller causes. An approval by the auto-approve
+		// window is exempt, because the window has its own limits.
 		if reply.State != api.Approved {
 			t.LimitAudit()
 		}
@@ -79,7 +80,8 @@ func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Ca
 	return reply, rejection
 }
 
-// checkRegister validates the console port and certificate pin of a request.
+// checkRegister validates the port of the machine's console service, and the SHA-256 of that service's
+// TLS public key, in a request to register.
 func checkRegister(q api.RegisterRequest) error {
 	if (q.ConsolePort == 0) != (q.ConsolePin == "") {
 		return api.Invalid("console_listen_port", "console_listen_port and console_tls_spki_sha256_hex must be set together")
@@ -93,8 +95,9 @@ func checkRegister(q api.RegisterRequest) error {
 	return nil
 }
 
-// applyRegistration decides on a machine's request to register, and saves it if it is accepted. An identity
-// conflict is returned as rejection instead of err, so that the transaction commits the conflict's record.
+// applyRegistration decides on a machine's request to register, and saves it if it is accepted. If the
+// machine's identifiers conflict with a registered machine, the error is in the result named rejection
+// and err is nil, so that the transaction still commits the record of the conflict.
 func applyRegistration(
 	t *store.Tx, uuid string, q api.RegisterRequest, info store.Sysinfo,
 ) (reply api.RegisterReply, rejection, err error) {
@@ -112,6 +115,7 @@ func applyRegistration(
 	}
 	// The window approves no machine while the boot policy asks for a burn-in; see checkWindowUsable.
 	w.Open = w.Open && policy.BurnInSeconds == 0
+	// Some UUIDs, serial numbers and MAC addresses are vendor defaults, and so identify no machine.
 	shared, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err
@@ -119,6 +123,7 @@ func applyRegistration(
 	if row, ok := shared.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		return reply, sharedUUIDError(uuid, row), nil
 	}
+	// existing is the registered machine whose identifiers conflict with this hardware, or nil.
 	existing, verdict, err := checkIdentity(t, m, shared, info)
 	if err != nil {
 		return reply, nil, err
@@ -146,6 +151,7 @@ func applyRegistration(
 func saveNewRegistration(
 	t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo,
 ) (reply api.RegisterReply, err error) {
+	// The machine is accepted now, so delete any identity conflict that an earlier attempt recorded.
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, err
 	}
@@ -154,8 +160,9 @@ func saveNewRegistration(
 		return reply, err
 	}
 	r := m.Registration
-	// Anyone can send a node's UUID, so the node's name, address and inventory stay as they are.
-	// The machine reports them again with its key, once it is approved.
+	// This request is unauthenticated, and anyone can send the UUID of an existing node. So it must not
+	// change that node's name, address or inventory. Once approved, the machine reports them again
+	// with its API key.
 	if m.HasLiveNode() {
 		info = store.Sysinfo{}
 	} else {
@@ -172,6 +179,7 @@ func saveNewRegistration(
 			return reply, err
 		}
 		d["window_opened_by"], d["api_key"] = w.OpenedBy, r.BoundKeyID
+		// Count the machine against the number of machines that the window may approve.
 		if err := takeSlot(t, w, m.UUID); err != nil {
 			return reply, err
 		}
@@ -190,6 +198,7 @@ func saveNewRegistration(
 	}
 	reply.ServerUUID, reply.State = m.UUID, r.State
 	reply.PollToken = pollToken
+	// Fail if this caller's unapproved machines would take up too much storage.
 	return reply, t.ChargeWaitingMachine(m)
 }
 
@@ -215,7 +224,8 @@ func issueApprovalCode(t *store.Tx, r *store.Registration) (reply api.RegisterRe
 	return api.RegisterReply{ApprovalCode: api.FormatApprovalCode(code), ApprovalCodeExpires: &expires}, nil
 }
 
-// bootMACOf returns the NIC that a machine reports as its admin NIC, or else its first NIC, or "".
+// bootMACOf returns the MAC address of the NIC that a machine reports as its boot NIC, or else that of its
+// first NIC, or "".
 func bootMACOf(info store.Sysinfo) string {
 	if info.Facts.AdminMAC == "" && len(info.Facts.MACs) > 0 {
 		return info.Facts.MACs[0]
@@ -251,8 +261,8 @@ func newApprovalCode(t *store.Tx) (string, error) {
 	return "", errors.New("no unused approval code found in 100 attempts")
 }
 
-// findBySecretHash finds the machine that a secret's hash belongs to. It confirms the index
-// lookup with a constant-time comparison.
+// findBySecretHash finds the machine that a secret's hash belongs to. The query q must select the
+// machine's UUID and the stored hash, which is then compared again in constant time.
 func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found bool, err error) {
 	var stored []byte
 	found, err = t.Get(q, []any{hash}, &uuid, &stored)
@@ -260,7 +270,8 @@ func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found
 }
 
 // findByApprovalCode finds the machine that the query q selects for an approval code. Codes are stored as
-// keyed hashes, and one may predate a rotation of the master key, so it tries every lookup key.
+// hashes with a key that is derived from the master key. The master key may have been rotated since the
+// code was issued, so the hash keys of earlier master keys are tried too.
 func findByApprovalCode(t *store.Tx, q *db.Query, code string) (uuid string, found bool, err error) {
 	keys, err := t.LookupKeys()
 	if err != nil {
@@ -387,9 +398,9 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// awaitApproval waits up to wait until a registration is no longer pending, and returns its status. Many
-// machines may be waiting at once, so it reads the registration again only when the change feed mentions
-// it. The read that finds the machine approved also creates its agent key.
+// awaitApproval waits, for at most the given duration, until a registration is no longer pending, and
+// returns its status. Many machines may be waiting at once, so it reads the registration again only when
+// the change feed mentions it. The read that finds the machine approved also creates its agent key.
 func (op Operations) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
 	subject, err := op.pollSubject(ctx, pollToken)
 	if err != nil {
@@ -442,8 +453,8 @@ func (s *Service) PollRegistration(ctx context.Context, now time.Time, by api.Ca
 	return status, err
 }
 
-// pollSubject returns the change feed subject of the registration that a poll token
-// belongs to, or a not_found error.
+// pollSubject returns the name (subject) under which the change feed reports changes to the
+// registration that a poll token belongs to. An unknown token gives a not_found error.
 func (s *Service) pollSubject(ctx context.Context, pollToken string) (subject string, err error) {
 	err = s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, store.HashSecret(pollToken))
@@ -510,7 +521,7 @@ func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
 	})
 }
 
-// RegisterStatus returns a registration's status, waiting up to wait for approval.
+// RegisterStatus returns a registration's status, after waiting at most the given duration for its approval.
 func (op Operations) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
 	if !isHex(pollToken, 32) {
 		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits returned by registration")

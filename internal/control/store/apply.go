@@ -17,8 +17,9 @@ func (e *FieldErrors) Addf(path, format string, args ...any) {
 	*e = append(*e, api.FieldError{Field: path, Message: fmt.Sprintf(format, args...)})
 }
 
-// Collect records err as an error of the object at path, and returns nil, if err says that the object
-// is invalid, conflicts or refers to something missing. It returns any other error unchanged.
+// Collect handles an error about the object at the given path. If err says that the object is invalid,
+// conflicts or refers to something missing, Collect adds it to e and returns nil. It returns any other
+// error unchanged.
 func (e *FieldErrors) Collect(path string, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) {

@@ -27,7 +27,8 @@ UPDATE master_key SET previous_fingerprint = fingerprint, fingerprint = next_fin
 UPDATE master_key SET previous_fingerprint = '' WHERE id = 1 AND fingerprint = $1 AND previous_fingerprint <> ''`)
 )
 
-// ErrNoNewMasterKey means that the database has used every master key that this process has.
+// ErrNoNewMasterKey means that there is no key to rotate to: each master key that this process has
+// is the database's current key or an earlier one.
 var ErrNoNewMasterKey = errors.New("there is no new master key")
 
 // ErrReplicaLacksKey is wrapped by the error of a rotation that stopped because a replica reported
@@ -54,7 +55,8 @@ func (s *Store) ProposeMasterKey(ctx context.Context, now time.Time, by api.Call
 				return err
 			}
 		}
-		// Write would hide any error that is not a problem, so the sentinel is restored below.
+		// Write passes on only errors of type *api.Problem. So return one here, and convert it back to
+		// ErrNoNewMasterKey below.
 		return api.Problemf(api.CodeNotFound, "%v", ErrNoNewMasterKey)
 	})
 	if api.IsCode(err, api.CodeNotFound) {
@@ -73,9 +75,9 @@ func (t *Tx) masterKeyState() (masterKeyRow, *keyring, error) {
 }
 
 // SwitchMasterKey makes every replica write with the proposed key. If a replica has reported that it
-// lacks the key, the proposal is withdrawn instead. knownTo lists the nodes that may already have the
-// new key. If such a node has left the fleet meanwhile, the new key counts as exposed too, so another
-// rotation is still called for.
+// lacks the key, the proposal is withdrawn instead. The argument knownTo lists the nodes that may
+// already have the new key. If one of them has left the fleet since it got the key, the new key is
+// recorded as exposed, which means that it needs to be rotated in turn.
 func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Caller, knownTo ...string) error {
 	var missingAt string
 	err := s.Write(ctx, "switching to a new master key", now, by, func(t *Tx) error {
@@ -90,11 +92,12 @@ func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Calle
 			return err
 		}
 		if missingAt != "" {
-			_, err := t.Exec(proposeKeyQuery, "")
+			_, err := t.Exec(proposeKeyQuery, "") // withdraw the proposal
 			return err
 		}
-		// Discard the lookup keys that have expired. The fingerprints stay, so that no key is used
-		// twice.
+		// For each replaced master key, the database keeps derived keys for a while, to find values such
+		// as approval codes that were hashed with them. Discard those that have expired. The fingerprints
+		// stay, so that no master key is used twice.
 		for i, k := range ring.replaced {
 			if !t.Now.Before(k.Until) {
 				ring.replaced[i].Lookup = LookupKeys{}
@@ -143,7 +146,8 @@ func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Call
 		return done, err
 	}
 	key := s.Vault.ring.Load().current
-	// Transactions copy encrypted values between columns, so repeat until a pass finds none.
+	// A concurrent transaction can copy a value that still has the old encryption into a column that is
+	// already done. So repeat until a pass finds nothing to re-encrypt.
 	for again := true; again; {
 		before := done.Values
 		done.Unreadable = 0
@@ -162,6 +166,7 @@ func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Call
 		if finished == 0 {
 			return nil // no rotation to this key is unfinished
 		}
+		// Forget the departed nodes that knew only earlier keys, since those keys are no longer in use.
 		if _, err := t.Exec(dropKeyHoldersQuery, key.fingerprint); err != nil {
 			return err
 		}
@@ -170,8 +175,8 @@ func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Call
 	})
 }
 
-// reencryptColumn re-encrypts the values of one column that are not encrypted with key, a page at a
-// time, and counts them in done.
+// reencryptColumn re-encrypts the values of one column that are not yet encrypted with the given
+// key, a page at a time. It adds their number to the counts in *done.
 func (s *Store) reencryptColumn(ctx context.Context, now func() time.Time, c *SealedColumn, key *vaultKey, done *Reencrypted) error {
 	for after := c.first; ; {
 		page, err := s.readSealed(ctx, c, after)
@@ -203,10 +208,10 @@ func (s *Store) reencryptColumn(ctx context.Context, now func() time.Time, c *Se
 	}
 }
 
-// reseal stores each value encrypted with key, unless its row has changed since it was read. It fails
-// if key is no longer the current master key.
+// reseal encrypts each value with the given key and stores it, unless its row has changed since it was
+// read. It fails if that key is no longer the current master key.
 func (t *Tx) reseal(c *SealedColumn, key *vaultKey, all []sealedValue) error {
-	t.LastSeenOnly = true
+	t.LastSeenOnly = true // the plaintext stays the same, so this does not count as a change in ChangeCount
 	ring, err := t.keyring()
 	if err != nil {
 		return err

@@ -10,14 +10,14 @@ import (
 // A Request is a blueprint that records an operator's request about one placement, such as a
 // restart. The planner carries the request out later.
 type Request struct {
-	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
+	Blueprint *api.Blueprint // a modified copy of the parent blueprint, which still has the parent's ID
 	Node      string
 	Placement *api.BlueprintPlacement
 	Changed   bool // false if the request was already recorded
 }
 
-// RecordRequest returns a copy of parent that records a request for the placement with the given ID.
-// parent may be nil. The error is an *api.Problem.
+// RecordRequest returns a copy of the parent blueprint that records an operator's request for the
+// placement with the given ID. A nil parent has no placements. The error is an *api.Problem.
 func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) (Request, error) {
 	r := withWritablePlacement(parent, id)
 	p := r.Placement
@@ -93,7 +93,8 @@ func (r Request) restartRefusal(renderer *Renderer) string {
 	return ""
 }
 
-// stateRefusal returns why the placement can neither move nor restart now, or "".
+// stateRefusal returns why the placement's current state allows neither a move nor a restart, or "" if
+// it allows them.
 func (r Request) stateRefusal() string {
 	switch p, g := r.Placement, r.Blueprint.Guest(r.Placement.Guest); {
 	case g != nil && g.Stopped:
@@ -106,8 +107,9 @@ func (r Request) stateRefusal() string {
 	return ""
 }
 
-// withWritablePlacement returns a copy of parent in which the placement with the given ID, and all
-// guests, may be modified. The result is zero if parent is nil or has no such placement.
+// withWritablePlacement copies just enough of the parent blueprint that the placement with the given ID,
+// and the list of guests (virtual machines), can be modified without affecting the parent. The result is
+// zero if the parent is nil or has no such placement.
 func withWritablePlacement(parent *api.Blueprint, id string) Request {
 	if parent == nil {
 		return Request{}

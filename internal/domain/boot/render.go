@@ -16,8 +16,8 @@ import (
 type Site struct {
 	// HTTP is the address of the booter's HTTP server.
 	HTTP netip.AddrPort
-	// Bus is the address of its boot bus. BusUser and BusPassword are the bus
-	// credentials.
+	// Bus is the address of the boot bus, the AMQP service through which the booter runs scripts on
+	// machines. Machines log in to it with BusUser and BusPassword.
 	Bus         netip.AddrPort
 	BusUser     string
 	BusPassword string
@@ -39,7 +39,8 @@ func (s Site) Check() error {
 	return nil
 }
 
-// At returns s with its services at address a.
+// At returns a copy of s in which the HTTP server and the boot bus have the IP address a, and keep
+// their ports.
 func (s Site) At(a netip.Addr) Site {
 	s.HTTP, s.Bus = netip.AddrPortFrom(a, s.HTTP.Port()), netip.AddrPortFrom(a, s.Bus.Port())
 	return s
@@ -90,14 +91,15 @@ reboot
 `)
 }
 
-// OncePath is the path prefix under which a machine fetches single-use data by nonce.
+// OncePath is the path prefix, followed by a nonce, at which a machine can fetch its root password
+// hash a single time.
 const OncePath = "once/"
 
 // SSHKeysPath is the path of the boot policy's SSH keys, relative to a machine's URL.
 const SSHKeysPath = "authorized_keys"
 
 // LocalBootPath is the path at which a machine that has booted from its disks asks the booter
-// whether it may continue. It is relative to the machine's URL.
+// whether it may go on with that boot. It is relative to the machine's URL.
 const LocalBootPath = "local-boot"
 
 // ModePath is the path at which an installed system asks for the Mode of its next network boot. It
@@ -131,8 +133,8 @@ func ValidShadow(hash string) bool {
 	return true
 }
 
-// Render returns the iPXE boot script for a decision to serve. It returns an error if
-// any value has characters that are unsafe in a script.
+// Render returns the iPXE script that boots a machine as the decision d specifies. It returns an error
+// if d refuses the machine, or if any value has characters that are unsafe in a script.
 func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
 	return renderScript(input{d, rec, s, now, x}, func(w *script, r renderer, in input) {
 		w.writeLine("#!ipxe")
@@ -150,8 +152,8 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 	})
 }
 
-// renderScript makes the checks that iPXE and GRUB share, calls write, and returns the resulting
-// script. The renderer that write receives is nil if the machine boots from its disk.
+// renderScript makes the checks that iPXE and GRUB scripts share, and returns the script that the callback
+// writes. The renderer that the callback receives may be nil if the machine boots from its disk.
 func renderScript(in input, write func(*script, renderer, input)) ([]byte, error) {
 	d, s := in.Decision, in.site
 	if !d.Serve || d.Image == nil || d.Variant == nil {
@@ -315,12 +317,12 @@ func (linux) render(w *script, in input) {
 	w.writeLine("initrd --name initrd " + w.requireFile(in.Variant, "initrd") + " || goto failed")
 }
 
-// A siteLease holds the settings that another DHCP server gave the loader, as text for a
-// script. The text is trusted.
+// A siteLease holds the network settings that a DHCP server other than the booter gave the boot
+// loader. They are inserted into the script without validation, so they can be variables of the loader.
 type siteLease struct{ address, gateway, dns string }
 
-// linuxArgs returns the kernel command line. lease is used only if the site's DHCP server assigned
-// the machine's address.
+// linuxArgs returns the kernel command line. The argument lease is used only if a DHCP server other
+// than the booter assigned the machine's address.
 func linuxArgs(w *script, in input, lease siteLease) []string {
 	args := mergeArgs(in.Variant.Args, in.kernelArgs())
 	args = append(args, "muster.keys="+w.url+"/"+SSHKeysPath, "muster.mac="+in.MAC.String())
@@ -351,8 +353,8 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 	if root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if in.Mode == Node {
-			// The node copies both files to its EFI partitions, and fetches them by hash. The names end
-			// in _sum, because the kernel's EFI stub would mistake muster.initrd= for initrd=.
+			// The node fetches the kernel and the initrd by hash, to copy them to its EFI partitions. The
+			// argument names end in _sum, because the kernel's EFI stub would mistake muster.initrd= for initrd=.
 			for _, role := range []string{"kernel", "initrd"} {
 				args = append(args, "muster."+role+"_sum="+strings.TrimPrefix(w.fileURL(in.Variant, role), w.url+"/file/"))
 			}

@@ -10,13 +10,14 @@ import (
 // MaxSkew is the tolerated difference between the clocks of replicas.
 const MaxSkew = 2 * time.Minute
 
-// Horizon returns the latest plausible value of a stored time, for use in database queries. longest is
-// how far in the future the time may be when it is written: 0 for an event, or the longest timeout for
-// a deadline. A later value was written by a clock that was ahead.
+// Horizon returns the latest plausible value of a stored time, for use in database queries. A stored
+// time after the result was written by a clock that was ahead. The argument longest is how far in the
+// future such a time may be when it is written: 0 for an event, or the longest timeout for a deadline.
 func Horizon(now time.Time, longest time.Duration) time.Time { return now.Add(longest + MaxSkew) }
 
 // IsFuture reports whether a stored time came from a clock that was ahead and has since been corrected.
-// stored is normally the time of a past event. To check a deadline, pass its latest valid value as now.
+// The first argument is normally the time of a past event, and the second is the current time. To check a
+// deadline instead, pass the latest value that the deadline could validly have as the second argument.
 func IsFuture(stored, now time.Time) bool { return stored.After(Horizon(now, 0)) }
 
 // Since returns the time since a stored event. A time in the future came from a wrong clock, so Since

@@ -29,9 +29,9 @@ type UnusedDisk struct {
 	Health               api.DiskHealth
 }
 
-// DiskKey returns the key for the condition of the adopted disk d. all lists the node's disks. The key
-// is the disk's name, or its identity if the name is ambiguous. For example, the namespaces of one NVMe
-// drive have the same name.
+// DiskKey returns the key under which a condition (a recorded fault) of the adopted disk d is stored.
+// The argument all lists the node's disks. The key is the disk's Name, or its Identity if the name is
+// ambiguous. For example, the namespaces of one NVMe drive have the same name.
 func DiskKey(d api.NodeDisk, all []api.NodeDisk) string {
 	key := cleanKey(d.Disk.Name())
 	isShared := slices.ContainsFunc(all, func(o api.NodeDisk) bool {
@@ -55,8 +55,9 @@ func (s Storage) keyOf(u UnusedDisk) string {
 	return key
 }
 
-// OfStorage returns the conditions of a node's disks and pool. Only a threat to the pool is critical, because
-// everything on the node depends on the pool. The planner avoids any other failing or missing disk by itself.
+// OfStorage returns the faults of a node's disks and pool. Only a threat to the pool is critical, because
+// everything on the node depends on the pool. A failing or missing disk outside the pool is just a warning,
+// because the planner avoids such a disk by itself.
 func OfStorage(s Storage) Report {
 	r := Report{Source: api.SourceDisk, Unchecked: map[string]string{}}
 	var verdicts []api.DiskHealth // the health of each attached disk
@@ -124,15 +125,17 @@ func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 	case d.Health.Failing():
 		f.Message, f.Occurrence = disk+" is failing: "+d.Health.Reason, "failing"
 	case d.Health.Faulty():
-		// The reason includes the error counts, so a higher count is a new occurrence.
+		// The reason includes the error counts. A higher count therefore changes Occurrence, which
+		// withdraws an operator's acknowledgement of the warning.
 		f.Message, f.Occurrence = disk+" has a warning: "+d.Health.Reason, d.Health.Reason
 		f.Remedy = "replace it, or acknowledge this to hear of it again only if it gets worse"
 	}
 	return f, f.Message != ""
 }
 
-// poolFaults returns the Occurrence of a degraded pool's condition. It changes when the number of members
-// that are not online or the damage changes, but not as a repair progresses.
+// poolFaults returns the Finding.Occurrence for a degraded pool. A change of that text withdraws an
+// operator's acknowledgement. So the text depends on the number of members that are not online and on
+// p.Damaged, but not on the progress of a repair.
 func poolFaults(p *inventory.Pool) string {
 	out := 0
 	for _, g := range p.Groups {

@@ -13,8 +13,9 @@ type Attached struct {
 	Firmware, Slot string
 	// Name is the serial number, WWN or path that selects only this disk on its node.
 	Name string
-	// Record is the node's record of the disk. If there are several, it is the record in service, or
-	// else the newest. Its ID is empty if the node never adopted the disk.
+	// Record is the record that was created when the disk was adopted on this node. If it was adopted
+	// several times, this is the record in service, or else the newest. Its ID is empty if the disk was
+	// never adopted there.
 	Record api.NodeDisk
 
 	sharesRecord bool // another attached disk matches Record too
@@ -31,9 +32,9 @@ func (d Attached) InService() bool {
 	return d.Record.State == api.DiskInService && (!d.sharesRecord || d.Unusable != "")
 }
 
-// Recognize identifies the disks that a node reports, and matches them with the node's
-// records, which are ordered oldest first. A disk in service keeps the identity that it was
-// adopted under.
+// Recognize identifies the disks that a node reports, and matches them with the records of the node's
+// adopted disks, which must be ordered oldest first. A disk in service keeps the identity that it
+// was adopted under.
 func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 	devices := make([]api.Disk, len(reported))
 	byPath := map[string]api.HardwareDisk{}
@@ -63,7 +64,7 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 			case r.Disk.Matches(d.Disk):
 				d.Record = r
 				matches = append(matches, d)
-			default: // another disk with the same WWN
+			default: // d merely has the same WWN as the record's disk, so it needs a more precise identity
 				d.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
 		}
@@ -81,8 +82,9 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 	return all
 }
 
-// isRemnantOf reports whether d is the adopted disk after a failure that took its WWN. An NVMe drive that
-// loses its namespace has neither a capacity nor a WWN, and can be recognized only by its serial number.
+// isRemnantOf reports whether d is the given adopted disk, which has failed and no longer reports a WWN.
+// An NVMe drive that loses its namespace has neither a capacity nor a WWN, and can be recognized only by
+// its serial number.
 func (d Attached) isRemnantOf(adopted api.Disk) bool {
 	if d.Unusable == "" || d.RealWWN() != "" || d.Record.State == api.DiskInService {
 		return false
@@ -96,7 +98,7 @@ func assignIdentity(r api.NodeDisk, matches []*Attached) {
 	if len(matches) == 1 {
 		d := matches[0]
 		d.Disk = d.WithIdentity(r.Disk.Identity())
-		d.Problem = d.Unusable // the record has resolved any doubt about the disk's identity
+		d.Problem = d.Unusable // the match is unique, so clear any problem with the disk's identity
 		return
 	}
 	var group []api.Disk

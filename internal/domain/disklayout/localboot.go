@@ -11,7 +11,8 @@ import (
 const minBootDiskSize = 4_000_000_000
 
 // AddLocalBoot gives each disk of the plan an EFI partition and reduces the pool's capacity accordingly,
-// or adds a warning that says why it cannot. The machine must have announced that it supports local boot.
+// or adds a warning that says why it cannot. The EFI partitions let the node boot while the booter is down.
+// Call it only if the machine has reported that it can boot its image from disk.
 func AddLocalBoot(p *api.SetupPlan) {
 	const prefix = "the node will not boot while the booter is down: "
 	members := p.Members()
@@ -30,6 +31,7 @@ func AddLocalBoot(p *api.SetupPlan) {
 		p.LocalBoot = true
 		p.Capacity = sum
 		if len(members) > 1 { // a btrfs mirror stores each block on two different disks
+			// Every block on the largest disk needs a copy on another one, which can be the tighter limit.
 			p.Capacity = min(sum/2, sum-largest)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 )
 
-// A Technique is a variant of a method.
+// A Technique is a variant of an erasure method, such as the crypto erase of NVMe Sanitize.
 type Technique string
 
 const (
@@ -25,13 +25,14 @@ const (
 // A Drive holds what a disk's drive reports about erasing.
 type Drive struct {
 	Disk api.Disk
-	// Unknown says why the drive could not be asked, such as a missing tool.
+	// Unknown says why the drive's erase capabilities could not be read, such as a missing tool.
 	Unknown string
 	// Supports lists the techniques of each method that the drive implements, best first.
 	Supports map[api.ErasureMethod][]Technique
 	// Siblings names the drive's other namespaces or logical units, attached or not.
 	Siblings []string
-	// FormatsAll is set if an NVMe format or its erase applies to every namespace.
+	// FormatsAll is set if the NVMe Format command formats or erases every namespace of the drive,
+	// not only the one that it is sent to.
 	FormatsAll bool
 	// Frozen, HasPassword and Locked are the state of ATA security.
 	Frozen, HasPassword, Locked bool
@@ -44,12 +45,12 @@ type Drive struct {
 	UnallocatedBytes int64
 	// Unchecked lists the hidden areas that the drive could not be checked for, such as "a host protected area".
 	Unchecked []string
-	// Rotates is set if the drive itself reports a rotation rate. The kernel's flag is no
-	// evidence, because the kernel assumes rotating media if the drive or its controller says nothing.
+	// Rotates is set if the drive itself reports a rotation rate. The kernel's "rotational"
+	// flag is not used, because the kernel sets it if the drive or its controller says nothing.
 	Rotates bool
 	// Physical is set if the device itself has reported something that only a physical drive has, such as
-	// a list of defects. The standards do not require such a report. So without it, the certificate gets
-	// a note, but the erasure's category is not lowered.
+	// a list of defects. The standards do not require such a report. So without it, the certificate of
+	// erasure gets a note, but the erasure is not downgraded from Purge to Clear.
 	Physical bool
 }
 
@@ -71,9 +72,9 @@ func MethodsFor(d api.Disk) []api.ErasureMethod {
 	return append(slices.Clone(methodsByTransport[d.Transport]), api.ErasureOverwrite)
 }
 
-// Choose returns the plans that are safe for a drive, best first. notes says why each better method
-// could not be used. If wanted is not empty, only that method is considered. failure is set if there
-// is no plan.
+// Choose returns the plans that are safe for a drive, best first, with a note for each better method
+// that says why it could not be used. If the argument wanted names a method, only that method is
+// considered. If no plan is possible, Choose returns only a failure.
 func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, failure *api.ErasureFailure) {
 	if d.Locked {
 		return nil, nil, unsupported("the drive is locked with an ATA password",
@@ -158,12 +159,13 @@ func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 	return api.ErasurePurge
 }
 
-// overwrites reports whether the drive carries out t by writing, which purges only magnetic media.
+// overwrites reports whether the drive carries out t by overwriting its data. That reaches NIST's
+// category Purge only on magnetic media.
 func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOverwrite }
 
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
-// hypervisors present their volumes. Some volumes imitate the reports that set Drive.Physical, so the
-// names are checked as well.
+// hypervisors present their volumes. Drive.Physical alone cannot rule out a volume, because some
+// volumes imitate the reports of a physical drive.
 var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
 	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|mr\d{3}[ie]|asr\d{4,5}\w*|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
 	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
@@ -175,7 +177,8 @@ func IsVolume(d api.Disk) bool {
 
 const beyondVolume = "spares, former members, caches, snapshots and the space outside it keep their data"
 
-// Limits returns what a plan leaves out or cannot check on this drive, for the certificate.
+// Limits returns notes for the certificate of erasure about data that plan p does not erase, or cannot
+// verify, on this drive.
 func (d Drive) Limits(p Plan) (notes []string) {
 	add := func(applies bool, format string, args ...any) {
 		if applies {

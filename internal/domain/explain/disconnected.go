@@ -6,7 +6,7 @@ import (
 )
 
 // DisconnectedChoices returns what an operator can do about a disconnected node, from the mildest choice to the
-// most final: power on, wait, expunge, replace. name is the argument that selects the machine in a command.
+// most final: power on, wait, expunge, replace. The suggested commands refer to the machine by the given name.
 func DisconnectedChoices(v api.MachineView, name string) []api.SuggestedAction {
 	power := api.SuggestedAction{Command: "muster machine power on " + name, Effect: "power on: starts the machine through its BMC"}
 	expunge := api.SuggestedAction{Command: "muster machine expunge " + name + ` --reason "the server has died"`,

@@ -26,7 +26,8 @@ func DescribeRequest(f *api.BootFirmware) string {
 // StepResult summarizes the response to a boot request.
 func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string {
 	if s.Via == "DHCP" && s.Quirk != "" {
-		// Describe the step without its quirk, and then append the quirk.
+		// A quirk is a workaround for the machine's firmware. Describe the step without it, and then
+		// append its name.
 		quirk := s.Quirk
 		s.Quirk = ""
 		return StepResult(s, formatSize) + ", quirk " + quirk
@@ -36,7 +37,7 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 	}
 	switch {
 	case s.Via == "DHCP" && s.Loader != "":
-		return strings.TrimPrefix(s.Address+", load "+s.Loader, ", ") // a proxy offers no address
+		return strings.TrimPrefix(s.Address+", load "+s.Loader, ", ") // in proxy DHCP mode, the address is empty
 	case s.Via == "DHCP" && s.Stage == boot.Start.String():
 		return strings.TrimPrefix(s.Address+", load start.ipxe", ", ")
 	case s.Via == "DHCP":
@@ -47,14 +48,14 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 		return fmt.Sprintf("done, %s in %s", formatSize(s.Size), formatMillis(s.Millis))
 	case s.Outcome == "cut":
 		return fmt.Sprintf("interrupted after %s of %s", formatSize(s.Sent), formatSize(s.Size))
-	case s.Outcome == "aborted":
+	case s.Outcome == "aborted": // the firmware only asked for the file's size, and then ended the transfer
 		return "size only"
 	}
 	return strings.ReplaceAll(s.Outcome, "_", " ") + prefixed(": ", s.Detail)
 }
 
-// OtherResult summarizes the response to a request for the machine's files that came from another address. The
-// booter does not record how such a transfer ends.
+// OtherResult summarizes the response to a request for a machine's boot files that did not come from that
+// machine's IP address. The booter does not record how such a transfer ends.
 func OtherResult(s api.ExplainedStep) string {
 	if s.Serve {
 		return "served"

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// placeholder stands for the value of an expression in the outline of a template.
+// placeholder is the text that outlineTemplate puts in place of each Jinja expression.
 const placeholder = "jinja-expression"
 
 var (
@@ -18,7 +18,7 @@ var (
 	jinjaOperand = regexp.MustCompile(`^[\pL\d_"'(\[{+-]`)
 	jinjaName    = regexp.MustCompile(`^\w*`)
 	jinjaEndRaw  = regexp.MustCompile(`\{%[-+]?\s*endraw\s*[-+]?%\}`)
-	// jinjaGoSyntax matches what only templates of Go have, such as {{json .Config}} or {{$x}}.
+	// jinjaGoSyntax matches syntax that Go templates have and Jinja lacks, such as {{json .Config}} or {{$x}}.
 	jinjaGoSyntax = regexp.MustCompile(`[$?@\\;#&^` + "`" +
 		`]|^(json|range|index|printf?|println|len|template|with|if|join) +\.`)
 )
@@ -32,8 +32,8 @@ var (
 // placeholder for each expression. isDynamic reports whether the template has any expression or statement.
 //
 // cloud-init drops the whole template if it has a mistake, so outlineTemplate returns an error for the
-// usual ones. It does not parse expressions. Line numbers in errors count text as starting on line 2,
-// after the header of the user data.
+// usual ones. It does not parse expressions. In errors, the first line of the argument is numbered 2,
+// because line 1 of the user data is its header.
 func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 	var out strings.Builder
 	var open []string // the names of the open blocks, innermost last
@@ -87,9 +87,9 @@ func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 	}
 }
 
-// cutTag reads one Jinja tag. text starts just after the tag's opening delimiter, and kind is that
-// delimiter's second character. It returns the tag's content, with each string literal replaced by "",
-// and the text after the tag. closed is false if the tag does not end properly.
+// cutTag reads one Jinja tag. The argument text starts just after the tag's opening delimiter, and the
+// argument kind is that delimiter's second character. It returns the tag's content, with each string
+// literal replaced by "", the text after the tag, and whether the tag ends properly.
 func cutTag(text string, kind byte) (tag, after string, closed bool) {
 	if kind == '#' {
 		_, after, closed = strings.Cut(text, "#}")
@@ -102,6 +102,7 @@ func cutTag(text string, kind byte) (tag, after string, closed bool) {
 	}
 	for depth := 0; text != "" && depth >= 0; {
 		if depth == 0 && strings.HasPrefix(text, end) {
+			// A "-" or "+" next to a delimiter only controls white space, so drop it.
 			return strings.TrimSpace(strings.Trim(content.String(), "-+")), text[len(end):], true
 		}
 		token := jinjaToken.FindString(text)

@@ -71,8 +71,9 @@ func Parse(b []byte) (Facts, error) {
 	return f, err
 }
 
-// Read combines Parse and Redact, decoding the object only once. It leaves the BIOS settings out of the
-// object, because they are stored separately.
+// Read combines Parse and Redact, decoding the object only once. It returns the facts,
+// and the object without its secrets. The BIOS settings are removed from the returned object too,
+// because they are stored separately.
 func Read(b []byte) (Facts, json.RawMessage, error) {
 	f, root, err := parse(b)
 	if err != nil {
@@ -93,6 +94,7 @@ func parse(b []byte) (f Facts, root map[string]any, err error) {
 	}
 	hostname := r.readString("Hostname")
 	system := Nameplate{r.readString("Manufacturer"), r.readString("Product"), r.readString("Serial Number")}
+	// Identify discards the placeholder texts that vendors leave in these fields.
 	plate := Identify(DMI{System: system})
 	f = Facts{
 		Hostname:     hostname,
@@ -133,12 +135,14 @@ const MaxModules = 512
 const (
 	maxNICs  = 512
 	maxDisks = 1024
-	// maxContents limits the contents, and the paths, of one disk. GPT allows 128 partitions.
+	// maxContents limits the length of one disk's Contents, and of its Paths. It is well above the
+	// 128 partitions that GPT allows.
 	maxContents = 256
 )
 
-// parseMAC returns the canonical form of the address s, which was read at key, or "" if s is
-// not a valid address. A NIC without an assigned address reports zeros, which is not worth a warning.
+// parseMAC returns the canonical form of the MAC address s. If s is invalid, it returns "" and records
+// a warning about the given JSON key. There is no warning for an address of zeros, which a NIC without
+// an assigned address reports.
 func (r *reader) parseMAC(key, s string) string {
 	mac, err := api.ParseMAC(s)
 	if err == nil {
@@ -257,8 +261,8 @@ func readZFS(value any) *api.ZFSImplementation {
 	return z
 }
 
-// Sysinfo encodes the facts as a machine announces them on the boot bus: the keys of a
-// stock SmartOS agent, plus "Muster".
+// Sysinfo encodes the facts as the JSON object that a machine sends to its booter. The object has the
+// keys that a stock SmartOS agent sends, plus the key "Muster".
 func (f Facts) Sysinfo() json.RawMessage {
 	nics, disks := map[string]any{}, map[string]any{}
 	for i, mac := range f.MACs {

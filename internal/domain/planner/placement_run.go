@@ -5,8 +5,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// advanceRunState applies event e to pl, a writable placement of node n. Every change of a run state
-// goes through here. A transition that the lifecycle table lacks is a bug, and is refused.
+// advanceRunState applies event e to the RunState of pl, which must be this plan's own copy of a
+// placement on node n. Every change of a RunState goes through here. If package lifecycle defines no
+// such transition, that is a bug: pl stays unchanged, and the plan's report lists a refusal.
 func (p *plan) advanceRunState(n *node, pl *api.BlueprintPlacement, e api.Event) {
 	if !lifecycle.AdvancePlacement(pl, e) {
 		p.reportRefusal(n.subjectOf(pl), "%s on %s: undeclared transition %s from run state %q; this is a bug in muster",

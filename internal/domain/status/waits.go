@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// findTurns returns, by node ID, the step of each node that an active reboot or patch rollout has not finished with.
+// findTurns returns the nodes that an active reboot or patch rollout has yet to finish. It maps the ID of each to the
+// step that the node has reached in the rollout.
 func (f *Fleet) findTurns() map[string]api.RebootStep {
 	turns := map[string]api.RebootStep{}
 	if f.Target == nil {
@@ -31,9 +32,10 @@ func (f *Fleet) findTurns() map[string]api.RebootStep {
 	return turns
 }
 
-// turnOf returns the rollout step of the node that a wait is about, if the wait may belong to a reboot rollout, and
-// otherwise "". A wait about a module or a disk never does. It must not be hidden behind the rollout, which can
-// wait for days for a maintenance window.
+// turnOf takes a line of the plan's report that says what the planner is waiting for. If the line's node is in an
+// active reboot rollout, it returns the node's step, and callers leave it to the rollout to report the wait.
+// Otherwise it returns "". It also returns "" for a line about a module or a disk. Such a wait is not caused by the
+// rollout, and must not stay unreported while the rollout waits, possibly for days, for a maintenance window.
 func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 	if line.Module != "" || line.Disk != "" {
 		return ""
@@ -41,9 +43,10 @@ func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 	return f.turns[line.Node]
 }
 
-// findLongWaits returns, by node ID, the planner's waits that have lasted for work.LongWait and that nothing else
-// reports. A node gets only its first wait for each of an operator's requests, and its first wait that belongs to
-// no request. The waits that concern no node are under the key "".
+// findLongWaits returns, by node ID, the lines of the plan's report in which the planner has been waiting for at
+// least work.LongWait, and that no other part of the fleet status reports. For each node, it keeps only the first
+// line about each operator's request (such as a disk's removal), and the first line that is about no request. The
+// lines that concern no node are under the key "".
 func (f *fleetFacts) findLongWaits() map[string][]api.PlanLine {
 	rollouts := map[string]bool{} // the modules that have an active rollout
 	for _, r := range f.Rollouts {
@@ -59,13 +62,14 @@ func (f *fleetFacts) findLongWaits() map[string][]api.PlanLine {
 		case line.Since.IsZero(), f.AsOf.Sub(line.Since) < work.LongWait:
 		// The wait is not long yet.
 		case line.Attention != "", rollouts[line.Module], f.turnOf(line) != "":
-		// The wait has an item of its own, or a rollout reports it.
+		// The status already lists the line as needing attention, or a rollout reports it.
 		case isNote && health.Health != api.HealthStarting && health.Health != api.HealthUnknown:
 		// A note counts as a wait only if its placement is starting or of unknown health.
 		case health.HandOver != "" || slices.ContainsFunc(f.placements[line.Node], isTimed):
-		// A hand-over, or the deadline of the placement's phase, reports the wait.
+		// The placement is running its module's evacuate or forget command, or is in a phase that has a deadline.
+		// Delays in either are reported separately.
 		case f.awaitsRelease[line.Node] && line.Placement == "":
-			// The node waits for an operator to give up data, which has an item of its own.
+			// The node waits for an operator to give up data, which the status lists separately.
 		case line.Node == "" || !slices.ContainsFunc(all[line.Node], isSameRequest):
 			all[line.Node] = append(all[line.Node], line)
 		}
@@ -85,8 +89,9 @@ func (f *Fleet) findPlacement(line api.PlanLine) *api.BlueprintPlacement {
 	return new(api.BlueprintPlacement)
 }
 
-// requestExit returns the command that ends a wait, if the wait belongs to an operator's request for a disk or a
-// placement. Otherwise it returns the zero Exit.
+// requestExit returns the command with which an operator can end the wait that the given line describes, if the
+// planner is waiting to carry out an operator's request about a disk or a placement. Otherwise it returns the zero
+// Exit.
 func (f *Fleet) requestExit(line api.PlanLine) work.Exit {
 	disks := f.Nodes[line.Node].Disks
 	for i := range disks {
@@ -114,9 +119,10 @@ func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
 	return work.VersionExit(line.Module)
 }
 
-// fleetExit returns the command for a wait that concerns no node. The result is never zero.
+// fleetExit returns the command to suggest to an operator for a wait of the planner that concerns no node. The
+// result is never the zero Exit.
 func (f *Fleet) fleetExit(line api.PlanLine) work.Exit {
-	// A wait that names neither a node nor a module is the planner's batching of DNS changes.
+	// If the line names neither a node nor a module, the planner is waiting to collect DNS changes into one batch.
 	endsByItself := work.Exit{Purpose: "that ends by itself; to follow it", Command: "rollout plan"}
 	return cmp.Or(f.moduleExit(line), endsByItself)
 }
@@ -129,8 +135,9 @@ func (f *Fleet) hasPlacements(module string) bool {
 	})
 }
 
-// nodeExit returns the command that ends a wait on node n, for a wait that belongs to no request for a disk or a
-// placement. name selects the node in the command. The result is never zero.
+// nodeExit returns the command with which an operator can end a wait of the planner on node n. It is for the waits
+// that requestExit has no command for. The command refers to the node by the given name. The result is never the
+// zero Exit.
 func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit {
 	if f.awaitsPlacement(line) && n.Policy == api.PolicyNoProvision {
 		return work.CordonExit(name)
@@ -138,8 +145,8 @@ func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit 
 	return cmp.Or(f.moduleExit(line), work.NodeExit(n, name), work.NewNodeExit(name))
 }
 
-// addLongWait adds an item for a wait that has lasted too long, with the command that ends it. The item only
-// informs the operator, and the wait continues.
+// addLongWait adds an attention item to l for a wait of the planner that has lasted too long. The item suggests the
+// command in the argument exit as a way to end the wait. It only informs the operator, and the wait continues.
 func (f *Fleet) addLongWait(l *itemList, about subject, line api.PlanLine, exit work.Exit) {
 	command := "rollout plan"
 	if line.Node != "" {
@@ -149,14 +156,16 @@ func (f *Fleet) addLongWait(l *itemList, about subject, line api.PlanLine, exit 
 		"has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text+exit.Suffix(), command)
 }
 
-// explainingKinds lists the kinds of items that, if a node has one, are the likely cause of the node's waits.
+// explainingKinds lists the kinds of attention items that describe a likely reason why the planner is waiting for a
+// node.
 var explainingKinds = []api.AttentionKind{
 	api.AttentionNodeDisconnected, api.AttentionApplyFailed, api.AttentionDeliveryFailed, api.AttentionPlacementUnhealthy,
 	api.AttentionSetupFailed, api.AttentionQuorumWaiting, api.AttentionDiskMissing, api.AttentionDiskFailing,
 }
 
-// checkWaits adds items for a node's drain, its long waits and its overdue commands, each with the command that ends
-// the wait. l must already hold the node's other items.
+// checkWaits adds attention items for what is stuck on a node: its drain, the planner's long waits, and commands that
+// its agent has not carried out in time. Each item says how to end the wait. l must already hold the node's other
+// items, because they may explain the waits.
 func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 	name := argumentOr(v, n.Hostname, n.ID)
 	node := newSubject("node "+name, api.RefNode, n.ID)
@@ -194,8 +203,9 @@ func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name str
 	line := f.waits[n.ID]
 	exit := work.NodeExit(n, name)
 	if line.Text == "" && len(facts.Claims) > 0 {
-		// A workload claim may be the cause although the plan does not say so. The planner does not run in a
-		// fleet without modules, and does not report the claims on disks.
+		// The drain may be waiting for a claim (another scheduler's statement that it still needs the node or a
+		// disk) although the plan does not say so. The planner does not run in a fleet without modules, and does
+		// not report the claims on disks.
 		line.Text = strings.Join(facts.Claims, ", ") + " still needs it"
 	}
 	if line.Text == "" {

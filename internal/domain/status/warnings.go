@@ -7,9 +7,9 @@ import (
 	"muster.internal/api"
 )
 
-// AddWarnings adds to h the warnings that the target's placements report about their applications. Each placement
-// gets its warning codes, and h.Warnings gets one entry for each module and code. reported holds the health
-// results that are still current, by node ID. target may be nil.
+// AddWarnings adds to h the warnings that the placements in the target blueprint report about their applications.
+// Each entry of h.Placements gets its warning codes, and h.Warnings gets one entry for each module and code. The
+// argument reported holds the health results that are still current, by node ID. The blueprint may be nil.
 func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string][]api.PlacementHealth) {
 	type warningKey struct{ module, code string }
 	index := map[warningKey]int{} // into h.Warnings
@@ -40,7 +40,8 @@ func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string]
 				}
 				summary := &h.Warnings[k]
 				summary.Placements++
-				// The entry quotes the placement whose warning sorts first, and among equals the oldest.
+				// The summary shows the warning of just one placement: the warning that sorts first, or the oldest
+				// if several are equal.
 				if !found || cmp.Or(w.Compare(summary.Warning), w.Since.Compare(summary.Since)) < 0 {
 					summary.Warning = w
 					summary.Placement, summary.Name = p.ID, p.Name
@@ -70,7 +71,7 @@ func currentWarnings(h api.PlacementHealth) []api.Warning {
 	return nil
 }
 
-// checkWarnings adds an item for each warning that a module reports about its application.
+// checkWarnings adds an attention item for each warning that a module reports about its application.
 func (f *Fleet) checkWarnings(l *itemList) {
 	for _, w := range f.Health.Warnings {
 		kind := api.AttentionModuleWarning

@@ -11,18 +11,23 @@ import (
 
 // A KeyRestorer is a Resources that keeps a user's SSH keys in its home directory.
 type KeyRestorer interface {
-	// RestoreKeys removes the declared keys from the home directory named in former, an earlier
-	// state of the user, and puts back the keys that were there before the user was adopted.
+	// RestoreKeys removes the declared keys from the user's previous home directory, and puts back the
+	// keys that were there before the agent adopted (began to manage) the user. The argument former
+	// is the earlier state of the user, and names that directory.
 	RestoreKeys(o resource.Owned, former resource.State) error
-	// RevokeKeys removes the user's keys that are not in declared, and adds none. If declared is
-	// nil, the keys from before the adoption stay. It reports whether it removed any key.
+	// RevokeKeys removes the user's keys that are not in the given list, and adds none. If the list is
+	// nil, the keys that the user had before the agent managed it stay. It reports whether it removed
+	// any key.
 	RevokeKeys(o resource.Owned, declared []string) (bool, error)
 }
 
-// applyUser applies a user that is in the ledger. The agent manages only the fields that
-// a user's declaration names, and o.Applied lists them. A field that is no longer named
-// goes back to what it was, so that dropping the last key or group revokes it too.
+// applyUser applies a user account that already has the entry o in the ledger, the agent's record of
+// the resources that it manages. The agent manages only the fields that the user's declaration names,
+// and o.Applied lists them. A field that is no longer named returns to its original value. Otherwise,
+// deleting the last SSH key or group from the declaration would leave that key or group in place.
 func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	// undecided means that an adopted user differs from its declaration, and no operator has allowed the
+	// agent to change it.
 	undecided := a.awaitsResolution(r, o) && !current.Satisfies(want)
 	if r.Absent || undecided || o.Origin == resource.OriginFound {
 		return a.applyOwned(r, o, current, want)
@@ -79,7 +84,8 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 }
 
 // describeRestoredAccess describes, for a report, the SSH keys and groups that an adopted user gets
-// back when changes return its fields to their original values. It returns "" if there are none.
+// back through the given changes, which return fields to their original values. It returns "" if the
+// user gets none back.
 func describeRestoredAccess(o resource.Owned, changes []resource.Difference) string {
 	var effects []string
 	for _, d := range changes {
@@ -98,8 +104,8 @@ func describeRestoredAccess(o resource.Owned, changes []resource.Difference) str
 }
 
 // clearFormerHome revokes the declared SSH keys in a user's previous home directory, if this apply
-// has given the user another home. The keys would work again if the user ever moved back. o and
-// before are the user's ledger entry and state from before the apply.
+// has given the user another home. The keys would work again if the user ever moved back. The two
+// arguments are the user's ledger entry and the user's state, both from before the apply.
 func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error {
 	restorer, ok := a.machine.(KeyRestorer)
 	_, managesKeys := o.Applied[resource.FieldSSHKeys]
@@ -120,9 +126,10 @@ func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error
 }
 
 // revokeKeysAnyway removes the undeclared SSH keys of a user whose apply or removal failed or was
-// skipped, and says so in line. A missing group or an open session must not prolong anyone's access.
-// It adds no key, because the user's restrictions may be the part that failed. r is nil if the
-// resource is no longer declared. It returns only errors of the ledger.
+// skipped, and says so in the given report line. An unrelated failure, such as a missing group or an
+// open session, must not keep a revoked key working. It adds no key, because the user's restrictions
+// may be the part that failed. r is nil if the resource is no longer declared. The only error that it
+// returns is a failure to update the ledger.
 func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) error {
 	restorer, ok := a.machine.(KeyRestorer)
 	if !ok || !isFailedOrUnknown(line.Outcome) || a.DryRun {
@@ -163,8 +170,9 @@ func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) er
 	return a.record(o)
 }
 
-// releaseFields stops managing the fields of a user that are in o.Applied but no longer in want. It
-// deletes them from o.Applied, restores their original values on the machine, and returns those changes.
+// releaseFields stops managing the fields of a user that are in o.Applied but no longer in the declared
+// state, want. It deletes them from o.Applied, restores their original values on the machine, and returns
+// those changes.
 func (a *applier) releaseFields(o *resource.Owned, current, want resource.State) ([]resource.Difference, error) {
 	original := o.Found
 	if o.Origin == resource.OriginCreated {
@@ -184,20 +192,23 @@ func (a *applier) releaseFields(o *resource.Owned, current, want resource.State)
 		return nil, nil
 	}
 	changes := resource.Differences(current, dropped)
+	// Before the change, record which workloads must react to it, so that a crash cannot lose a restart.
 	if _, err := a.markDependents(o.Ref); err != nil {
 		return changes, err
 	}
 	if a.DryRun {
 		return changes, nil
 	}
+	// Restore resets the fields in the entry that it gets, so give it one with just the dropped fields.
 	onlyDropped := *o
 	onlyDropped.Applied, onlyDropped.Found = dropped, dropped
 	return changes, a.machine.Restore(onlyDropped)
 }
 
-// claimFields adds the fields that are new in want to the user's ledger entry o, with their current
-// values as the originals. The caller records o before the fields change, so that they can be restored
-// even if the change fails halfway.
+// claimFields starts managing the fields that the declared state, want, names for the first time. It adds
+// them to the user's ledger entry o. For an adopted user, it also saves their current values as the
+// originals, and backs up the SSH keys. The caller records o before the fields change, so that they can
+// be restored even if the change fails halfway.
 func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (err error) {
 	for _, field := range slices.Sorted(maps.Keys(want)) {
 		_, claimed := o.Applied[field]

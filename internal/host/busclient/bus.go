@@ -1,6 +1,6 @@
-// Package busclient is the machine's side of the boot bus. Like a stock SmartOS
-// ur-agent, it connects to the booter, announces the machine and runs the scripts it
-// receives.
+// Package busclient is the machine's side of the boot bus, the booter's AMQP service. Like the
+// agent of stock SmartOS (ur-agent), it connects to the booter, announces the machine and runs the
+// scripts it receives.
 //
 // It must never run a message twice, or run one that is not addressed to this machine.
 // It must stay small, because it runs as root on every machine.
@@ -54,8 +54,8 @@ type Conn struct {
 	asm   map[uint16]*amqp.Assembly
 	tags  map[uint16]uint64
 	early []Delivery // messages received during the handshake
-	// readTimeout closes an idle connection. It is 0 during the handshake, which its
-	// context limits.
+	// readTimeout is how long the booter may be silent before the connection is closed. It is 0
+	// during the handshake, which is limited by the context of Dial instead.
 	readTimeout time.Duration
 
 	in    chan Delivery
@@ -64,7 +64,7 @@ type Conn struct {
 	once  sync.Once
 	err   error // why the connection ended; valid once ended is closed
 
-	syncOrder sync.Mutex // held while a Sync call joins syncs and sends its request
+	syncOrder sync.Mutex // held while Sync appends to the field syncs and sends its request
 	syncsMu   sync.Mutex
 	syncs     []chan struct{} // pending Sync calls, oldest first
 
@@ -72,7 +72,7 @@ type Conn struct {
 	frameMax int
 }
 
-// Dial connects, logs in, and takes over the machine's queues.
+// Dial connects to the booter, logs in, and subscribes to the messages for this machine.
 func Dial(ctx context.Context, o Options) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -227,9 +227,10 @@ func (c *Conn) closeReason(err error) error {
 	return c.err
 }
 
-// Sync waits until the booter has read everything published so far, relying on a
-// channel's methods being answered in order. If more than a few messages arrive
-// meanwhile, the caller must drain them with Next.
+// Sync waits until the booter has read everything published so far. It sends a harmless request
+// (basic.qos) on the publishing channel and waits for the answer, because AMQP handles a channel's
+// requests in order. If more than a few messages arrive during the wait, the caller must receive
+// them with Next, or the answer is never read.
 func (c *Conn) Sync(ctx context.Context) error {
 	done := make(chan struct{})
 	c.syncOrder.Lock() // keep requests in the same order as c.syncs

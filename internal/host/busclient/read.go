@@ -30,8 +30,8 @@ func (c *Conn) readFrame() (amqp.Frame, error) {
 	}
 }
 
-// processFrame reads one frame. It returns a method, a message that the frame
-// completes, or neither.
+// processFrame reads one frame. If the frame is an AMQP method (a protocol command), it returns that.
+// If the frame is the last part of a message, it returns the message. Otherwise both are nil.
 func (c *Conn) processFrame() (amqp.Method, *Delivery, error) {
 	f, err := c.readFrame()
 	if err != nil {
@@ -98,7 +98,7 @@ func (c *Conn) handleContent(f amqp.Frame) (*Delivery, error) {
 	return &Delivery{m.Key, m.Body}, nil
 }
 
-// readMethod returns the next method, and queues the messages that precede it.
+// readMethod returns the next AMQP method. Messages that arrive before it are kept in c.early.
 func (c *Conn) readMethod() (amqp.Method, error) {
 	for {
 		m, d, err := c.processFrame()

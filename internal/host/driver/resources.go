@@ -35,13 +35,13 @@ type driver struct {
 	halt    func(key string) error
 	pause   func(key string) error
 	restore func(o resource.Owned) error
-	// put creates r if current is nil, and updates it otherwise. text is the
-	// rendered content of a file.
+	// put creates r if the argument current, its state on the machine, is nil, and updates it
+	// otherwise. If r is a file, the argument text is its rendered content.
 	put func(r *resource.Resource, text string, current resource.State) error
 }
 
-// newDrivers returns the driver for each kind of resource. Actions have none:
-// they go through Done and Run.
+// newDrivers returns the driver for each kind of resource. Actions have no driver,
+// because Resources.Done and Resources.Run handle them.
 func newDrivers(m *Resources) map[resource.Kind]driver {
 	paths, services, containers, guests := m.paths, m.services, m.containers, m.guests
 	return map[resource.Kind]driver{
@@ -102,6 +102,7 @@ func newDrivers(m *Resources) map[resource.Kind]driver {
 		},
 		resource.KindService: {
 			read: services.Read,
+			// AddUnitLinks makes the next Sync flush the symbolic links that enable and disable units.
 			put: func(r *resource.Resource, _ string, _ resource.State) error {
 				paths.AddUnitLinks()
 				return services.Put(r.Service)
@@ -199,9 +200,10 @@ type Config struct {
 	Originals string
 	Pools     *storage.PoolManager
 	DataDisks *storage.DataDisks
-	// Guests is nil in a process that takes no part in migrations.
+	// Guests manages the node's virtual machines. A process that takes no part in their live
+	// migrations leaves it nil, and NewResources then creates one.
 	Guests *vm.Host
-	// Packages is nil for the machine's own package manager.
+	// Packages, if not nil, replaces the driver for the machine's package manager.
 	Packages *packages.Driver
 }
 
@@ -237,9 +239,9 @@ func (m *Resources) Close() {
 	m.containers.Close()
 }
 
-// afterChange drops all cached state and returns err, the result of the change. Every
-// change that may run a program goes through it, because a program can do anything. An
-// apply that changes nothing still reads each database once.
+// afterChange drops the cached users, groups and packages, and returns err, the result of the change.
+// Every change that may run a program goes through it, because a program can alter any of them. An
+// apply that changes nothing keeps the caches, and so reads each of them only once.
 func (m *Resources) afterChange(err error) error {
 	m.users.Forget()
 	m.groups.Forget()
@@ -329,7 +331,8 @@ func (m *Resources) Update(r *resource.Resource, text string, current resource.S
 		return unsupportedError("apply", r.Ref())
 	}
 	m.services.NoteChange(r.Ref())
-	// These changes run no program, unlike that of a file with a validate command.
+	// Writing a directory, a link or a file without a validate command runs no program, so more of the
+	// caches can be kept.
 	isPlainFile := r.File != nil && len(r.File.Validate) == 0
 	if isPlainFile || r.Directory != nil || r.Symlink != nil {
 		return m.afterPathChange(put(r, text, current))
@@ -432,7 +435,7 @@ func (m *Resources) Sync() error {
 // or "" if none is built for it.
 func (m *Resources) PackageFormat() api.PackageFormat { return m.packages.AgentFormat() }
 
-// InstallAgentFile installs a local file, provided that it holds the package want.
+// InstallAgentFile installs a local file, provided that it is the wanted package of the agent.
 func (m *Resources) InstallAgentFile(file string, want api.PackageRef) error {
 	m.services.NoteChange(resource.AgentPackage)
 	return m.afterChange(m.packages.InstallAgentFile(file, want))

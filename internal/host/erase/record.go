@@ -30,7 +30,7 @@ type record struct {
 	Limits    []string       `json:"limits,omitempty"`    // notes on what Plan does not cover
 	Starts    int            `json:"starts,omitempty"`    // how often Plan was started
 	Abandoned []erasure.Plan `json:"abandoned,omitempty"` // plans that the drive rejected
-	Markers   []int64        `json:"markers,omitempty"`   // the offsets of the marker blocks that were written
+	Markers   []int64        `json:"markers,omitempty"`   // offsets of the blocks that were marked beforehand, to check that they get erased
 	// Overwritten is the number of bytes that are overwritten and flushed.
 	Overwritten int64 `json:"overwritten,omitempty"`
 
@@ -115,7 +115,8 @@ func (r *record) hasStarted(m api.ErasureMethod) bool {
 	return r.Phase == api.ErasurePhaseErasing && r.Plan.Method == m
 }
 
-// commandMayRun reports whether the drive may be carrying out a command of this erasure.
+// commandMayRun reports whether the drive may still be erasing itself because of a command, such as
+// Sanitize, that this erasure has sent.
 func (r *record) commandMayRun() bool {
 	return r.Phase == api.ErasurePhaseErasing && r.Plan.Method != api.ErasureOverwrite
 }

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// efiGlobalVariable is the vendor of the variables that UEFI 2.10, §3.3 defines.
+// efiGlobalVariable is the vendor GUID of the variables that UEFI 2.10, §3.3 defines.
 const efiGlobalVariable = "8be4df61-93ca-11d2-aa0d-00e098032b8c"
 
 // secureBootState reads the firmware's SecureBoot variable. It returns "" if the variables
@@ -26,7 +26,7 @@ func secureBootState(sys fs.FS) api.SecureBootState {
 		return api.SecureBootOff
 	}
 	if others, _ := fs.ReadDir(sys, "firmware/efi/efivars"); len(others) > 0 {
-		return api.SecureBootOff // the firmware lacks the feature
+		return api.SecureBootOff // other variables are readable, so the firmware does not support Secure Boot
 	}
 	return ""
 }

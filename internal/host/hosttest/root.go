@@ -18,7 +18,7 @@ import (
 )
 
 // PackRoot builds a root file system archive in the format of an image, and returns it with its SHA-256.
-// The entry of a regular file carries the file's content in Linkname, as FileEntry does.
+// For a regular file, the header's Linkname field must hold the file's content; FileEntry builds such headers.
 func PackRoot(t *testing.T, entries ...tar.Header) (content []byte, sum string) {
 	t.Helper()
 	var b bytes.Buffer

@@ -75,8 +75,8 @@ func New(log *slog.Logger) *Machine {
 // Identify overrides the machine's UUID.
 func (m *Machine) Identify(uuid string) { m.UUID = uuid }
 
-// Facts runs sysinfo and returns the machine's facts. On SmartOS the UUID follows the
-// disks: the UUID stored on the pool takes precedence over the firmware's.
+// Facts runs sysinfo and returns the machine's facts. On SmartOS, the UUID that is stored on the
+// pool takes precedence over the firmware's, so disks take their UUID along to another machine.
 func (m *Machine) Facts() (inventory.Facts, error) {
 	output, err := runTool(m.Sysinfo)
 	if err != nil {
@@ -163,7 +163,8 @@ const (
 	nodeConfig = "var/tmp/node.config/node.config"
 )
 
-// Await sleeps for a minute. Unlike on Linux, it does not watch the named file, so the caller polls for it.
+// Await sleeps for a minute, or until ctx ends. The Linux version instead watches the file that the
+// second argument names. Here, the caller has to check that file after each call.
 func (m *Machine) Await(ctx context.Context, _ string) error {
 	select {
 	case <-time.After(time.Minute):

@@ -75,7 +75,7 @@ func isSameTable(a, b resource.Number) bool {
 	return cmp.Or(a, resource.MainTable) == cmp.Or(b, resource.MainTable)
 }
 
-// isRule reports whether a rule in the kernel is the declared one.
+// isRule reports whether the kernel's routing policy rule r matches the declared rule.
 func isRule(r, declared resource.RoutingRule) bool {
 	anywhere := anywhere(declared.IsIPv6())
 	sameAddresses := r.From == cmp.Or(declared.From, anywhere) && r.To == cmp.Or(declared.To, anywhere)
@@ -125,7 +125,7 @@ func (d *device) isVirtual() bool {
 func (d *device) isNIC() bool { return d.isEthernet && !d.isVirtual() }
 
 // devices returns the kernel's interfaces for the interface that n declares under id. A bond, VLAN or bridge
-// is found by its name. An ethernet is found by its match patterns, which can select several NICs.
+// is found by its name. An Ethernet interface is found by its match patterns, which can select several NICs.
 func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 	if _, isEthernet := n.Ethernets[id]; !isEthernet {
 		if d := k.named(id); d != nil && d.isVirtual() {
@@ -171,8 +171,8 @@ const (
 	noCarrier = "no carrier"
 )
 
-// state returns the kernel's actual value for each property that n declares of an interface. If an ethernet
-// matches several NICs, it returns the first value that differs from the declared one.
+// state returns the kernel's actual value for each interface property that n declares. If a declared Ethernet
+// interface matches several NICs, it returns the first of their values that differs from the declared one.
 func (k kernel) state(n *resource.Network) resource.State {
 	want := n.State()
 	actual := resource.State{resource.FieldType: string(resource.KindNetwork)}
@@ -195,7 +195,8 @@ func (k kernel) state(n *resource.Network) resource.State {
 	return actual
 }
 
-// properties lists what is compared of each interface, in the order in which verify reports differences.
+// properties lists the properties of an interface that are compared with its declaration, in the order in which
+// verify reports differences.
 var properties = []string{
 	resource.LinkState, resource.LinkMTU, resource.LinkMAC, resource.LinkAddresses, resource.LinkRoutes,
 	resource.LinkLease, resource.LinkRules, resource.LinkLeaseRoutes,
@@ -224,10 +225,11 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	case resource.LinkMode:
 		return d.bondMode
 	case resource.LinkPartner:
-		// The carrier does not show that LACP works, because a bond without a partner has one too.
+		// A bond has a carrier even if the switch does not answer LACP, so check for an LACP partner.
 		return resource.YesNo(d.hasPartner)
 	case resource.LinkTag:
-		// If the VLAN is on the declared interface, name that by its ID, which may not be its kernel name.
+		// The declaration refers to the VLAN's parent by an ID, which may differ from the parent's name in the
+		// kernel. If the actual parent is the declared one, use that ID, so that the two values compare equal.
 		parent := d.parent
 		if slices.Contains(k.devices(n, l.Lower[0]), k.named(parent)) {
 			parent = l.Lower[0]
@@ -268,8 +270,9 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	return strings.Join(found, ", ")
 }
 
-// leaseRoutes returns the actual value of the property LinkLeaseRoutes. That describes the first route from
-// DHCPv4 that violates the options o. If no route does, it equals the declared value.
+// leaseRoutes returns the actual value of the property LinkLeaseRoutes, which says whether routes from DHCPv4
+// are used, and with which metric. If such a route violates the options o, the result describes the first one
+// that does. Otherwise the result equals the declared value.
 func (d *device) leaseRoutes(o resource.DHCPOptions) string {
 	for _, r := range d.routes {
 		// Ignore host routes, because networkd adds routes to name servers regardless of the options.
@@ -310,7 +313,8 @@ func (k kernel) generatedMACs() map[string]string {
 
 // inheritedMAC chooses the MAC address for the interface id of r's network. In order of preference, that is
 // the declared address, the address that the interface had before, or the address of a NIC below it. Among
-// the NICs it prefers one in r.Addressed, because the DHCP server knows that address, and else takes the first.
+// the NICs it prefers one that had an IP address before the agent first configured the network (r.Addressed),
+// because the DHCP server knows that MAC address. Otherwise it takes the first NIC.
 func (k kernel) inheritedMAC(r *record, id string) string {
 	n := r.Network
 	links := n.Links()

@@ -15,7 +15,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// readAttempts limits how often the kernel is asked again because its state changed during an answer.
+// readAttempts limits the attempts to read the kernel's network state. A netlink dump fails if the state
+// changes while it is being read.
 const readAttempts = 10
 
 func (h *Host) readKernel() (k kernel, err error) {
@@ -78,7 +79,8 @@ func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
 	}
 	switch l := l.(type) {
 	case *netlink.Bond:
-		// The library does not decode a bond's LACP state. The file is empty in other modes.
+		// The netlink package does not decode a bond's LACP state, so read the partner's MAC address from
+		// sysfs. The file is empty if the bond does not use LACP.
 		partner, _ := os.ReadFile(h.Root + "/sys/class/net/" + a.Name + "/bonding/ad_partner_mac")
 		d.hasPartner = strings.Trim(string(partner), "0:\n") != "" // without a partner, the address is all zeros
 		d.bondMode = l.Mode.String()
@@ -136,6 +138,7 @@ func addRoutes(byIndex map[int]*device, family int) error {
 		if r.Src != nil {
 			found.From = r.Src.String()
 		}
+		// A multipath route lists its next hops in MultiPath. Any other route has its one hop in LinkIndex and Gw.
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex, Gw: r.Gw}) {
 			found.Via, found.Scope = "", ""
 			if hop.Gw != nil {

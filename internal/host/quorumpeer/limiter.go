@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Limits for connections that have not proved to come from a member.
+// Limits for connections that have not yet proved that they come from a member of the trust quorum.
 const (
 	maxPerAddress        = 4
 	maxUnknownConns      = 16  // from addresses that no member has
@@ -15,9 +15,10 @@ const (
 	maxNonMemberMessages = 4
 )
 
-// A connLimiter limits the connections that have not yet proved that they come from a member. A connection
-// from a member's address counts only against that address, so a flood from elsewhere cannot displace it.
-// At a limit, a new connection displaces the oldest, so an attacker gains nothing by keeping connections open.
+// A connLimiter limits the connections that have not yet proved that they come from a member. When a
+// limit is reached, the oldest connection is closed to make room, so an attacker gains nothing by keeping
+// connections open. A connection from a member's address counts only against the limit for that address, so a
+// flood from other addresses cannot get it closed.
 type connLimiter struct {
 	waiting  []pendingConn // oldest first
 	second   time.Time     // start of the current rate window
@@ -49,9 +50,10 @@ func (l *connLimiter) admit(c pendingConn, now time.Time) bool {
 	return true
 }
 
-// makeRoom closes the oldest of the waiting connections that counts selects, if there are limit of them.
-func (l *connLimiter) makeRoom(limit int, counts func(pendingConn) bool) {
-	counted := slices.DeleteFunc(slices.Clone(l.waiting), func(c pendingConn) bool { return !counts(c) })
+// makeRoom counts the waiting connections for which isCounted returns true. If their number has reached the
+// limit, it closes the oldest of them.
+func (l *connLimiter) makeRoom(limit int, isCounted func(pendingConn) bool) {
+	counted := slices.DeleteFunc(slices.Clone(l.waiting), func(c pendingConn) bool { return !isCounted(c) })
 	if len(counted) >= limit {
 		counted[0].conn.Close()
 		l.release(counted[0].conn)

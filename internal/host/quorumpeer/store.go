@@ -17,13 +17,13 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// The files of a member.
+// The files that a node keeps as a member of a trust quorum.
 const (
-	// StateFile holds the member's private key and its share.
+	// StateFile holds the member's private key, and its share of the quorum's secret.
 	StateFile = "quorum"
-	// CertificateFile is a copy of the newest certificate, for use with the recovery key. It holds
-	// no secret, and stays when the member leaves. If the node joins another quorum, the old
-	// certificate is kept in a file named after its quorum.
+	// CertificateFile is a copy of the quorum's newest certificate, which is needed to unlock disks
+	// with the recovery key. It holds no secret, and stays when the node leaves the quorum. If the node
+	// joins another quorum, the old certificate is kept in a file named after the old quorum.
 	CertificateFile = "quorum-certificate.json"
 )
 
@@ -58,15 +58,15 @@ func (d *Dir) Write(name string, data []byte) error {
 	return atomicfile.SyncDir(d.Path)
 }
 
-// A record is the content of StateFile, where a line with its hash precedes it. No backup of the file is
-// kept, because an older version could bring back a deleted share.
+// A record is the content of StateFile. The file has a line with the record's SHA-256, and then the record as
+// JSON. No backup of the file is kept, because an older version could bring back a deleted share of a secret.
 type record struct {
 	Node       string `json:"node"`
 	Seed       []byte `json:"seed"` // of the member's Ed25519 key
 	Quorum     string `json:"quorum,omitempty"`
 	SigningKey []byte `json:"signing_key,omitempty"`
 	State      []byte `json:"state,omitempty"` // of the quorum.Member
-	// Listening is the address of the last listener, for Recover.
+	// Listening is the address on which this node last listened for peers. Recover uses it.
 	Listening string `json:"listening,omitempty"`
 	// Peers has each peer's addresses according to the control plane. Seen has the address from which a
 	// peer has connected, if that was not among them.
@@ -88,8 +88,8 @@ func (r record) encode() []byte {
 	return append(append(checksum(data), '\n'), data...)
 }
 
-// readState returns the saved record, its identity and its member, which is nil before the first
-// instruction.
+// readState reads StateFile. It returns the record, and the node's identity and quorum member as restored
+// from the record. The member is nil if the control plane has not yet assigned the node to a quorum.
 func readState(s Store) (r record, self *identity, m *quorum.Member, err error) {
 	data, err := s.Read(StateFile)
 	if err != nil {
@@ -122,7 +122,7 @@ func (p *Peer) load() (ok bool) {
 	case err == nil:
 		p.record, p.self, p.member = r, self, m
 		// The last save may have been cut short before it wrote the certificate. An error is ignored,
-		// because a full disk must not keep the member from unlocking.
+		// because a full disk must not keep the node from unlocking its encrypted disks.
 		_ = p.saveCertificate()
 	case errors.Is(err, errDamaged):
 		p.cfg.Log("the saved state of the trust quorum is damaged; this node will join as a new member")
@@ -134,7 +134,8 @@ func (p *Peer) load() (ok bool) {
 	return true
 }
 
-// markAddressesUnsaved records that an address in p.record has changed, and triggers a tick, which saves it.
+// markAddressesUnsaved records that an address in p.record has changed, and wakes the periodic
+// task, which saves the record.
 func (p *Peer) markAddressesUnsaved() {
 	p.addressesUnsaved = true
 	notify(p.tickNow)
@@ -142,7 +143,8 @@ func (p *Peer) markAddressesUnsaved() {
 
 func (p *Peer) needsSave() bool { return p.unsaved || p.addressesUnsaved }
 
-// save writes the record if it has changed, and reports whether the member may be used.
+// save writes the record if it has changed. It returns false if a change to the member's state could not be
+// written, in which case the member must not answer peers.
 func (p *Peer) save() (ok bool) {
 	if !p.needsSave() {
 		return true

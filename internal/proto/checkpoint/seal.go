@@ -13,14 +13,15 @@ func sealText(seq int64, hash string) string {
 }
 
 // Seal returns a signed note which states that the audit log has been archived up to the entry with
-// this sequence number and hash. A checkpoint cannot prove that, because checkpoints are also signed
-// for entries that are not archived.
+// this sequence number and hash. An ordinary signed checkpoint of the log cannot serve as that
+// statement, because checkpoints are also signed for entries that are not archived.
 func (s *Signer) Seal(seq int64, hash string) (string, error) {
 	signed, err := note.Sign(&note.Note{Text: sealText(seq, hash)}, s.signer)
 	return string(signed), err
 }
 
-// VerifySeal reports whether signed is the result of Seal for this entry. The zero Verifier accepts no seal.
+// VerifySeal reports whether the given signed note is the result of Seal for the audit entry with this sequence
+// number and hash. The zero Verifier accepts no seal.
 func (v Verifier) VerifySeal(signed string, seq int64, hash string) bool {
 	return v.isSignedText(signed, sealText(seq, hash))
 }

@@ -34,7 +34,7 @@ func HashProof(proof string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// ProofMatches reports, in constant time, whether proof matches a hash from HashProof.
+// ProofMatches reports, in constant time, whether the given hash is the HashProof of the given proof.
 func ProofMatches(proof, hash string) bool {
 	return hmac.Equal([]byte(HashProof(proof)), []byte(hash))
 }

@@ -9,8 +9,8 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// A Progress is a boot bus message about a running setup. It reports the start of a
-// step or, if Step is empty, a line of script output.
+// A Progress is a message from a machine to its booter about a running setup. It reports the start
+// of a step or, if Step is empty, a line of script output.
 type Progress struct {
 	Attempt int64  `json:"attempt"`
 	Step    string `json:"step,omitempty"`
@@ -77,9 +77,10 @@ func stepNumber(digits string) (int, bool) {
 	return n, err == nil && len(digits) <= 3 && strings.Trim(digits, "0123456789") == ""
 }
 
-// ParseLine converts a line of setup output to a Progress. A step line determines its
-// own percentage; other lines keep percent. It returns false for blank lines and for
-// the success line, which contains the secret proof.
+// ParseLine converts a line of setup output to a Progress. For a line in the format of StepLine, the
+// percentage is computed from the step's number. For any other line, it is the argument percent.
+// ParseLine returns false for blank lines, and for the success line (see Sentinel), which contains
+// a secret.
 func ParseLine(attempt int64, percent int, line string) (Progress, bool) {
 	line = strings.TrimSpace(line)
 	if _, _, secret := ParseSentinel(line); secret || line == "" {

@@ -24,8 +24,8 @@ const Script = "#!/bin/sh\nexec /bin/muster-host setup\n"
 // nothing.
 const SurveyScript = "#!/bin/sh\nexec /bin/muster-host survey --output json\n"
 
-// ExitReboot is the exit status that makes the agent reply with status 0 and reboot the
-// machine a second later.
+// ExitReboot is the exit status with which a script asks for a reboot. The agent then reports status 0
+// to the booter, and reboots the machine a second later.
 const ExitReboot = 113
 
 // CredentialPath is the location of a node's credential, relative to the root of its
@@ -39,8 +39,8 @@ type TicketKeys struct {
 	Move     []byte `json:"move"`
 }
 
-// A Bundle holds the secrets of one setup. It is created in the transaction that
-// returns it, sealed to the machine's announced key, and never stored.
+// A Bundle holds the secrets of one setup. The control plane creates it when it is requested,
+// encrypts it with the public key that the machine has announced, and never stores it.
 type Bundle struct {
 	ServerUUID string `json:"server_uuid"`
 	Attempt    int64  `json:"setup_attempt"`
@@ -68,7 +68,8 @@ type Credential struct {
 	Attempt    int64      `json:"setup_attempt,omitempty"` // number of the setup attempt; 0 if enrolled without a setup
 	Hostname   string     `json:"hostname,omitempty"`      // chosen at approval
 	Tickets    TicketKeys `json:"ticket_keys"`
-	// OtherURLs are the addresses of the other replicas when the credential was issued.
+	// OtherURLs are the addresses that the control plane's other replicas had when the credential
+	// was issued.
 	OtherURLs []string `json:"other_urls,omitempty"`
 }
 

@@ -20,7 +20,8 @@ const aclAttribute = "system.posix_acl_access"
 var contentAttributes = []string{"security.capability", "security.ima", "security.evm"}
 
 // inheritAttributes copies extended attributes, such as the SELinux label and ACL, from
-// a file to its replacement. It does nothing if name is missing or not a regular file.
+// the named file in the open directory dir to its replacement, whose descriptor is the last argument.
+// It does nothing if the named file is missing or not a regular file.
 func inheritAttributes(dir int, name string, to int) error {
 	from, _, err := openRegular(dir, name)
 	if safepath.IsNotExist(err) || errors.Is(err, unix.ELOOP) || errors.Is(err, fs.ErrInvalid) {
@@ -33,10 +34,10 @@ func inheritAttributes(dir int, name string, to int) error {
 	return copyAttributes(from, to, contentAttributes)
 }
 
-// copyAttributes copies extended attributes between two open files, except those listed in except.
-// A copied ACL grants nothing until the next chmod.
+// copyAttributes copies extended attributes between two open files, leaving out those in the last
+// argument. A copied ACL grants only the owner access until the next chmod; see disableACL.
 func copyAttributes(from, to int, except []string) error {
-	// A new file may have inherited an ACL from its directory.
+	// Remove any ACL that the new file has inherited from its directory. It is no error if there is none.
 	_ = unix.Fremovexattr(to, aclAttribute)
 	list := make([]byte, 64<<10)
 	n, err := unix.Flistxattr(from, list)
@@ -65,9 +66,10 @@ func copyAttributes(from, to int, except []string) error {
 	return nil
 }
 
-// disableACL clears the entries of an ACL that mirror the group and other bits of the
-// mode. Setting an ACL sets those bits, which would briefly expose a secret that replaces
-// a public file. The format is in linux/posix_acl_xattr.h.
+// disableACL clears the permissions in the "mask" and "other" entries of an encoded ACL. When an ACL
+// is set on a file, those entries overwrite the group and other bits of the file's mode. So a secret
+// file that replaces a public one, and inherits its ACL, would otherwise be readable until the next
+// chmod. The format is in linux/posix_acl_xattr.h.
 func disableACL(acl []byte) {
 	const headerBytes, entryBytes, tagMask, tagOther = 4, 8, 0x10, 0x20
 	for i := headerBytes; i+entryBytes <= len(acl); i += entryBytes {
