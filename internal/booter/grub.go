@@ -12,7 +12,8 @@ import (
 // this script, because it holds no secret, and GRUB would otherwise wait at its prompt forever. A
 // machine that may not boot is refused later, when this script requests the boot script.
 func (q *fileRequest) decideGRUBConfig(s boot.Site) ([]byte, boot.Decision) {
-	q.reached(boot.Start)
+	q.reached(boot.Start) // tell the boot loop detector that the machine has begun a boot
+	// Make the usual boot decision for its other fields, and override a refusal.
 	d, _ := q.decide(boot.Start)
 	d.Serve, d.Reason = true, boot.Served
 	return boot.GRUBConfig(s, q.b.cfg.Proxy), d

@@ -16,9 +16,14 @@ import (
 
 // Limits and timing of install progress reports.
 const (
-	progressInterval  = 500 * time.Millisecond // between batches
-	progressGrace     = 30 * time.Second       // after this, assume that the agent does not report progress
-	finalFlushTimeout = 30 * time.Second       // for an install's last batch, including its wait in queuedControl
+	// progressInterval is the pause between two rounds of sending buffered progress to the control plane.
+	progressInterval = 500 * time.Millisecond
+	// progressGrace is how long to wait for an agent's first progress report, before assuming that the
+	// agent does not report progress.
+	progressGrace = 30 * time.Second
+	// finalFlushTimeout limits the time to send the last progress lines of an install, including the time
+	// that the call waits behind the booter's other calls to the control plane.
+	finalFlushTimeout = 30 * time.Second
 )
 
 // progressBuffer holds setup progress until the control plane has received it. It keeps
@@ -28,8 +33,8 @@ type progressBuffer struct {
 	mu              sync.Mutex
 	waiting         map[string]*progressBatch // by machine UUID
 	reportedAttempt map[string]int64          // by machine UUID, the setup attempt for which the agent has reported progress
-	more            chan struct{}
-	sending         machineLocks // one batch of a machine at a time, so that its lines stay in order
+	more            chan struct{}             // signaled when there are lines to send
+	sending         machineLocks              // locked while a machine's batch is sent, so that the machine's lines arrive in order
 }
 
 type progressBatch struct{ api.SetupProgress }
@@ -78,7 +83,8 @@ func (ps *progressBuffer) takeBatch(uuid string) *progressBatch {
 	return b
 }
 
-// requeue puts an unsent batch back in front of any newer lines.
+// requeue puts an unsent batch back in front of any newer lines of the same setup attempt. It drops the
+// batch if lines of another attempt have been buffered since the batch was taken.
 func (ps *progressBuffer) requeue(uuid string, b *progressBatch) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -120,8 +126,9 @@ func (ps *progressBuffer) deleteMachine(uuid string) {
 	delete(ps.reportedAttempt, uuid)
 }
 
-// handleProgress buffers a progress report for journal entry e. The boot bus has
-// validated the connection; this checks that the report is for e's setup attempt.
+// handleProgress buffers a progress report from the machine whose install the journal entry e describes.
+// The machine's connection to the booter has already been validated, so handleProgress checks only that
+// the report is for e's setup attempt.
 func (i *installer) handleProgress(e entry, p setup.Progress) {
 	if p.Attempt != e.Attempt {
 		i.counts.add("bus_refused_progress")
@@ -183,8 +190,9 @@ func (i *installer) forwardProgress(ctx context.Context) {
 	}
 }
 
-// flushProgress sends a machine's buffered progress. A rejected batch is dropped,
-// because the control plane has closed that setup's log.
+// flushProgress sends a machine's buffered progress. After a transient error, it buffers the batch again
+// and returns the error. A batch that the control plane rejects is dropped, because a rejection means
+// that the log of the batch's setup attempt is closed.
 func (i *installer) flushProgress(ctx context.Context, uuid string) error {
 	unlock := i.progress.sending.lock(uuid)
 	defer unlock()
@@ -205,8 +213,8 @@ func (i *installer) flushProgress(ctx context.Context, uuid string) error {
 	return nil
 }
 
-// flushFinalProgress makes one attempt to send the remaining progress before the
-// outcome is reported, which closes the log.
+// flushFinalProgress makes one attempt to send a machine's remaining progress. Call it before reporting
+// the outcome of the install, because the control plane accepts no progress after the outcome.
 func (i *installer) flushFinalProgress(ctx context.Context, uuid string) {
 	ctx, cancel := context.WithTimeout(ctx, finalFlushTimeout)
 	defer cancel()

@@ -19,7 +19,8 @@ type contents struct {
 	CA         string   `json:"ca,omitempty"`
 }
 
-// load returns the file's contents, which are empty unless it was saved for configured.
+// load returns the contents of the file at path. The argument configured identifies the client's current
+// configuration. The result is empty if the file is unreadable, or was saved for another configuration.
 func load(path, configured string) (saved contents) {
 	b, err := os.ReadFile(path)
 	if err != nil {

@@ -19,9 +19,9 @@ func CheckSSHKeys(keys ...string) error {
 	return err
 }
 
-// createFirstOperator creates the first operator if there are none. The password goes
-// only to the first-login file, because a service's output ends up in logs. The file is
-// written first, so a crash cannot leave an operator whose password is unknown.
+// createFirstOperator creates the first operator if there are none. The generated password is not printed,
+// because a service's output ends up in logs. It is saved only in the first-login file in the state
+// directory. The file is written first, so a crash cannot leave an operator whose password is unknown.
 func (c *Control) createFirstOperator(ctx context.Context) error {
 	ops, err := c.Auth.Operators(ctx)
 	if err != nil {
@@ -73,8 +73,8 @@ func (c *Control) updateFirstLoginURL() error {
 	return c.writeFirstLogin(l.Password)
 }
 
-// passwordChanged deletes the first-login file once its password is no longer valid. A
-// leftover file is harmless, so a failure is only logged.
+// passwordChanged is called after an operator's password has changed. If the first-login file holds that
+// operator's initial password, it deletes the file. A leftover file is harmless, so a failure is only logged.
 func (c Config) passwordChanged(operator string) {
 	if err := removeFirstLogin(c.Dir, operator); err != nil {
 		c.Log.Warn("cannot delete the obsolete first-login file", "error", err)

@@ -28,7 +28,7 @@ type replicaMetrics struct {
 	requests        *prometheus.CounterVec
 	requestDuration *prometheus.HistogramVec
 	transitions     *prometheus.CounterVec
-	isTransition    map[string]bool // by audit action
+	isTransition    map[string]bool // the set of audit actions that the metric transitions counts
 	auditEntries    prometheus.Counter
 	commitDuration  prometheus.Histogram
 	commitFailures  prometheus.Counter

@@ -16,7 +16,7 @@ import (
 const inventoryWait = 30 * time.Second
 
 // An erasingMachine implements erasejob.Machine on a running node. Its methods run concurrently with the
-// main loop, so they use only those fields of the link that never change.
+// agent's main loop, so they use only those fields of l that never change.
 type erasingMachine struct{ l *link }
 
 func (m erasingMachine) Disks() ([]api.Disk, error)     { return m.l.e.linuxMachine().ScanDisks() }
@@ -31,7 +31,8 @@ func (m erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progr
 	return erase.Run(ctx, dir, req, progress)
 }
 
-// SendInventory asks the main loop to send the inventory, and waits for that for at most inventoryWait.
+// SendInventory asks the agent's main loop to send the hardware inventory to the control plane. It returns
+// once the loop has tried, or after inventoryWait.
 func (m erasingMachine) SendInventory(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryWait)
 	defer cancel()
@@ -48,8 +49,8 @@ func (m erasingMachine) SendInventory(ctx context.Context) {
 	}
 }
 
-// Describe sends the inventory if it is due or an erasure has changed a disk, and then any news about the
-// machine's packages.
+// Describe sends the hardware inventory to the control plane if it is due, or if an erasure has changed a
+// disk. It then reports any changes to the machine's packages.
 func (l *link) Describe() error {
 	for len(l.inventoryRequests) > 0 {
 		sent := <-l.inventoryRequests

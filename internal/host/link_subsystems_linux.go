@@ -43,7 +43,8 @@ type subsystems struct {
 // runs them.
 var startPackageWatcher = (*packages.Watcher).Start
 
-// runInBackground calls run in a new goroutine. stop cancels run's context and waits for run to return.
+// runInBackground calls the given function in a new goroutine. The returned function cancels the goroutine's
+// context and waits for the goroutine to end.
 func runInBackground(ctx context.Context, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -54,7 +55,8 @@ func runInBackground(ctx context.Context, run func(context.Context)) (stop func(
 	}
 }
 
-// startSubsystems starts the subsystems. stop ends them and closes the link's clients.
+// startSubsystems starts the parts of the agent that run beside its main loop. The returned function stops
+// them, and closes the agent's connections to the control plane.
 func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
@@ -68,7 +70,8 @@ func (l *link) startSubsystems() (stop func()) {
 	stopGuests := l.startGuests()
 	l.monitor.runCommand = l.runModuleCommand
 	stopMonitor := l.monitor.run(ctx)
-	// The real sysfs sends no inotify events, but the ordinary directory that replaces it in a container does.
+	// Watch for disks that appear or disappear. The real /sys/block sends no inotify events. It is watched
+	// because in a container an ordinary directory may replace it, which does send them.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	stopScrubber := l.startScrubber()
 	l.neighbors = m.WatchNeighbors(ctx)

@@ -19,18 +19,19 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// tarballFile, in the state directory, holds a tarballRecord.
+// tarballFile is the name of the file in the state directory that describes the agent's last update from
+// a tarball; see tarballRecord.
 const tarballFile = "tarball.json"
 
 // A tarballRecord takes the place of the package database for an agent that was installed from
 // the tarball. It describes the last update.
 type tarballRecord struct {
 	Version string `json:"version"`
-	Digest  string `json:"digest"` // of the executable
+	Digest  string `json:"digest"` // the SHA-256 hash of the executable that the update installed, in hex
 }
 
-// tarballProgram returns the path of the agent's executable if install-service has written its unit to
-// unitDir, and "" otherwise.
+// tarballProgram returns the path of the agent's executable if the agent was installed from a tarball, and ""
+// otherwise. It reads the path from the systemd unit that "muster-host install-service" writes to unitDir.
 func tarballProgram(unitDir string) string {
 	unit, _ := os.ReadFile(filepath.Join(unitDir, agentUnit))
 	_, rest, _ := strings.Cut(string(unit), "\nExecStart=")
@@ -41,9 +42,10 @@ func tarballProgram(unitDir string) string {
 	return program
 }
 
-// tarballVersion returns the version of the last update from a tarball, according to the state directory dir.
-// digest is that of the installed executable. The result is "" if someone has replaced the executable
-// manually. Like a package database, it still names the update's version after a rollback.
+// tarballVersion returns the version of the agent's last update from a tarball, as recorded in the state
+// directory. The argument digest is the hash of the executable that is installed now. The result is "" if
+// someone has replaced the executable manually. If the update was rolled back to the previous executable,
+// the result is still the update's version, as it would be in a package database.
 func tarballVersion(dir, digest string) string {
 	var update tarballRecord
 	if err := loadFile(filepath.Join(dir, tarballFile), &update); err != nil {
@@ -62,7 +64,8 @@ func tarballVersion(dir, digest string) string {
 	return ""
 }
 
-// readTarballState describes program as if a package had installed it.
+// readTarballState returns the state of the agent's executable, whose path is the argument program, in the
+// form that is used for an installed package.
 func readTarballState(dir, program string) (resource.State, error) {
 	digest, err := digestFile(program)
 	if err != nil {
@@ -75,10 +78,10 @@ func readTarballState(dir, program string) (resource.State, error) {
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
 }
 
-// installTarball replaces the executable at the path program with the one in file, a verified tarball. It
-// first records the new version in the state directory dir.
-func installTarball(dir, program, file, version string) error {
-	content, err := extractProgram(file)
+// installTarball replaces the executable at programPath with the one in the verified tarball at tarballPath.
+// It first records the new version in the state directory.
+func installTarball(dir, programPath, tarballPath, version string) error {
+	content, err := extractProgram(tarballPath)
 	if err != nil {
 		return fmt.Errorf("the tarball is not valid: %w", err)
 	}
@@ -89,7 +92,7 @@ func installTarball(dir, program, file, version string) error {
 	if err := storeFile(filepath.Join(dir, tarballFile), record); err != nil {
 		return err
 	}
-	return atomicfile.Replace(program, content, 0o755)
+	return atomicfile.Replace(programPath, content, 0o755)
 }
 
 // extractProgram returns the content of the executable muster-host in a gzipped tar file.
@@ -117,7 +120,7 @@ func extractProgram(file string) ([]byte, error) {
 	}
 }
 
-// checkArchitecture returns an error unless the ELF executable program is built for the same architecture as
+// checkArchitecture returns an error unless the given ELF executable is built for the same architecture as
 // the running one.
 func checkArchitecture(program []byte) error {
 	// These are offsets in an ELF header.

@@ -46,8 +46,8 @@ var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciu
 var unrequestedUnits = strings.Fields(
 	`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
 
-// rootZFS lists the pool tools for each ZFS option. Their services are masked, because
-// the initrd has already imported the pool and started the daemon.
+// rootZFS maps each choice of ZFS implementation to the packages with its tools. Their services are masked
+// in the image, because the initrd has already imported the pool and, for zfs-fuse, started the daemon.
 var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-linux"}, "none": nil}
 
 // excludedPaths lists package files that a server does not need. They are also excluded
@@ -133,8 +133,8 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 	return append(args, sources...), packages, nil
 }
 
-// runMmdebstrap runs mmdebstrap and writes the reproducible part of its output to the
-// file to. The file is created atomically.
+// runMmdebstrap runs mmdebstrap and saves the reproducible part of its output as a compressed tar archive.
+// The argument to is the path of the archive, which is created atomically.
 func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
@@ -165,7 +165,7 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to strin
 	return os.Rename(tmp, to)
 }
 
-// writeTar writes a zstd-compressed tar archive. Unless last is set, it omits the
+// writeTar writes a zstd-compressed tar archive. Unless the argument last is true, it omits the
 // end-of-archive marker, so that parts can be concatenated.
 func writeTar(file string, last bool, write func(*tar.Writer) error) error {
 	f, err := os.Create(file)
@@ -261,10 +261,11 @@ func ownFiles() tree {
 	// again.
 	t.addText("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
 	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
-	// "sshd -t -f DROP-IN" reads no other configuration, and fails without a key at a default path.
+	// Link the host key to a default path too. Validating a single configuration file with "sshd -t -f FILE"
+	// does not read the HostKey line above, and fails if it finds no key.
 	t.addSymlink("etc/ssh/ssh_host_ed25519_key", "keys/ssh_host_ed25519_key")
-	// The keys come from a command, so that AuthorizedKeysFile and root's own authorized_keys stay free for
-	// the operator to use.
+	// sshd gets the boot policy's keys from a command, so that AuthorizedKeysFile and root's own
+	// authorized_keys stay free for the operator to use.
 	t.addText("etc/ssh/sshd_config.d/muster-keys.conf", `# The SSH keys of muster's boot policy. muster-host keeps the file up to date.
 Match User root
 	AuthorizedKeysCommand /usr/bin/cat /run/muster-host/authorized_keys
@@ -319,8 +320,9 @@ func assembleRoot(to, base, host string, firmware, loaders tree, epoch time.Time
 	return f.Close()
 }
 
-// addFirmwareMissingFrom adds the firmware that no package in the archive base has
-// installed. A node refuses an archive that has a file twice.
+// addFirmwareMissingFrom adds the given firmware files to t, except those that the Debian base archive
+// already has, because a node refuses an archive that has a file twice. The argument base is the path of
+// the base archive.
 func (t tree) addFirmwareMissingFrom(base string, firmware tree) error {
 	if len(firmware) == 0 {
 		return nil

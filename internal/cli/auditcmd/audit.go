@@ -35,7 +35,7 @@ func completeSubjects(ctx context.Context, f cmdutil.Fleet, req cmdutil.Completi
 	subjectTypes := []struct {
 		prefix   string
 		complete cmdutil.Completer
-		onlyIDs  bool // omit the aliases, such as hostnames, that complete returns beside the UUIDs
+		onlyIDs  bool // offer only the UUIDs among the completions, and no aliases such as hostnames
 	}{
 		{"node/", cmdutil.CompleteNodes, true},
 		{"registration/", cmdutil.CompleteMachines, true},
@@ -131,7 +131,8 @@ func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 	return summary, audit.WriteLine(w, signed)
 }
 
-// exportEntries writes the matching entries up to sequence number last, and returns how many it wrote.
+// exportEntries writes the audit entries that match the filter, including archived ones, and returns how
+// many it wrote. The argument last is the highest sequence number to write.
 func exportEntries(ctx context.Context, f api.AuditService, filter api.AuditFilter, last int64, w io.Writer) (n int, _ error) {
 	filter.Archived = true
 	for e, err := range api.Each(ctx, f.Audit, filter) {

@@ -141,8 +141,8 @@ func requireContext(a *cmdutil.App, name string) error {
 	return nil
 }
 
-// activateFirstContext makes name the current context if it is the only one. Otherwise
-// it leaves the current context alone and prints how to switch.
+// activateFirstContext makes the context with the given name current if no other context is saved.
+// Otherwise it leaves the current context alone and prints how to switch.
 func activateFirstContext(a *cmdutil.App, name string) error {
 	current, err := a.CurrentContext()
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 	"muster.internal/api"
 )
 
-// matchNode finds the muster node for a Kubernetes node: by label if it has one, then by
-// system UUID, then by hostname. An ambiguous match returns no node, because draining
-// the wrong machine is worse than draining none.
+// matchNode finds the muster node for the Kubernetes node n. If n has the given label, only the label's
+// value is used. Otherwise matchNode tries n's SMBIOS UUID, and then its hostname. Unless exactly one node
+// matches, it returns no node and a reason, because draining the wrong machine is worse than draining none.
 func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, ambiguous bool, reason string) {
 	// search returns the last node that matches, and the number of matches.
 	search := func(matches func(m api.Node) bool) (api.Node, int) {
@@ -62,8 +62,8 @@ func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, amb
 	return api.Node{}, count > 1, fmt.Sprintf("its UUID and hostname match %d nodes, and it has no label %s", count, label)
 }
 
-// mustEvict reports whether a drain has to evict p. DaemonSet pods, mirror pods and
-// finished pods stay.
+// mustEvict reports whether a drain has to evict p. DaemonSet pods, mirror pods (which represent the
+// kubelet's static pods) and finished pods stay.
 func mustEvict(p corev1.Pod) bool {
 	_, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]
 	isFinished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed

@@ -14,13 +14,14 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// sendNodeCommand queues a command for a node's agent, and prints what the agent will do. result
-// completes the line "the agent on NODE ...".
+// sendNodeCommand queues a command for a node's agent, and prints what the agent will do. The argument
+// result completes the line "the agent on NODE ...".
 func sendNodeCommand(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node, kind api.CommandKind, result string) error {
 	command, err := f.SendCommand(ctx, n.ID, kind)
 	if err != nil {
 		return err
 	}
+	// If the user passed --abandon-data, give up the named modules' data on this node.
 	if err := modulecmd.AbandonForRemoval(ctx, a, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
 		return err
 	}
@@ -47,6 +48,7 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 		i := slices.IndexFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == kind })
 		pending := i >= 0
 		if pending {
+			// If the wait gets long, show the user the CLI command that would end it.
 			cmdutil.NoteExit(ctx, work.CommandExit(d.Commands[i], n.Ref(), false))
 		}
 		switch gone := d.State == api.NodeDecommissioned; {

@@ -14,12 +14,15 @@ import (
 func Machine(a *cmdutil.App) *cobra.Command {
 	// node makes the shell complete a command's MACHINE argument with nodes only.
 	node := func(c *cobra.Command) *cobra.Command { return a.Complete(c, cmdutil.CompleteNodes, "MACHINE") }
-	// each lets a command take several machines or a selector, and runs it for the record r of each.
+	// each lets a command take several machines or a selector, and runs the command once per machine.
+	// r says which kind of record to look up for a machine, such as its node or its registration.
 	each := func(r find.Record, c *cobra.Command, singleTargetFlags ...string) *cobra.Command {
 		return a.WithTargets(c, "MACHINE", r.Finder(), singleTargetFlags...)
 	}
+	// nodes combines the two helpers above, for a command that acts on any number of nodes.
 	nodes := func(c *cobra.Command) *cobra.Command { return node(each(find.Nodes, c)) }
-	// formerNodes is like nodes, without --selector, because a selector matches no node that has left.
+	// formerNodes is like nodes, without --selector, because a selector matches no node that has
+	// left the fleet.
 	formerNodes := func(c *cobra.Command) *cobra.Command {
 		return node(a.WithTargets(c, "MACHINE", cmdutil.Finder{ByName: find.Nodes.Finder().ByName}))
 	}

@@ -55,6 +55,8 @@ To patch in every maintenance window, see "muster maintenance set".`,
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			// findRebootNodes uses the callback to leave out those matches of the selector that the control
+			// plane would refuse to patch.
 			nodes, err := findRebootNodes(a, c, f, args, selector, func(ctx context.Context, ids []string) error {
 				req.NodeIDs = ids
 				return cmdutil.ErrorOf(f.PatchNodes(ctx, req))
@@ -78,6 +80,8 @@ To patch in every maintenance window, see "muster maintenance set".`,
 	return c
 }
 
+// startPatch confirms and starts a patch rollout, and prints the result. The argument subject describes
+// the selected nodes in messages.
 func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject string, req api.PatchRequest) error {
 	action := "install " + req.Describe() + " on " + subject
 	if req.Image != "" {
@@ -86,6 +90,8 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	if req.NoReboot {
 		action += ", without a reboot"
 	}
+	// GivesUp makes the confirmation ask the user to accept any workloads that would not come back after
+	// a reboot. The accepted workloads are passed on in req.GiveUp.
 	change := cmdutil.Change{Action: action, GivesUp: true}
 	change.Details = func(w io.Writer) { printSelectedUpdates(c.Context(), a, w, f, req) }
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
@@ -109,7 +115,7 @@ func printSelectedUpdates(ctx context.Context, a *cmdutil.App, w io.Writer, f cm
 		s, err := f.NodeSoftware(ctx, id)
 		updates := "unknown"
 		if err == nil && s.UpdatesChecked {
-			names := req.Missing(s.PackageList)
+			names := req.Missing(s.PackageList) // begin with the requested packages that are not installed
 			for _, u := range req.Select(s.PackageList) {
 				if u.Blocked != "" {
 					u.Name += " (blocked: " + display.UpdateBlocks(u.Blocked) + ")"

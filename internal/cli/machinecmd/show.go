@@ -50,7 +50,8 @@ and "expected".`,
 				power := describeLastPower(c.Context(), a, f, m.PowerID())
 				policyChange := describePolicyChange(c.Context(), f, m.MachineView)
 				printMachine(a, w, m, power, policyChange)
-				// A machine in its first network boot has little to show, so say why.
+				// A machine in its first network boot has little to show, so say why. With a nil last argument,
+				// find.Lacking returns an error only for such a machine.
 				if booting := find.Lacking(c.Context(), f, m.MachineView, nil); booting != nil {
 					cmdutil.PrintLines(a.Stderr, "", "\n"+booting.Error()+"\n"+a.HintFor(booting))
 				}
@@ -59,7 +60,8 @@ and "expected".`,
 	}
 }
 
-// findWholeMachine returns the machine that ref names, and fetches each further record that it has.
+// findWholeMachine returns the machine that ref names, with its complete registration, conditions, node,
+// burn-in and software summary, as far as they exist.
 func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMachine, err error) {
 	if m.MachineDetail, err = find.Machine(ctx, f, ref); err != nil {
 		return m, err
@@ -175,7 +177,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power, policyChan
 	a.PrintFields(w, append(fields, "case", identity.Case, "reason", identity.Reason,
 		"conflicting machines", strings.Join(identity.ConflictingMachines, ", "), "seen", v.LastSeen, "note", identity.Note)...)
 
-	// Then print the imported row, any problems, and the tables.
+	// Then print what "muster machine import" recorded about the machine, any problems, and the tables.
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
 		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname,
@@ -264,8 +266,8 @@ func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.Inventor
 }
 
 // printRegistration prints what keeps a machine from being approved, or how to approve it. With showDisks,
-// it also prints the disks that the machine has reported. argument names the machine in suggested commands.
-func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument string, showDisks bool) {
+// it also prints the disks that the machine has reported. machineRef names the machine in suggested commands.
+func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, machineRef string, showDisks bool) {
 	if r.EnrollmentOutcome != nil {
 		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
 	}
@@ -277,7 +279,7 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument
 	}
 	if r.State == api.AwaitingSetup && r.SurveyError != "" {
 		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError))
-		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", argument)
+		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", machineRef)
 	} else if showDisks && len(r.Disks) > 0 {
 		fmt.Fprintln(w)
 		printDisks(a, w, r.Disks, r.ServerUUID)
@@ -288,12 +290,12 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument
 		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; "+
 			"it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
-		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", argument)
+		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", machineRef)
 	}
 }
 
 // printTombstone prints who expunged a machine and why, and which booters have
-// confirmed it.
+// confirmed that they know of the expunge. It prints nothing if x is nil.
 func printTombstone(a *cmdutil.App, w io.Writer, x *api.Expunged) {
 	if x == nil {
 		return

@@ -18,7 +18,7 @@ import (
 
 // printNode prints a node's problems, load, disks and placements.
 func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
-	if d.Held != "" {
+	if d.Held != "" { // the node gets no declarations, because its registration is not approved
 		a.Warn(w, "the node is %s", explain.Held(d.Held))
 	}
 	for _, warning := range explain.NodeWarnings(d) {
@@ -135,6 +135,8 @@ func printLoad(a *cmdutil.App, w io.Writer, l *api.Load) {
 	)
 }
 
+// printNodeClaims prints the claims with which external schedulers block the removal of a node or of
+// its disks.
 func printNodeClaims(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	modulecmd.PrintClaims(a, w, d.Claims)
 	for _, disk := range d.Disks {

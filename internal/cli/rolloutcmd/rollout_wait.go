@@ -69,9 +69,10 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 	}
 }
 
-// checkReplacedVersion returns the error for a version that is no longer desired, or nil
-// if its rollout completed first. started says whether the caller has seen that rollout. If it has not,
-// a completed rollout does not count, because it may date from an earlier deployment of the same version.
+// checkReplacedVersion decides how the wait for a module version ends when the version is no longer
+// desired. It returns nil if the version's rollout completed before the version was replaced, and otherwise
+// an error. The argument started says whether the caller has seen the rollout during this wait. If not, a
+// completed rollout does not count, because it may date from an earlier deployment of the same version.
 func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
@@ -88,8 +89,8 @@ func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version
 	return cmdutil.WithHint(fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show "+name)
 }
 
-// checkModule returns what the desired version of a module is waiting for. It adds the
-// module to started once that version has a rollout.
+// checkModule returns what the rollout of a module's desired version is waiting for, or "" if the rollout
+// has succeeded. It sets started[name] once the version has a rollout.
 func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, version int64, started map[string]bool) (pending string, err error) {
 	d, err := f.Rollout(ctx, name)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
@@ -125,7 +126,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		return "", err
 	}
 	switch {
-	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
+	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0): // planning is paused, and steps remain
 		return "", planningStoppedError(d.Stopped)
 	case len(d.Refused) > 0:
 		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster rollout status "+rolloutRef(d.Rollout))
@@ -154,9 +155,9 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	return checkCompletedRollout(a, d)
 }
 
-// nextTurnWait returns why a reboot rollout does not begin with its next node, or "" if it knows no reason.
-// d.Waits also has lines about placements on the rollout's nodes. Those may be unrelated to the rollout,
-// so they are used only as a last resort.
+// nextTurnWait returns why a reboot rollout has not started on its next node, or "" if d gives no reason.
+// Lines in d.Waits that are about a placement may be unrelated to the rollout, so they are used only as a
+// last resort.
 func nextTurnWait(d api.RolloutDetail) string {
 	if d.Kind != api.RolloutReboot {
 		return ""
@@ -212,6 +213,7 @@ func blockingNeed(d api.RolloutDetail) (need error) {
 		}
 		switch l.Attention {
 		case api.AttentionFenceWaiting:
+			// The planner is waiting for proof that a node has stopped its workloads.
 			// This wait can end by itself, if the agent reconnects or a BMC reports that the machine is off.
 			return cmdutil.MayPass("another node: "+l.Text, errors.New(l.Text))
 		case api.AttentionDataWaiting, api.AttentionApplyFailed:
@@ -290,13 +292,14 @@ func rolloutFailure(r api.Rollout) error {
 	return cmdutil.WithHint(fmt.Errorf("the %s %s", r.Title(), text), hint)
 }
 
-// rolloutRef returns the shortest argument that selects r while it is active.
+// rolloutRef returns the shortest command-line argument that names r while r is active: the name of its
+// module, or else its ID.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
 // checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out.
 // It returns an error if the rollout verified no node, or if a patch could not reach some of its nodes.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
-	skipped := map[string][]string{} // the nodes that skipped the same updates share one warning
+	skipped := map[string][]string{} // node names, by the updates that they skipped; each entry becomes one warning
 	var unrebooted []string
 	for _, n := range r.Nodes {
 		if n.Patch.DeclinedReboot != "" {

@@ -150,9 +150,9 @@ func quotaTable(quotas []api.DiscoveryQuota) *table {
 	return t
 }
 
-// policyAction returns an action that edits the boot policy and shows the difference. edit changes p,
-// and returns the equivalent flags of "muster boot policy set". Because p is a shallow copy of the
-// current policy, edit must replace its slices and maps instead of modifying them.
+// policyAction returns an action that edits the boot policy and shows the difference. The callback edit
+// changes p, and returns the equivalent flags of "muster boot policy set". Because p is a shallow copy of
+// the current policy, the callback must replace p's slices and maps instead of modifying them.
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
 	a.Operation = api.OpSetBootPolicy
 	a.Build = func(r *request, d *dialog) error {
@@ -166,6 +166,7 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 		d.Done = "Changed the boot policy"
 		p := was
 		p.Seq = api.ExpectSeq(was.Seq)
+		// The dialog shows the equivalent CLI command, with a placeholder if the edit yields no flags.
 		d.Command = command("boot", "policy", "set", "FLAGS")
 		flags := edit(r, d, &p)
 		if strings.Join(flags, "") != "" {
@@ -278,7 +279,8 @@ var bootPolicyActions = []*action{
 }
 
 // policyImageAction returns an action that makes an image the policy's enrollment or rescue image.
-// setting returns the address of the policy's field for that purpose.
+// The argument purpose is "enrollment" or "rescue", effect is the dialog's text, and the function setting
+// returns a pointer to the policy's field to change.
 func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **api.ImageRef) *action {
 	return policyAction(action{
 		ID:    "policy-" + purpose + "-image",
@@ -289,8 +291,8 @@ func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **a
 		d.Text = effect
 		*setting(p) = &api.ImageRef{Name: d.Subject, Digest: r.query("digest")}
 		if newest, _ := r.api.Image(r.ctx, d.Subject); newest.Digest != r.query("digest") {
-			// The command takes only a name, which selects the newest image. So an older image has no
-			// equivalent command.
+			// The CLI's flag takes only an image name, which selects the newest image with that name. So no
+			// flag is equivalent to choosing an older image.
 			return nil
 		}
 		return []string{option(purpose+"-image", d.Subject)}
@@ -300,8 +302,8 @@ func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **a
 func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []string) {
 	d.Title = "Edit the boot policy"
 	d.Submit = "Save"
-	// Each of these two functions adds a field. If the operator has changed the field, the function
-	// updates the setting and adds the command's flag for it.
+	// setBool and setImage each add a field to the dialog. If the operator has changed the field, they
+	// update the policy's setting and append the equivalent CLI flag to flags.
 	setBool := func(flag string, setting *bool, f field) {
 		if on := d.checkbox(f, *setting); on != *setting {
 			*setting = on
@@ -448,7 +450,7 @@ func removeNetwork(p *api.BootPolicy, name string) (found bool) {
 	return len(p.Networks) < count
 }
 
-// editNetwork edits the network in the URL parameter "name". If the policy has no such network, it
+// editNetwork edits the network that the URL parameter "name" names. If the policy has no such network, it
 // adds a new one. It returns the equivalent flags of "muster boot policy set".
 func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 	indexOf := func(name string) int {

@@ -47,7 +47,7 @@ type Console struct {
 	links     signInLinks
 	importDir string
 	importing atomic.Bool // set during an image import; only one may run, to limit disk and CPU use
-	templates sync.Map    // the cache of templatesFor
+	templates sync.Map    // caches the HTML templates that templatesFor returns
 }
 
 // New returns a console for the API that apiHandler serves.

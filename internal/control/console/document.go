@@ -9,8 +9,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// describeDocumentErrors returns a line for each error that err lists in the text of a module or
-// a declaration, as in "Line 7: place.spread: ...".
+// describeDocumentErrors formats the API's validation errors in err, one per line, as in
+// "Line 7: place.spread: ...". The line numbers refer to text, which is the submitted module or declaration.
 func describeDocumentErrors(text string, err error) string {
 	var lines []string
 	for _, e := range resource.Locate("", []byte(text), api.DocumentErrors(err)).Errors {
@@ -20,8 +20,9 @@ func describeDocumentErrors(text string, err error) string {
 	return strings.Join(lines, "\n")
 }
 
-// locateErrors turns the API's errors about a document into one error, with line numbers, for the
-// dialog's field that holds the document. name is that field's name. Other errors are returned unchanged.
+// locateErrors turns the API's validation errors about a module or declaration into one error with line
+// numbers. The error is for the dialog's field with the given name, in which the operator typed the
+// document. Any other kind of error is returned unchanged.
 func (d *dialog) locateErrors(name string, err error) error {
 	i := slices.IndexFunc(d.Fields, func(f *field) bool { return f.Name == name })
 	if i < 0 || len(api.DocumentErrors(err)) == 0 {

@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// RefuseAnonymous records a failed login from source.
+// RefuseAnonymous records a failed login from the given source address.
 func RefuseAnonymous(c *control.Control, source string) {
 	c.Events.ObserveRefusal(httpapi.Refusal{Caller: api.Caller{Source: source}, Operation: "login", Code: api.CodeUnauthenticated})
 }
@@ -61,7 +61,7 @@ func OpenControl(t *testing.T) (*control.Control, *Clock) {
 	return c, clock
 }
 
-// Root is the admin who calls a control plane in process.
+// Root is the admin as whom tests call a control plane directly, without HTTP.
 var Root = api.Caller{Operator: "ada", Role: api.Admin}
 
 // NewKey creates an API key.
@@ -102,18 +102,18 @@ func (f *ReplicaPair) OK(err error) {
 	}
 }
 
-// Poll advances the clock by a second, and begins a poll of the node on replica c.
+// Poll advances the clock by a second, and begins a long poll on replica c as the node's agent would.
 func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
 	f.Helper()
 	f.Advance(time.Second)
 	q, err := c.Delivery.BeginPoll(f.Context(), f.Node, p)
 	f.OK(err)
-	f.AsksForProbe(q)
+	f.AsksForProbe(q) // called only to make the replica process the poll once
 	return q
 }
 
-// Probe makes replica c ask the agent for a health probe. It returns the poll with which the agent
-// answers, answerAfter later.
+// Probe makes replica c ask the agent for a health probe. It then advances the clock by answerAfter, and
+// returns a new poll in which the agent says that it has made the probe.
 func (f *ReplicaPair) Probe(c *control.Features, answerAfter time.Duration) *delivery.Poll {
 	f.Helper()
 	q := f.Poll(c, api.LinkPoll{Capability: api.Capability})
@@ -134,8 +134,9 @@ func (f *ReplicaPair) AsksForProbe(q *delivery.Poll) bool {
 	return a.Probe && hasUpdate
 }
 
-// Expect checks that both replicas agree on whether the node is connected, and on the age of its
-// health evidence. when names the step of the test in the failure message.
+// Expect checks that both replicas report the given values for whether the node is connected, and for the
+// time since its agent last confirmed the health of its placements. The argument when names the step of
+// the test in the failure message.
 func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
 	f.Helper()
 	for i, c := range []*control.Features{f.A, f.B} {
@@ -193,7 +194,7 @@ func EnrollNode(t *testing.T, c *control.Control) (node string) {
 	return r.NodeID
 }
 
-// LoadMasterKey returns the first master key at path, after creating it if it is missing.
+// LoadMasterKey returns the first master key in the file at path. It creates the file if it is missing.
 func LoadMasterKey(path string) ([]byte, error) {
 	if err := keys.CreateMasterKey(path); err != nil {
 		return nil, err
@@ -213,7 +214,7 @@ func (f *ReplicaPair) Status() api.FleetStatus {
 	return s
 }
 
-// ImportMachine imports an expected machine through replica A.
+// ImportMachine tells replica A to expect a machine with this serial number, as "muster machine import" does.
 func (f *ReplicaPair) ImportMachine(serial string) {
 	f.Helper()
 	_, err := f.A.As(Root).ImportMachines(f.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: serial}}})

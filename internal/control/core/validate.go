@@ -16,11 +16,11 @@ func ParseMachineUUID(s string) (string, error) {
 	return uuid, nil
 }
 
-// maxText is the maximum length in bytes of a short string from a booter or in a path. Package
-// admission bounds the messages of nodes.
+// maxText is the maximum length in bytes of a short string that a booter sends, or that is part of a
+// request's URL path. Messages from nodes have their own limits, in package admission.
 const maxText = 256
 
-// CheckText refuses a value of field that is too long or not printable.
+// CheckText returns a validation error for the named field if its value s is too long or not printable.
 func CheckText(field, s string) error {
 	if len(s) > maxText || !utf8.ValidString(s) {
 		return api.Invalid(field, "must be valid UTF-8 of at most %d bytes", maxText)

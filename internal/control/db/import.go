@@ -48,9 +48,10 @@ func (d *DB) checkEmpty(ctx context.Context) error {
 	return nil
 }
 
-// Import runs the given migrations on the empty database at url, and then replaces its rows
-// with those that load passes to insert. It skips tables that the migrations do not create,
-// and returns their names. Open refuses the database until FinishImport is called.
+// Import fills the empty database at url from a backup. It creates the schema by running the given
+// migrations, and then calls the function load, which must pass all rows to its callback. Import skips
+// the rows of tables that the migrations do not create, and returns the names of those tables. Open
+// refuses the database until FinishImport is called.
 func Import(ctx context.Context, url string, migrations []int64, load func(insert func(Chunk) error) error) (skipped []string, err error) {
 	d, err := openPools(ctx, url, nil)
 	if err != nil {
@@ -114,7 +115,7 @@ func (d *DB) withoutForeignKeys(ctx context.Context, f func(*sql.Tx) error) erro
 	}
 	defer c.Close()
 	run := withoutPostgresForeignKeys
-	if !d.Shared() {
+	if !d.Shared() { // SQLite, which ignores this pragma inside a transaction
 		run = checkSQLiteForeignKeysAfter
 		if _, err := c.ExecContext(ctx, "PRAGMA foreign_keys = OFF"); err != nil {
 			return err

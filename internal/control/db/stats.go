@@ -6,14 +6,14 @@ import (
 	"muster.internal/api"
 )
 
-// CommitStats describes one group commit.
+// CommitStats describes one group commit, in which several queued write transactions are committed together.
 type CommitStats struct {
-	Took    time.Duration // including Waited and retries
-	Waited  time.Duration // for the write lock
+	Took    time.Duration // the total duration, including Waited and retries
+	Waited  time.Duration // the time spent waiting for the database's write lock
 	Retries int           // attempts that were repeated after a conflict with another process
 	Failed  bool          // the database failed; a transaction that was merely refused does not count
 	// Audited lists the audit entries that were committed. It is valid only during the
-	// call.
+	// call of the function that was passed to OnCommit.
 	Audited []api.AuditEntry
 }
 
@@ -25,5 +25,5 @@ func (d *DB) OnCommit(f func(CommitStats)) { d.onCommit = f }
 func (d *DB) PendingWrites() int { return int(d.writer.pending.Load()) }
 
 // ConnectionsInUse returns the number of busy connections in the read pool. On PostgreSQL
-// they include the writer's.
+// writes use the same pool, so the count includes the connection that is writing.
 func (d *DB) ConnectionsInUse() int { return d.readPool.Stats().InUse }

@@ -12,16 +12,17 @@ import (
 	"muster.internal/internal/proto/overlaykey"
 )
 
-// Admit checks every message from a node before its handler runs. message is a pointer, and may be modified.
-// Admit limits the message's size, and removes or refuses statements about generations and placements that
-// the node was never given. It refuses a type of message for which it has no rule.
+// Admit checks a message from a node before the message's handler runs. The message is passed as a pointer,
+// and may be modified. Admit limits its size, and removes or refuses statements about declaration generations
+// and placements that the node was never given. It refuses a type of message for which it has no rule.
 func (op Operations) Admit(ctx context.Context, message any) error {
 	if err := admission.Bound(message); err != nil {
 		return err
 	}
 	switch m := message.(type) {
 	case *api.LinkPoll:
-		// If the generation was never issued, checkPollGeneration holds the node.
+		// Only the generation's range is checked here. If the generation was never issued, checkPollGeneration
+		// later stops all deliveries to the node.
 		return checkGeneration("holds", m.CurrentGeneration)
 	case *resource.Report:
 		return op.admitReport(ctx, m)
@@ -73,12 +74,14 @@ func (op Operations) admitReport(ctx context.Context, r *resource.Report) error 
 	if err != nil {
 		return err
 	}
+	// Refuse a report about a declaration that the node was never given, and drop reverts that name one.
 	return issued.Report(r)
 }
 
 // admitHealth removes the health results of placements that the node was not given. It does not refuse the
-// message because of them, since an agent polls only after its results were accepted. If a restored database
-// has lost those placements, the agent sends its results again after its next declaration.
+// whole message, because an agent does not poll for updates until its results have been accepted. If the
+// placements are unknown only because the database was restored, nothing is lost for good: the agent sends
+// its results again after its next declaration.
 func (op Operations) admitHealth(ctx context.Context, all *[]api.PlacementHealth) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err

@@ -19,10 +19,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// mustWithholdRetire reports whether the command to retire must not be delivered yet, because a retiring agent
-// removes everything without asking. That is so if the node's own declaration keeps data, or the node has a
-// placement whose application must agree before it stops. A node with such data cannot begin its removal,
-// but the agent may have reverted to a declaration with data since.
+// mustWithholdRetire reports whether the command to retire must not be delivered yet. A retiring agent removes
+// everything without asking. So the command waits while resources that were declared directly on the node, not
+// by a module, hold data, or while the node has a placement whose application must agree before it stops.
+// The data was already checked when the node's removal began, but the agent may since have reverted to an
+// older declaration that holds data.
 func (q *Poll) mustWithholdRetire(ctx context.Context) (bool, error) {
 	own, err := db.Load(ctx, q.service.Read, "checking for own data", func(r *db.ReadTx) (blueprint.Own, error) {
 		return q.service.FindOwnInEffect(r, q.by.NodeID)
@@ -44,8 +45,9 @@ func (q *Poll) mustWithholdRetire(ctx context.Context) (bool, error) {
 const (
 	linkWait = 45 * time.Second // long poll duration, plus up to 10 s of jitter
 
-	// waitingRebootInterval is how often a poll checks a reboot that waits for a booter.
-	// Booters' positions are not in the change feed, so nothing wakes the poll.
+	// waitingRebootInterval is how often a poll checks whether a withheld reboot may be delivered. Such a
+	// reboot may wait for a booter to receive the node's boot record, and no event wakes the poll when the
+	// booter has received it.
 	waitingRebootInterval = 500 * time.Millisecond
 )
 
@@ -63,7 +65,8 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 		return api.LinkResponse{}, err
 	}
 	defer q.End()
-	// The callback outlives this request, so it captures only the handle, and the rest of q can be freed.
+	// Mark the poll as broken if the agent stops acknowledging TCP segments. The callback outlives this
+	// request, so it captures only the handle, and the rest of q can be freed.
 	handle := q.handle
 	ratelimit.WatchPeer(ctx, func() { handle.MarkBroken() })
 	if p.Busy {
@@ -102,8 +105,9 @@ func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err err
 	return q.service.withTime(a), nil
 }
 
-// checkpointFor returns the signed checkpoint of the audit log to send with response a. If a tells the node
-// to change something, the checkpoint must be current, so that it can reveal a restore that loses the change.
+// checkpointFor returns the signed checkpoint of the audit log to send with a response. If the response tells
+// the node to change something, the checkpoint must include the latest audit entry. If the database is later
+// restored from a backup that lacks the change, the node's checkpoint then reveals the loss.
 func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
 	if a.HasNews() {
 		return s.History.Checkpoint(ctx)
@@ -111,7 +115,8 @@ func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string
 	return s.History.RecentCheckpoint(ctx)
 }
 
-// withTime adds the control plane's time to a response that has log requests, whose tickets expire.
+// withTime adds the control plane's time to a response that has log requests. Each request carries a ticket
+// whose expiry is stated by the control plane's clock, which may differ from the node's.
 func (s *Service) withTime(a api.LinkResponse) api.LinkResponse {
 	if len(a.Logs) > 0 {
 		a.Time = s.Now().UTC()
@@ -158,7 +163,7 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 			select {
 			case <-q.sharedOutdated:
 				if len(a.Commands) > 0 || a.Patch != nil {
-					break // check again, because the commands in a may have been completed meanwhile
+					break // query again, because the response's commands may have been completed during the wait
 				}
 				a.Shared = q.sharedUpdates()
 				if len(a.Shared) > 0 {
@@ -185,15 +190,15 @@ type Poll struct {
 	request api.LinkPoll
 	handle  *presence.Poll
 
-	wasChecked     bool            // Check has run before, so request may no longer say what the agent is doing
-	rebootWaits    bool            // the last Check withheld a drained reboot
-	sharedOutdated <-chan struct{} // closed once a shared set has changed since the last Check
+	wasChecked     bool            // Check has run before, so the agent's state as given in the request may be outdated
+	rebootWaits    bool            // the last Check withheld the command to reboot after a drain
+	sharedOutdated <-chan struct{} // closed once the DNS zone or the overlay's peer list has changed since the last Check
 	missedTurn     bool            // the last checkInTurn got no turn in the queue, and so did not call Check
 }
 
-// BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
-// simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
-// returns the node, the last plan lists it in Probes, or a shared set has a new version.
+// BeginPoll registers an agent's long poll. Most callers use LinkNext instead, which also does the waiting.
+// A simulation with its own clock calls BeginPoll, and must then call Check whenever NodeToWake returns the
+// node, the last plan lists the node in Probes, or the DNS zone or the overlay's peer list has changed.
 func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	// Refuse an agent that is too old before its node counts as connected, so that nothing relies on the node.
 	if err := p.CheckCapability(); err != nil {
@@ -255,7 +260,8 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		return a, false, err
 	}
 	q.saveZoneVersionIfAwaited()
-	a.Shared = q.sharedUpdates()
+	a.Shared = q.sharedUpdates() // of the DNS zone and the overlay's peer list
+	// Leave out the erasures that the agent is already running.
 	a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
 	if n.BurnIn.ID != q.request.BurnIn {
 		a.BurnIn = &n.BurnIn
@@ -296,7 +302,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	return a, unseen.HasNews() || hasRequest, nil
 }
 
-// addCommands adds to response a those commands in n that may be delivered now. It returns the kinds of
+// addCommands adds to the response those pending commands that may be delivered now. It returns the kinds of
 // the added commands that have never been delivered before.
 func (q *Poll) addCommands(
 	ctx context.Context, a *api.LinkResponse, n *PendingUpdates,
@@ -307,7 +313,7 @@ func (q *Poll) addCommands(
 		case hasExpired(c, q.service.Now()):
 			continue // after an outage of musterd, a poll can arrive before the expiry task has deleted the command
 		case c.Kind == api.CommandPatchDrained && n.Declaration != nil:
-			continue // after a restore, the node may not be drained until it has applied that declaration
+			continue // after a database restore, the node might be drained only once it has applied the pending declaration
 		case c.Kind == api.CommandRebootDrained && q.rebootWaits:
 			continue
 		case c.Kind == api.CommandRetire && c.DeliveredAt == nil:
@@ -319,7 +325,8 @@ func (q *Poll) addCommands(
 				continue
 			}
 		}
-		// A patch is delivered as its instruction, and not in the list of commands.
+		// A patch command is not listed in a.Commands. Its details are sent in a.Patch, unless the agent is
+		// already running that patch.
 		if c.Kind != api.CommandPatch && c.Kind != api.CommandPatchDrained {
 			a.Commands = append(a.Commands, c.Kind)
 		} else if n.Patch != nil && n.Patch.ID != q.request.Patching {
@@ -348,14 +355,14 @@ func (q *Poll) changedSSHKeys(ctx context.Context) (*[]string, error) {
 	return new(append([]string{}, p.SSHKeys...)), nil // an empty list must not be encoded as null
 }
 
-// mustWithholdReboot reports whether due has a reboot after a drain that must not be delivered yet. That is
-// so if the node could not boot now, or if a booter has not received the node's latest boot record. Booters
-// answer from memory, so such a booter would serve the node's old image.
+// mustWithholdReboot reports whether the given commands include a reboot after a drain that must not be
+// delivered yet. The reboot waits if the node could not boot now, or if a booter has not received the node's
+// latest boot record. Booters answer from memory, so such a booter would serve the node's old image.
 func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (bool, error) {
 	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
 		return false, nil
 	}
-	// This was checked when the reboot was requested, but the result may have changed during the drain.
+	// The node was able to boot when the reboot was requested, but that may have changed during the drain.
 	err := q.service.netboot.CheckCanBoot(ctx, []string{q.by.NodeID}, "", false)
 	if api.IsCode(err, api.CodeConflict) {
 		return true, nil
@@ -363,6 +370,7 @@ func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (b
 	if err != nil {
 		return false, err
 	}
+	// Booters that have been silent for longer than BooterSilence are assumed to be down, and are ignored.
 	since := q.service.Now().Add(-api.BooterSilence)
 	if since.Before(q.service.History.ServingSince()) {
 		// musterd has just started, so a silent booter may be running and not have reconnected yet.
@@ -371,9 +379,9 @@ func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (b
 	return q.service.hasStaleBooter(ctx, q.by.NodeID, since)
 }
 
-// endInterruptedPatch records a failure for an installation of updates that the agent is not running, and
-// will not receive again because the drain has ended. Otherwise the patch would stay open forever, and
-// block other work on the machine.
+// endInterruptedPatch marks a patch as failed if the agent received it earlier but is no longer running it,
+// and it will not be sent again because an operator has ended the node's drain. Otherwise the patch would
+// stay open forever, and block other work on the machine.
 func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error {
 	if !n.PatchWithheld || q.wasChecked {
 		return nil
@@ -394,7 +402,7 @@ func (q *Poll) saveEvidence(ctx context.Context) error {
 }
 
 // MarkBroken records that the agent closed the poll's connection. The agent has either
-// died or has a change to report, so its last probe no longer counts.
+// died or has a change to report, so the planner must no longer rely on its last health probe.
 func (q *Poll) MarkBroken(ctx context.Context) error {
 	if !q.handle.MarkBroken() {
 		return nil
@@ -419,6 +427,7 @@ func (q *Poll) End() { q.handle.End() }
 
 // NodeToWake returns the node whose poll an audit entry should wake, if any.
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
+	// An entry about a guest's serial console has the placement as its subject, and the node in its detail.
 	if e.Action == power.ActionOpenSerialConsole && strings.HasPrefix(e.Subject, "placement/") {
 		var guest struct {
 			Node string `json:"node_id"`

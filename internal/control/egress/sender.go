@@ -31,8 +31,8 @@ const Timeout = 15 * time.Second
 
 const (
 	lookupTimeout    = 3 * time.Second
-	maxResponseBytes = 64 << 10 // read and discarded, so that the connection can be reused
-	maxBodyBytes     = 4 << 20  // returned by Do
+	maxResponseBytes = 64 << 10 // limits a response's headers, and how much of its body Post reads so that the connection can be reused
+	maxBodyBytes     = 4 << 20  // limits the response body that Do returns
 )
 
 // A Sender posts requests. It is safe for concurrent use.
@@ -47,7 +47,7 @@ type Sender struct {
 }
 
 // NewSender returns a Sender that also connects to the allowed networks, which would
-// otherwise be refused. flag is the option of musterd that sets them.
+// otherwise be refused. The argument flag names the musterd option that allows networks, for use in errors.
 func NewSender(allowed []netip.Prefix, flag string) *Sender {
 	s := &Sender{allowed: allowed, flag: flag, proxy: http.ProxyFromEnvironment}
 	s.direct = newTransport(&net.Dialer{Control: s.checkDial})
@@ -166,6 +166,7 @@ func (s *Sender) roundTrip(req *http.Request) (*http.Response, error) {
 	if proxy == nil {
 		return s.direct.RoundTrip(req)
 	}
+	// The dialer sees only the proxy's address, so the destination has to be checked here.
 	if err := s.CheckHost(req.Context(), req.URL.Hostname()); err != nil {
 		return nil, err
 	}

@@ -40,9 +40,10 @@ func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.E
 	return api.ErasureContact{NodeID: nodeID, URLs: append([]string{op.URL}, others...), CA: string(op.Authority.PEM())}, nil
 }
 
-// SaveErasureKey stores the hash of the key that a booter has given to the machine with the NIC mac. It
-// replaces the key of the machine's previous boot. It returns the ID of the machine's node, or a
-// not-found error if no erasure is due.
+// SaveErasureKey stores the hash of the key with which a machine will authenticate its erasure reports. A
+// booter has given the key to the machine with the given MAC address, and the key replaces that of the
+// machine's previous boot. SaveErasureKey returns the ID of the machine's node, or a not-found error if no
+// erasure is due.
 func (s *Service) SaveErasureKey(
 	ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest,
 ) (nodeID string, err error) {
@@ -83,13 +84,15 @@ func (s *Service) SaveErasureKey(
 		if _, err := t.Audit(actionRegisterErasureKey, store.NodeSubject(x.NodeID), db.Detail{"booter": r.Booter, "mac": mac}); err != nil {
 			return err
 		}
+		// The holder of the new key has yet to show that it is the machine whose erasure was approved.
 		x.KeyHash, x.Recognized = hash, false
 		return t.PutMachineErasure(x)
 	})
 	return nodeID, err
 }
 
-// ReportMachineErasure is SaveMachineErasureReport with a limit on the wrong keys per source address.
+// ReportMachineErasure calls SaveMachineErasureReport, and rate-limits the reports with a wrong key from
+// each source address.
 func (op Operations) ReportMachineErasure(ctx context.Context, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
 	now := op.Now()
 	receipt, err := op.SaveMachineErasureReport(ctx, now, op.by, r)
@@ -100,7 +103,7 @@ func (op Operations) ReportMachineErasure(ctx context.Context, r api.MachineEras
 }
 
 // SaveMachineErasureReport handles a report from a machine that has booted to erase its disks. The
-// caller by is anonymous and has only a source address; the key in the report authenticates it. The
+// caller is anonymous and has only a source address; the key in the report authenticates it. The
 // machine has to describe itself (r.Machine) before it may report on a disk (r.Erasure).
 func (s *Service) SaveMachineErasureReport(
 	ctx context.Context, now time.Time, by api.Caller, r api.MachineErasureReport,
@@ -166,7 +169,7 @@ func (s *Service) SaveMachineErasureReport(
 }
 
 // recognizeMachine checks that the machine that has booted is the one whose erasure was approved, and
-// then releases the erasures of its disks. If it is another machine, recognizeMachine records how it
+// then lets the erasures of its disks start. If it is another machine, recognizeMachine records how it
 // differs and returns that difference.
 func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMachine) (difference string, err error) {
 	open, err := store.FindOpenErasures(t, x.NodeID)
@@ -185,7 +188,7 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 	if difference != "" {
 		return difference, refuseBoot(t, x, "the machine that booted "+difference)
 	}
-	t.AllowOverAuditBudget() // an admin approved the erasure, so its boot must not be refused
+	t.AllowOverAuditBudget() // an admin approved the erasure, so the limit on the caller's audit entries must not block it
 	if _, err := t.Audit(actionBootToErase, store.NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID}); err != nil {
 		return "", err
 	}
@@ -231,6 +234,7 @@ func refuseBoot(t *store.Tx, x *store.MachineErasure, problem string) error {
 // noteUnapprovedDisks adds to x.Skipped those of the booted machine's disks that the approval does not
 // cover, such as a disk that was installed after the last inventory.
 func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk) error {
+	// Remove the approved disks from the list, which leaves the unapproved ones.
 	for _, id := range x.ErasureIDs {
 		e, err := store.FindErasure(t, id)
 		if err != nil {
@@ -252,8 +256,8 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 }
 
 // offerErasure updates the erasure of one disk after its machine has booted to erase. A waiting erasure
-// becomes pending, and a running one counts a restart. The erasure fails if its disk is not among
-// attached, or cannot be erased.
+// becomes pending, and a running one has its count of restarts increased. The erasure fails if its disk is
+// not one of the attached disks, or cannot be erased.
 func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 	expired, err := expireIfOverdue(t, e)
 	if err != nil {
@@ -307,7 +311,7 @@ func findErasureWork(t *store.Tx, nodeID string) (receipt api.MachineErasureRece
 	if !receipt.PowerOff || x.PoweredOffAt != nil {
 		return receipt, nil
 	}
-	t.LastSeenOnly = true
+	t.LastSeenOnly = true // this timestamp is only bookkeeping, and does not count as a change to the fleet
 	x.PoweredOffAt = new(t.Now.UTC())
 	return receipt, t.PutMachineErasure(x)
 }

@@ -62,8 +62,8 @@ func (s *Service) AuditCheckpoint(ctx context.Context) (api.AuditCheckpoint, err
 	return api.AuditCheckpoint{Checkpoint: signed, PublicKey: s.Signer.PublicKey()}, err
 }
 
-// checkAuditCheckpoints turns v into a failure if the audit log lacks an entry that a signed checkpoint
-// names, unless an admin has accepted the loss by ending recovery mode.
+// checkAuditCheckpoints marks the verification result v as failed if the audit log lacks an entry that a
+// signed checkpoint names, unless an admin has accepted the loss by ending recovery mode.
 func (s *Service) checkAuditCheckpoints(ctx context.Context, v *api.AuditVerdict) error {
 	if _, err := s.History.Current(ctx); err != nil {
 		return err

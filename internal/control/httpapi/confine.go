@@ -7,13 +7,15 @@ import (
 	"muster.internal/api"
 )
 
-// A ConfineFunc admits the request of an operator who is limited by a selector, or returns the error to
-// respond with. input points to the decoded request. The request must run in the returned context.
+// A ConfineFunc checks the request of an operator whose access is limited to the nodes that match a
+// selector. The argument input points to the decoded request. If the request is allowed, it must run in the
+// returned context, and its response must pass through the returned Filter.
 type ConfineFunc func(ctx context.Context, selector string, o *api.Operation, input any) (context.Context, Filter, error)
 
-// A Filter replaces *response by a copy that has only what an operator with a selector may see. It fails
-// if nothing is left. It also fails if the set of the operator's nodes has changed during a read, and
-// calling it with nil checks only for that change.
+// A Filter replaces *response by a copy without the parts that an operator who is limited to certain nodes
+// may not see. It fails if nothing is left. For a request that only reads, it also fails if the set of
+// nodes that the operator may see has changed during the request. With a nil response, it makes only
+// this last check.
 type Filter func(response any) error
 
 type filterKey struct{}
@@ -26,8 +28,9 @@ func filterOf(ctx context.Context) Filter {
 	return func(any) error { return nil }
 }
 
-// handleConfined calls a route's handler for an operator with a selector, and filters the response. A
-// stream writes its response only after the handler has returned, so there sseWriter applies the filter.
+// handleConfined calls a route's handler for an operator who is limited to the nodes that match a selector,
+// and filters the response. A stream is written only after the handler has returned, so sseWriter filters
+// its events instead.
 // Streams other than server-sent events cannot be filtered, and are refused.
 func handleConfined[I, O any](
 	ctx context.Context,

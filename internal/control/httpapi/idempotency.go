@@ -33,8 +33,8 @@ type Deduplicator interface {
 type IdempotentRequest struct {
 	Caller  api.Caller
 	Key     string
-	Digest  []byte        // of the method, URL and body
-	Timeout time.Duration // of its operation
+	Digest  []byte        // the SHA-256 hash of the request's method, URL and body
+	Timeout time.Duration // the time limit of the API operation that the request calls
 }
 
 // A Response is a buffered HTTP response.
@@ -58,7 +58,8 @@ func documentIdempotencyKey(h *huma.Operation) {
 	})
 }
 
-// advertiseIdempotency tells clients that they can retry requests that have a key.
+// advertiseIdempotency sets the response header that tells clients for how long they can safely retry a
+// request that has an idempotency key.
 func (a *API) advertiseIdempotency(h http.Header) {
 	if a.deduplicator != nil {
 		h.Set(api.IdempotencyTTLHeader, strconv.Itoa(int(api.IdempotencyTTL/time.Second)))
@@ -88,8 +89,9 @@ func (a *API) deduplicate(ctx huma.Context, next func(huma.Context)) {
 	_, _ = ctx.BodyWriter().Write(resp.Body) // the client may have disconnected
 }
 
-// executeOnce returns the saved response if the request has been executed before. Otherwise it calls next
-// and returns the buffered response. header holds the values of the Idempotency-Key header.
+// executeOnce returns the saved response if the request has been executed before. Otherwise it calls the
+// handler next and returns the buffered response. The argument header holds the values of the
+// Idempotency-Key header.
 func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Context)) (Response, error) {
 	key, err := parseIdempotencyKey(header)
 	if err != nil {
@@ -121,8 +123,8 @@ func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Cont
 	return resp, err
 }
 
-// parseIdempotencyKey returns the key in a header. The IETF draft quotes the value, and most
-// clients do not.
+// parseIdempotencyKey returns the key from the values of the Idempotency-Key header. It accepts the key with
+// or without quotation marks, because the header's IETF draft requires them and most clients omit them.
 func parseIdempotencyKey(values []string) (string, error) {
 	if len(values) > 1 {
 		return "", api.Invalid(api.IdempotencyKeyHeader, "appears more than once")

@@ -13,9 +13,10 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Anyone on a boot network can send a request in the name of any NIC. Once the NIC's machine is admitted
-// (see isAdmitted), a sighting is therefore treated as an unverified claim. It goes to recordClaim, and
-// the boot policy is never applied to it.
+// Anyone on a boot network can send a boot request with any NIC's MAC address. If the NIC belongs to an
+// admitted machine, that is, one that is being set up, is a node or is being erased, the request is
+// therefore not trusted. recordClaim compares it with what is known about the machine, and the boot
+// policy's rules for new machines are never applied to it.
 
 // Notes on a boot record that explain why the booter does not serve a NIC of an admitted machine.
 const (
@@ -25,7 +26,8 @@ const (
 
 // FindAdmittedOwner returns the registration of the machine that has the NIC of r, if that machine is
 // being set up, is a node or is being erased. Otherwise it returns nil. If several machines have reported
-// the MAC address, claimedUUID selects one of them.
+// the MAC address, claimedUUID selects one of them. The argument shared lists the MAC addresses that many
+// machines have, and that therefore identify none.
 func FindAdmittedOwner(t *store.Tx, shared *inventory.Shared, r *store.BootRecord, claimedUUID string) (*store.Registration, error) {
 	holders := []string{r.ServerUUID}
 	if r.ServerUUID == "" {
@@ -75,9 +77,10 @@ func isAdmitted(t *store.Tx, r *store.Registration) (bool, error) {
 	return erasure != nil, err
 }
 
-// recordClaim handles the sighting v of a NIC that belongs to the admitted machine owner. If the request
-// disagrees with what is known about the machine, it is only noted as a conflict. Otherwise the record r
-// is marked as seen, and a NIC from which the node has not booted before may start to boot it.
+// recordClaim handles a boot request v from a NIC whose machine is being set up, is a node or is being
+// erased. The argument owner is the machine's registration, and r is the NIC's boot record. If the request
+// disagrees with what is known about the machine, it is only noted as a conflict. Otherwise r is marked as
+// seen. If the node has not booted from this NIC before, the NIC may be added to those that boot the node.
 func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, v api.Sighting) error {
 	bound, err := store.FindBootRecords(a.Tx, store.RecordsOfMachineQuery, owner.ServerUUID)
 	if err != nil {
@@ -91,7 +94,7 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	// UUID, the firmware sends a different one, which the boot records have kept from before the approval.
 	sentBefore := func(o *store.BootRecord) bool { return api.SameUUID(o.SeenUUID, v.UUID) }
 	isOwnUUID := v.UUID != "" && (api.SameUUID(owner.ServerUUID, v.UUID) || slices.ContainsFunc(bound, sentBefore))
-	_, isSharedUUID := a.Shared.UUID(v.UUID)
+	_, isSharedUUID := a.Shared.UUID(v.UUID) // a UUID that many machines have, and that identifies none
 	isHarmlessUUID := v.UUID == "" || isSharedUUID || sentBefore(r)
 	serial := a.Shared.Serial(v.ServiceTag)
 	isOwnSerial := strings.EqualFold(serial, a.Shared.Serial(owner.Serial)) || strings.EqualFold(v.ServiceTag, r.ServiceTag)
@@ -133,8 +136,9 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	return a.joinMachine(r, bound[first], net)
 }
 
-// explainNotServed notes on a discovered boot record why its NIC, which belongs to the admitted machine
-// owner, is not served. If the NIC has just been seen for the first time, this also creates its record.
+// explainNotServed notes on a boot record in the discovered state why booters do not answer its NIC. The
+// argument owner is the registration of the NIC's machine. If the NIC has just been seen for the first
+// time, saving the note also creates its record.
 func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRecord) error {
 	cause, note := api.NoteOwnSystem, ownSystemNote
 	if owner.EnrollmentMethod == api.EnrollByNetboot {
@@ -148,8 +152,9 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 }
 
 // recordConflict notes on r that a boot request disagreed with what is known about the NIC's machine.
-// net is the network that the request came from, or nil. uuid is the request's UUID if that is what
-// differed. difference completes the sentence "a boot request from NIC ... at booter ...".
+// The argument net is the network that the request came from, or nil. The argument uuid is the UUID in the
+// request if it was not the machine's, and otherwise "". The argument difference completes the sentence
+// "a boot request from NIC ... at booter ...".
 func (a *admission) recordConflict(serverUUID string, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
 	c := api.BootConflict{
 		UUID:   uuid,
@@ -161,7 +166,8 @@ func (a *admission) recordConflict(serverUUID string, r *store.BootRecord, net *
 	return a.Tx.RecordBootConflict(serverUUID, r, c)
 }
 
-// recordForeignSightings notes a conflict for each request that a booter saw from a NIC of another network.
+// recordForeignSightings notes a conflict for each boot request that came from a different network than the
+// one in its NIC's boot record.
 // Otherwise nothing would tell the operator why a machine that was moved to another network does not boot.
 func (op Operations) recordForeignSightings(ctx context.Context, foreignSightings []api.Sighting) error {
 	if len(foreignSightings) == 0 {
@@ -180,7 +186,8 @@ func (op Operations) recordForeignSightings(ctx context.Context, foreignSighting
 			}
 			net := a.selectNetwork(v)
 			hasMoved := net != nil && r.Network != "" && r.Network != net.Name
-			// A current conflict stays, because the NIC's own booter may have reported it.
+			// Do not overwrite a conflict that is still current, because it may have been reported by the
+			// booter of the NIC's own network.
 			if !hasMoved || r.Conflict.IsCurrent(t.Now) {
 				continue
 			}
@@ -193,9 +200,9 @@ func (op Operations) recordForeignSightings(ctx context.Context, foreignSighting
 	})
 }
 
-// joinMachine lets a node boot from a further NIC r, such as the second member of a bond. The NIC gets
-// the settings of first, a boot record from which the node already boots. The machine's approval covers
-// the NIC, so the boot policy is not applied.
+// joinMachine lets a node boot from a further NIC, such as the second member of a bond. That NIC's boot
+// record r gets its settings from the argument first, a boot record from which the node already boots.
+// The machine's approval covers the NIC, so the boot policy is not applied.
 func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwork) error {
 	soleOwner, err := a.machineForNIC(r.MAC)
 	if err != nil {
@@ -236,7 +243,7 @@ func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwor
 		next.Mode, next.RescueUntil = first.Mode, first.RescueUntil
 	}
 	*r = next
-	a.reserved = nil // the NIC may have taken an address, so the set has to be read again
+	a.reserved = nil // the NIC may have taken an address, so discard the cached set of reserved addresses
 	return a.saveRecord(r, lifecycle.JoinNIC)
 }
 
@@ -250,7 +257,7 @@ func ProtectOwnSystem(t *store.Tx, m *store.Machine) error {
 	}
 	for _, r := range m.BootRecords {
 		isServed := r.State == api.Enrolling || r.Probe
-		if !isServed || r.Touched || r.ServerUUID != "" {
+		if !isServed || r.Touched || r.ServerUUID != "" { // Touched means that an operator has changed the record
 			continue
 		}
 		shared, err := t.SharedEvidence()
@@ -258,7 +265,7 @@ func ProtectOwnSystem(t *store.Tx, m *store.Machine) error {
 			return err
 		}
 		if _, isShared := shared.MAC(r.MAC); isShared {
-			continue
+			continue // many machines have this MAC address, so its record is not this node's alone
 		}
 		// These two events return the record to the discovered state.
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {

@@ -20,19 +20,20 @@ import (
 	"muster.internal/api"
 )
 
-// CertificateFile, in an Authority's directory, is a copy of the trusted CA certificates.
+// CertificateFile is the name of the file, in an Authority's directory, that holds a copy of the trusted
+// CA certificates.
 const CertificateFile = "ca.pem"
 
 // A CA is one version of an installation's self-signed certificate authority.
 type CA struct {
 	Version     int64
 	Certificate *x509.Certificate
-	Key         *ecdsa.PrivateKey // nil if it is lost
+	Key         *ecdsa.PrivateKey // nil if the private key has been lost
 	Retired     bool
 }
 
-// NewCA creates a self-signed CA. Its lifetime counts from latest, which is an upper bound of the real
-// time, so that a clock that is behind does not shorten it.
+// NewCA creates a self-signed CA. The argument latest is the latest that the real time could be now. The
+// CA's expiry is computed from it, so that a clock that is behind does not shorten the CA's lifetime.
 func NewCA(version int64, latest time.Time) (CA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -43,7 +44,7 @@ func NewCA(version int64, latest time.Time) (CA, error) {
 		return CA{}, err
 	}
 	name := api.CANamePrefix
-	if version > 1 { // some TLS libraries look up an issuer by name only
+	if version > 1 { // each version needs its own name, because some TLS libraries look up an issuer by name only
 		name = fmt.Sprint(name, " ", version)
 	}
 	t := &x509.Certificate{
@@ -92,7 +93,8 @@ func (ca CA) Fingerprint() string {
 	return hex.EncodeToString(sum[:])
 }
 
-// ReadDirectory returns the CAs that dir's CertificateFile lists, without their keys.
+// ReadDirectory returns the CAs that dir's CertificateFile lists, without their keys. The file does not
+// record versions, so every CA has Version 1. A missing file gives no CAs and no error.
 func ReadDirectory(dir string) (all []CA, err error) {
 	file := filepath.Join(dir, CertificateFile)
 	certificates, err := os.ReadFile(file)
@@ -109,7 +111,7 @@ func ReadDirectory(dir string) (all []CA, err error) {
 	return all, nil
 }
 
-// Find returns the CA in all that has the same certificate as ca.
+// Find searches a list for the CA that has the same certificate as ca.
 func Find(all []CA, ca CA) (CA, bool) {
 	i := slices.IndexFunc(all, func(other CA) bool { return other.Certificate.Equal(ca.Certificate) })
 	if i < 0 {

@@ -12,8 +12,9 @@ import (
 // agent, or that the agent would reject. It returns the declaration with its names
 // normalized.
 func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
-	// ParseRemote refuses the fields that only the control plane sets, so they are put aside meanwhile.
-	pins, parts, revocations := d.SecretVersions, d.Parts, d.Revocations
+	// Validate d by encoding it and parsing it again. ParseRemote refuses the fields that only the control
+	// plane sets, so those are cleared first, and restored at the end.
+	secretVersions, parts, revocations := d.SecretVersions, d.Parts, d.Revocations
 	d.SecretVersions, d.Parts, d.Revocations = nil, nil, nil
 	text, err := json.Marshal(d)
 	if err != nil {
@@ -25,7 +26,7 @@ func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
-	d.SecretVersions, d.Parts, d.Revocations = pins, parts, revocations
+	d.SecretVersions, d.Parts, d.Revocations = secretVersions, parts, revocations
 	return d, nil
 }
 

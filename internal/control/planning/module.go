@@ -43,7 +43,8 @@ const (
 	ActionRemoveModule     = "remove_module"
 )
 
-// loadModuleDocument sets v.Document to the stored definition of that version, if the version exists.
+// loadModuleDocument sets v.Document to the stored definition of the module version that v names. It
+// leaves v unchanged if that version does not exist.
 func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 	all, err := store.FindModules(from, moduleVersionQuery, v.Name, v.Version)
 	if err != nil {
@@ -69,7 +70,7 @@ func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v a
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
 			return err
 		}
-		assumeVersion(ctx, v)
+		assumeVersion(ctx, v) // lets a dry run preview the impact of deploying v
 		return deployModule(t, &v, wasRemoved, n.Confirm)
 	})
 	return v, err
@@ -77,7 +78,8 @@ func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v a
 
 // checkNotRolledBack returns a conflict if version v would become desired again after its last rollout
 // was rolled back. Otherwise a CI job that submits the same files on every run would break a canary each
-// time. An operator can still retry the version explicitly, with SetDesiredVersion.
+// time. An operator can still retry the version explicitly, with SetDesiredVersion. The check is skipped
+// if wasRemoved is true, which means that the module has no desired version.
 func checkNotRolledBack(t *store.Tx, v api.ModuleVersion, wasRemoved bool) error {
 	if v.Desired || wasRemoved {
 		return nil
@@ -123,7 +125,8 @@ func isRemoved(versions []api.ModuleVersion) bool {
 }
 
 // deployModule makes v the desired version at an operator's request, and sets v.Notes. It refuses a
-// change that harms a module which confirm does not name.
+// change that would harm a module, for example by ending most of its placements, unless the operator has
+// listed that module in the argument confirm. wasRemoved says that v's module had no desired version.
 func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []string) (err error) {
 	if err := GuardChange(t, confirm, func() error { return setDesiredModule(t, v) }); err != nil {
 		return err
@@ -156,17 +159,18 @@ func deploymentNotes(t *store.Tx, m *module.Module, wasRemoved bool) (notes []st
 }
 
 // duplicateCandidate returns the index of the stored version that m could duplicate, or -1. That is the
-// version that m names or, if m has no version number, the newest. all is sorted from newest to oldest.
-func duplicateCandidate(m module.Module, all []api.ModuleVersion) int {
-	if m.Version == 0 && len(all) > 0 {
+// version with m's number or, if m has no number, the newest. The versions must be sorted newest first.
+func duplicateCandidate(m module.Module, versions []api.ModuleVersion) int {
+	if m.Version == 0 && len(versions) > 0 {
 		return 0
 	}
-	return slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == m.Version })
+	return slices.IndexFunc(versions, func(o api.ModuleVersion) bool { return o.Version == m.Version })
 }
 
 // nextVersion returns m with its version number assigned, after validating it. If a stored version has
-// identical content, it returns that version in found instead. all holds the stored versions, newest
-// first, and the one that duplicateCandidate selects must have its document loaded.
+// identical content, it returns that version as the result found instead. The argument all holds the
+// module's stored versions, newest first. The one that duplicateCandidate selects must have its document
+// loaded.
 func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Module, found *api.ModuleVersion, err error) {
 	newest := int64(0)
 	if len(all) > 0 {
@@ -296,9 +300,9 @@ func findDesiredModule(from db.Querier, name string) (module.Module, error) {
 	return *all[0].Document, nil
 }
 
-// clearDesiredModule leaves a module without a desired version. next holds the resources of the version
-// that will replace it, or is nil. Access that the old version granted and next does not, such as an SSH
-// key, is audited as revoked.
+// clearDesiredModule leaves a module without a desired version. The argument next holds the resources of
+// the version that will become desired, or is nil if the module is being removed. Access that only the old
+// version granted, such as an SSH key, is audited as revoked.
 func clearDesiredModule(t *store.Tx, name string, next []resource.Resource) error {
 	prev, err := findDesiredModule(t, name)
 	if err != nil {
@@ -330,8 +334,8 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 	return v.Version, setDesiredModule(t, &v)
 }
 
-// SetDesiredVersion makes an existing version the desired version of its module. Selecting the version
-// that a rollback has already returned to acknowledges that rollback.
+// SetDesiredVersion makes an existing version the desired version of its module. If a rollback has already
+// returned the module to that version, the fleet's status stops reporting the rollback.
 func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
 	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
@@ -350,7 +354,7 @@ func (op Operations) SetDesiredVersion(ctx context.Context, name string, version
 			return err
 		}
 		wasDesired := v.Desired
-		assumeVersion(ctx, v)
+		assumeVersion(ctx, v) // lets a dry run preview the impact of deploying v
 		if err := deployModule(t, &v, isRemoved(all), confirm); err != nil {
 			return err
 		}
@@ -374,7 +378,7 @@ func moduleNotFound(name string) error {
 // RemoveModule leaves a module with no desired version, so the planner removes its
 // placements. The versions are retained.
 func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...string) error {
-	core.Assume(ctx, planner.WhatIf{RemoveModules: []string{name}})
+	core.Assume(ctx, planner.WhatIf{RemoveModules: []string{name}}) // lets a dry run preview the impact
 	return op.Write(ctx, "removing a module", op.Now(), op.by, func(t *store.Tx) error {
 		return GuardChange(t, confirm, func() error { return removeModule(t, name) })
 	})
@@ -451,8 +455,8 @@ func (s *Service) DesiredModules(ctx context.Context) (all []module.Module, err 
 	return all, err
 }
 
-// restoreDesiredModule makes an older version desired again, unless the dependencies of
-// other modules have since changed so that it would form a cycle.
+// restoreDesiredModule makes an older version desired again. It fails if that version's dependencies would
+// form a cycle with those of the other desired modules, which may have changed since it was last desired.
 func restoreDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	all, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {

@@ -60,7 +60,8 @@ func indexOfRollout(all []api.Rollout, id string) int {
 }
 
 // syncRollouts updates the rollout history to match a new target blueprint, and audits
-// the changes. prev is nil for the first blueprint. Unchanged rollouts cost no queries.
+// the changes. The argument prev is the previous target, or nil if there was none. Unchanged rollouts
+// cost no queries.
 func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 	var before []api.Rollout
 	if prev != nil {
@@ -93,8 +94,8 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 	return nil
 }
 
-// encodeRollout returns r as JSON. document is complete, and summary lacks the lists of nodes, which grow
-// with the fleet.
+// encodeRollout returns two JSON encodings of r: the complete document, and a summary without the lists
+// of nodes, which grow with the fleet.
 func encodeRollout(r api.Rollout) (document, summary string, err error) {
 	full, err := json.Marshal(r)
 	if err != nil {
@@ -111,6 +112,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
+	// Attribute the audit entry to whoever caused the rollout, who may not be the transaction's caller.
 	cause, err := findStartCause(t, r)
 	if err != nil {
 		return err
@@ -131,11 +133,14 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err := pruneRollouts(t, r.Module, b); err != nil {
 		return err
 	}
+	// Treat r as a change from an empty rollout in progress, so that any steps it already has are carried
+	// out, and any other state is audited.
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
 }
 
-// pruneRollouts deletes a module's rollouts beyond store.MaxRolloutHistory, or those of reboots if module is "".
-// Rollouts that are still in b stay, because they are active or can still be undone.
+// pruneRollouts deletes all but the newest store.MaxRolloutHistory rollouts of a module. If the module's name
+// is "", it prunes the reboot rollouts. Rollouts that are still in the blueprint b stay, because they are
+// active or can still be undone.
 func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
 	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(store.MaxRolloutHistory))
 	if err != nil {
@@ -152,8 +157,8 @@ func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
 	return nil
 }
 
-// updateRollout stores r, which was old in the previous target, and carries out the change. b is the new
-// target.
+// updateRollout stores the changed rollout r, and carries out the change with applyRolloutChange. The
+// argument old is the same rollout in the previous target blueprint, and b is the new target blueprint.
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	document, summary, err := encodeRollout(r)
 	if err != nil {
@@ -165,9 +170,10 @@ func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, old, r, b)
 }
 
-// applyRolloutChange carries out a rollout's change from old to r in the new target b. It updates the nodes'
-// images and commands, audits overrides and a new state, and after the rollback of a module restores its
-// previous version.
+// applyRolloutChange acts on the differences between a rollout's previous value, old, and its value r in the
+// new target blueprint b. It updates the nodes' images and commands. It audits a change of state, and an
+// operator's decision to force the rollout or to ignore maintenance windows. If a module's rollout was
+// rolled back, it makes the module's previous version desired again.
 func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	if err := applyServiceSteps(t, old, r); err != nil {
 		return err
@@ -262,8 +268,8 @@ func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 	return err
 }
 
-// refusedRollbackPrefix precedes the rollout's ID in the state of a conflict that
-// restoreDesiredVersion returns.
+// refusedRollbackPrefix marks the error with which restoreDesiredVersion refuses a rollback. The error's
+// State field is this prefix followed by the rollout's ID.
 const refusedRollbackPrefix = "rollout/"
 
 // haltRefusedRollback reports whether err refuses a rollback that b contains, for example because a secret
@@ -343,7 +349,7 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 	if loadErr != nil && !isMissing {
 		return d, loadErr
 	}
-	// The fleet is read after the rollout, so that it is at least as new.
+	// Read the planner's input after the rollout, so that the input is at least as new as the rollout.
 	in, _, err := s.ReadInput(ctx, false)
 	if err != nil {
 		return d, err

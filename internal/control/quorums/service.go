@@ -1,6 +1,6 @@
 // Package quorums manages the trust quorums: their policy, their members' reports, and the changes
-// that package membership decides on. A trust quorum is a group of nodes that hold shares of the secret
-// from which their disk keys derive. This package never sees that secret or a share.
+// that the Go package named membership decides on. A trust quorum is a group of nodes that hold shares
+// of the secret from which their disk keys derive. This package never sees that secret or a share.
 package quorums
 
 import (

@@ -21,21 +21,21 @@ import (
 // actionRewindTimes is the audit action that records a correction of the stored times.
 const actionRewindTimes = "rewind_times"
 
-// A rewindRule corrects one column. In its query, $1 is the new time and $2 is the latest time that
-// is plausible. Only later times are corrected.
+// A rewindRule corrects the times in one database column that were stored while the clock was ahead. Its
+// query replaces each time that is later than $2, the latest plausible time, with the new time $1.
 type rewindRule struct {
 	column  string        // as TABLE.COLUMN
 	longest time.Duration // how far in the future a correct value can be
 	forget  bool          // the new time is 0, instead of the current time plus longest
 	query   *db.Query
-	shift   *db.Query // if set, it runs first, and moves the times back by $1
+	shift   *db.Query // optional; runs before the main query, and moves the implausible times back by $1 microseconds
 }
 
-// newRewindRule returns the rule for a column, given as TABLE.COLUMN. more is "" or further SQL assignments
-// for the corrected rows, with a leading comma.
-func newRewindRule(column, more string) rewindRule {
+// newRewindRule returns the rule for a column, given as TABLE.COLUMN. extraAssignments is "" or further SQL
+// assignments for the corrected rows, with a leading comma.
+func newRewindRule(column, extraAssignments string) rewindRule {
 	table, name, _ := strings.Cut(column, ".")
-	text := fmt.Sprintf(`UPDATE %s SET %s = $1%s WHERE %[2]s > $2`, table, name, more)
+	text := fmt.Sprintf(`UPDATE %s SET %s = $1%s WHERE %[2]s > $2`, table, name, extraAssignments)
 	return rewindRule{column: column, query: db.Define("rewind/"+column, text)}
 }
 
@@ -58,15 +58,18 @@ func forgotten(columns string) []rewindRule {
 	return rules
 }
 
-// deadline returns the rule for a time that is at most longest ahead when it is stored.
+// deadline returns the rule for a column of deadlines. The argument longest is the furthest that such a
+// deadline can be in the future when it is stored. A later deadline is set to that long from now.
 func deadline(column string, longest time.Duration) rewindRule {
 	rule := newRewindRule(column, "")
 	rule.longest = longest
 	return rule
 }
 
-// lifetime returns the rule for a validity period, such as a token's. start is TABLE.COLUMN, and end is
-// another column of that table. Both times first move back by the amount that the clock was ahead, so a
+// lifetime returns the rule for a validity period, such as a token's. The argument start is the TABLE.COLUMN
+// of the period's beginning, and the argument end names the column of its end in the same table.
+//
+// Both times first move back by the amount that the clock was ahead, so a
 // period that had ended by the wrong clock stays ended. A period that still starts in the future is then
 // moved to start now, with its length unchanged.
 func lifetime(start, end string) rewindRule {
@@ -77,7 +80,8 @@ func lifetime(start, end string) rewindRule {
 }
 
 var rewindRules = slices.Concat(
-	// A forced reboot of unknown age must expire, and not become recent like the other commands.
+	// The rule below for all commands sets their request time to now. A forced reboot must not look recent,
+	// because it could then be carried out long after it was requested. Its time is zeroed, so that it expires.
 	[]rewindRule{{column: "node_commands.requested_at", forget: true, query: db.Define("rewind/forced-reboots", `
 UPDATE node_commands SET requested_at = $1 WHERE kind = 'reboot' AND requested_at > $2`)}},
 	restarted(`api_keys.last_used idempotency_keys.created_at enrollment_tokens.used_at
@@ -107,7 +111,8 @@ UPDATE claims SET expires_at = $1 + lease_seconds * 1000000 WHERE expires_at > $
 	},
 )
 
-// apply corrects the rule's column after the clock was ahead by lead. It returns the number of row updates.
+// apply corrects the rule's column. The argument lead is how far the clock was ahead. It returns the number
+// of row updates.
 func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, err error) {
 	latest := t.Now.Add(rule.longest)
 	plausible := db.Micros(clock.Horizon(t.Now, rule.longest))
@@ -125,7 +130,7 @@ func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, er
 }
 
 // RewindTimes corrects the future times in the tables and in the target blueprint. It does nothing if
-// another replica has already done so, or if the clock is in doubt.
+// another replica has already done so, or if the clock is still suspected to be wrong.
 func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 	rewound := false
 	err := s.Write(ctx, "correcting times from the future", now, api.SystemCaller, func(t *store.Tx) error {
@@ -165,7 +170,8 @@ func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 		return err
 	}
 	if rewound {
-		// The credentials' times now match this clock, so their expiry is judged by it again.
+		// Until now, sessions, API keys and tokens expired by the later time that the wrong clock had reached.
+		// Their stored times have been corrected, so they can expire by the real clock again.
 		s.SetPassedTime(time.Time{})
 	}
 	return nil

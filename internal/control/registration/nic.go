@@ -13,8 +13,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// assignUUIDToNICs assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
-// other NIC that has been seen and does not belong to another machine.
+// assignUUIDToNICs writes the given UUID into the boot records of hw, a machine whose identifiers conflict
+// with another machine's. It does so for the NIC from which hw booted, and for each of its other NICs that
+// has a boot record and does not belong to another machine.
 func assignUUIDToNICs(t *store.Tx, hw *api.Machine, uuid, reason string) error {
 	for _, mac := range machineMACs(hw) {
 		r, err := store.FindBootRecord(t, mac)
@@ -57,15 +58,15 @@ func machineMACs(hw *api.Machine) []string {
 	return append(slices.Clone(hw.MACs), hw.BootMAC)
 }
 
-// moveNIC removes a conflicting machine's NICs from the registered machine that owned
-// them.
+// moveNIC resolves a conflict over NICs in favor of the machine hw. It removes the NICs that hw reports
+// from their previous owner, the registered machine with the UUID otherUUID.
 func moveNIC(t *store.Tx, hw *api.Machine, otherUUID string) error {
 	hw.Reason = "it now owns its NICs and will be admitted at its next announcement"
 	return detachNICs(t, hw, otherUUID)
 }
 
-// moveNICsToRegistered transfers NICs from another machine to the registered machine that now
-// reports them.
+// moveNICsToRegistered transfers the NICs with the given MAC addresses from the machine with the UUID
+// otherUUID to hw, a registered machine that now reports them.
 func moveNICsToRegistered(t *store.Tx, hw *api.Machine, otherUUID string, macs []string) error {
 	hw.MACs = macs
 	if err := detachNICs(t, hw, otherUUID); err != nil {
@@ -133,9 +134,9 @@ func detachNICs(t *store.Tx, hw *api.Machine, otherUUID string) error {
 	return nil
 }
 
-// resetBootRecord frees a NIC's boot record from the machine otherUUID. It clears the record's assigned
-// UUID. If the record is bound to that machine, it also returns the record to the discovered state, by
-// decommissioning and reactivating it.
+// resetBootRecord detaches a NIC's boot record from the machine with the UUID otherUUID. It clears the
+// record's assigned UUID. If the record is bound to that machine, it also returns the record to the
+// discovered state, by decommissioning and reactivating it.
 func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 	m, i, err := netboot.LoadMachineByMAC(t, mac)
 	if err != nil {
@@ -160,7 +161,7 @@ func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 
 // enrollNewNICs enrolls new NICs of a machine that is already set up, with the same image
 // as its other NICs. Nothing else would enroll them, because setup does not run again.
-// NICs marked as shared are skipped.
+// It skips a NIC that has no boot record, or whose MAC address is known to be used by many machines.
 func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	shared, err := t.SharedEvidence()
 	if err != nil {
@@ -195,7 +196,7 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 
 // findNICOwner checks the NICs that the registered machine m reports for the first time. If another
 // registered machine owns some of them, it returns that machine, those NICs and a description of the
-// conflict. Otherwise owner is nil. It ignores the machines whose UUID is in except.
+// conflict. Otherwise the result owner is nil. The argument except lists the UUIDs of machines to ignore.
 func findNICOwner(
 	t *store.Tx, m *store.Machine, shared *inventory.Shared, info store.Sysinfo, except ...string,
 ) (owner *store.Machine, macs []string, verdict inventory.Verdict, err error) {
@@ -217,7 +218,8 @@ func findNICOwner(
 }
 
 // withholdForeignNICs removes NICs owned by other machines from a machine's report, until an
-// operator decides who owns them. It returns the resulting anomaly.
+// operator decides who owns them. It returns a description of the first conflict that it found, or the
+// zero value if there was none.
 func withholdForeignNICs(t *store.Tx, m *store.Machine, shared *inventory.Shared, info *store.Sysinfo) (anomaly inventory.Verdict, err error) {
 	for { // each round removes the NICs of one other machine
 		owner, macs, verdict, err := findNICOwner(t, m, shared, *info)
@@ -241,20 +243,22 @@ func withholdForeignNICs(t *store.Tx, m *store.Machine, shared *inventory.Shared
 	}
 }
 
-// recordAnomalies compares the report info of a machine that authenticated with its agent key against its
-// registration. It records an identity anomaly if the key is used on different hardware, or if the machine
-// reports another machine's NICs; those NICs are removed from info. The machine is accepted in both cases,
-// because its key is better evidence than its hardware identifiers.
+// recordAnomalies compares a machine's hardware report with its registration, after the machine has
+// authenticated with its agent key. It records an identity anomaly if the key is used on different hardware,
+// or if the machine reports another machine's NICs; those NICs are removed from the report. The machine is
+// accepted in both cases, because its key is better evidence than its hardware identifiers.
 func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if len(info.Redacted) == 0 {
-		return nil
+		return nil // the machine sent no hardware report
 	}
 	shared, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
+	// A changed serial number is not adopted. It is kept aside until an admin accepts it.
 	m.Registration.WithholdSerial(&info.Facts)
 	known, reported := shared.EvidenceOf(m.Registration.Registration), shared.Evidence(info.Facts)
+	// The machine has proved that it holds the registered key, so only the hardware can differ.
 	known.Key, reported.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
 	anomaly, err := withholdForeignNICs(t, m, shared, info)
 	if err != nil {
@@ -295,7 +299,7 @@ func findDuplicateNICOwner(t *store.Tx, hw *api.Machine, shared *inventory.Share
 }
 
 // bootImage returns the image that the machine boots: that of its enrolled boot records,
-// which an operator may have changed, or else the one pinned at setup.
+// which an operator may have changed, or else the image that was assigned to it at setup.
 func bootImage(m *store.Machine) *api.ImageRef {
 	for _, r := range m.BootRecords {
 		if r.State == api.Enrolled && r.ServerUUID == m.UUID && r.AssignedImage != nil {

@@ -20,9 +20,9 @@ JOIN nodes n ON n.node_id = l.node_id
 JOIN registrations r ON r.server_uuid = n.server_uuid
 WHERE l.boot_id = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`)
 
-// findOwnNode returns the ID of the node on which this process runs, or "". certain is true if that
-// node's agent reports this kernel's boot ID. Otherwise id is the node that was recorded for this replica
-// before the machine last booted.
+// findOwnNode returns the ID of the node on which this process runs, or "". The result certain is true if
+// that node's agent reports this kernel's boot ID. If no agent does, findOwnNode falls back to the node that
+// was recorded for this replica before the machine last booted.
 func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err error) {
 	if self.BootID == "" {
 		return "", false, nil
@@ -44,6 +44,7 @@ func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err
 	if len(matches) == 1 {
 		return matches[0].NodeID, true, nil
 	}
+	// The list of nodes that have the master key records which replica ran on each of them.
 	holders, err := store.FindKeyHolders(from)
 	if i := slices.IndexFunc(holders, func(h store.KeyHolder) bool { return h.ReplicaID == self.ReplicaID }); i >= 0 {
 		id = holders[i].NodeID
@@ -54,14 +55,15 @@ func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err
 // A layout says where the replicas of musterd and their database run.
 type layout struct {
 	ownNode  string   // the node on which this replica runs, or ""
-	certain  bool     // see findOwnNode
+	certain  bool     // the agent of ownNode reports this kernel's boot ID, so ownNode is not just an earlier record
 	replicas []string // the node of each running replica; "" for a replica outside the fleet
 	servers  db.Servers
 	target   *api.Blueprint // never nil
 	database string         // the module that runs the database, or ""
 }
 
-// findLayout returns the layout under the current target blueprint.
+// findLayout returns where musterd's replicas and their database run, according to the current target
+// blueprint.
 func findLayout(s *store.Store, from db.Querier, now time.Time) (layout, error) {
 	_, target, err := s.FindTargetBlueprint(from)
 	if err != nil {
@@ -70,7 +72,8 @@ func findLayout(s *store.Store, from db.Querier, now time.Time) (layout, error) 
 	return findLayoutUnder(s, from, now, target)
 }
 
-// findLayoutUnder returns the layout under a blueprint, which may be nil.
+// findLayoutUnder returns where musterd's replicas and their database run, according to the given
+// blueprint, which may be nil.
 func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api.Blueprint) (p layout, err error) {
 	if p.ownNode, p.certain, err = findOwnNode(s.Self, from); err != nil {
 		return p, err
@@ -101,7 +104,8 @@ func (s *Service) readLayout(ctx context.Context, now time.Time) (layout, error)
 	})
 }
 
-// eachPlacement visits the declared placements of the module versions that match.
+// eachPlacement calls visit for each placement in the blueprint that is part of its node's declaration, and
+// for whose module version the function match returns true.
 func (p *layout) eachPlacement(match func(*module.Module) bool, visit func(*api.BlueprintNode, *api.BlueprintPlacement)) {
 	for i := range p.target.Modules {
 		m := &p.target.Modules[i]

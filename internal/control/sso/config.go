@@ -24,7 +24,7 @@ type Config struct {
 	Issuer           string
 	ClientID         string
 	ClientSecretFile string // empty for a public client
-	CAFile           string // verifies the provider instead of the system roots
+	CAFile           string // CA certificates that verify the provider's TLS certificate; empty to use the system's
 	GroupsClaim      string // default DefaultGroupsClaim
 	// The groups whose members get each role. A maintainer or viewer group may be written as
 	// "GROUP where SELECTOR", which limits its members to the nodes that match; see api.NodeLimit.
@@ -95,9 +95,10 @@ func (c Config) mappings() (all []mapping) {
 	return all
 }
 
-// accessOf returns the highest role that any of a person's groups has, or "" if none has a role. selector
-// matches the nodes of all groups with that role, and is "" for all nodes. Groups with a lower role add no
-// nodes, because the person would otherwise have the higher role on those nodes too.
+// accessOf returns the highest role that any of a person's groups has, or "" if none has a role. The
+// returned selector combines the selectors of the person's groups with that role, and is "" if one of them
+// is not limited to certain nodes. Groups with a lower role add no nodes, because the person would
+// otherwise have the higher role on those nodes too.
 func (c Config) accessOf(groups []string) (role api.Role, selector string) {
 	var selectors []string
 	for _, m := range c.mappings() {

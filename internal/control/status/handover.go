@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// Disks returns one page of disks, each with the progress of the evacuations and forget commands of its
-// placements.
+// Disks returns one page of disks. Each disk includes the progress of any evacuate or forget command that
+// a module is running for a placement on the disk.
 func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
 	page, err := s.hardware.ListDisks(ctx, f)
 	if err != nil {
@@ -23,8 +23,9 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.Nod
 	return page, err
 }
 
-// handOvers returns the hand-overs that match. A hand-over is the progress of a module's evacuate or forget
-// command for one placement. The fleet's status is read only if the target blueprint has any hand-over.
+// handOvers returns the hand-overs for which the function match returns true. A hand-over is a run of a
+// module's evacuate command, which moves a placement's data away, or of its forget command, which tells the
+// application that a placement is gone. The fleet's status is read only if the target blueprint has any.
 func (s *Service) handOvers(ctx context.Context, match func(api.HandOverStatus) bool) (found []api.HandOverStatus, err error) {
 	_, target, err := s.planning.LoadTarget(ctx)
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
+// FleetStatus returns the fleet's status from the cached snapshot, limited to the nodes that the caller may see.
 func (s *Service) FleetStatus(ctx context.Context, f api.StatusFilter) (api.FleetStatus, error) {
 	snapshot, err := s.cache.Get(ctx)
 	if err != nil {
@@ -47,9 +48,9 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	return s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
 }
 
-// isUnchanged reports whether the database still has the same names and identifiers for a machine as its view
-// v from snapshot. It returns false after an error, and for a machine without a registration, because a
-// registration that it has gained since would not be found.
+// isUnchanged reports whether a machine's names and identifiers in the database are still those in v, which
+// was taken from the given snapshot. It returns false after an error. It also returns false if v has no
+// registration, because only the records that the snapshot knows are read again, so a new one would be missed.
 func (s *Service) isUnchanged(ctx context.Context, snapshot *status.Snapshot, v api.MachineView) bool {
 	keys, err := snapshot.Find(v.ID)
 	if err != nil {
@@ -126,7 +127,8 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	f.Recovering, f.Behind = history.Active, c.Presence.Lag.Current(c.Now())
-	// An error is ignored here, because "muster doctor" reports it.
+	// Check the free space on the control plane's own disks. An error is ignored here, because
+	// "muster doctor" reports it.
 	if disk, err := c.FullestDisk(); err == nil {
 		f.DiskFull, f.DiskLow = c.IsDiskFull(), disk.Spare() < 0
 	}
@@ -295,7 +297,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	report, plannedAt := c.planning.LastPlan()
 	f.PlannedAt = plannedAt.UTC()
 	f.Waits, f.Notes = report.Waits, report.Notes
-	// The report's line about stopped planning is dropped, because f.Stopped has the more recent state.
+	// The plan report may say that planning is stopped. That line is dropped, because f.Stopped is more recent.
 	refused := slices.Concat(report.Refused, planner.DescribeOwnConflicts(in))
 	f.Refused = slices.DeleteFunc(refused, func(l api.PlanLine) bool { return l.Reason == api.PlanStopped })
 	return nil

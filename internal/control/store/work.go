@@ -22,8 +22,8 @@ UNION SELECT server_uuid FROM bmcs WHERE pending = TRUE AND server_uuid <> ''`)
 	markRestartedQuery = db.Define("nodes/restarted", `UPDATE nodes SET restarted_at = $2 WHERE node_id = $1`)
 )
 
-// CommandWork returns the kind of work that a command to an agent is. isWork is false for the commands
-// that may run beside any work.
+// CommandWork classifies a command to an agent for package work, which decides which activities on one
+// machine exclude each other. isWork is false for a command that conflicts with no other activity.
 func CommandWork(c api.CommandKind) (kind work.Kind, isWork bool) {
 	switch c {
 	case api.CommandReboot:
@@ -36,8 +36,8 @@ func CommandWork(c api.CommandKind) (kind work.Kind, isWork bool) {
 	return 0, false
 }
 
-// PowerWork returns the kind of work that a power operation is. isWork is false unless the operation
-// has yet to cut the machine's power.
+// PowerWork classifies a power operation for package work, which decides which activities on one machine
+// exclude each other. isWork is true only if the operation will cut the power and has not done so yet.
 func PowerWork(o *api.PowerOperation) (kind work.Kind, isWork bool) {
 	switch {
 	case !o.Action.CutsPower() || !o.OffAt.IsZero():
@@ -50,7 +50,8 @@ func PowerWork(o *api.PowerOperation) (kind work.Kind, isWork bool) {
 	return work.PowerCut, true
 }
 
-// FindWork returns the work that has been accepted for a machine and has not ended.
+// FindWork returns the activities that have been accepted for a machine and have not ended: its setup,
+// burn-in, erasures, reboots, patches and power cuts.
 func FindWork(from db.Querier, m *Machine) ([]work.Item, error) {
 	var all []work.Item
 	add := func(kind work.Kind, exit work.Exit, format string, args ...any) {
@@ -102,8 +103,9 @@ func FindWork(from db.Querier, m *Machine) ([]work.Item, error) {
 	return all, nil
 }
 
-// CheckWork returns a conflict if the machine's current work excludes newWork. operation follows
-// "cannot" in the error, as in "reboot node web1". CheckWork changes nothing; see Tx.BeginWork.
+// CheckWork returns a conflict if an unfinished activity on the machine, such as an erasure, rules out
+// newWork. The argument operation describes newWork for the error, as in "reboot node web1". CheckWork
+// changes nothing; see Tx.BeginWork.
 func CheckWork(from db.Querier, m *Machine, newWork work.Kind, operation string) error {
 	current, err := FindWork(from, m)
 	if err != nil {
@@ -149,7 +151,7 @@ func (t *Tx) MarkRestarted(nodeID string) error {
 
 // BeginWork ends the machine's current work that must make way for newWork. Call it when newWork is
 // carried out, and never when it is only requested. reason says what has happened, as in "its power
-// was cut".
+// was cut". For example, BeginWork may cancel a burn-in or a queued reboot.
 func (t *Tx) BeginWork(m *Machine, newWork work.Kind, reason string) error {
 	ends := func(current work.Kind) bool { return work.Decide(newWork, current) == work.End }
 	if ends(work.BurnIn) {
@@ -160,8 +162,8 @@ func (t *Tx) BeginWork(m *Machine, newWork work.Kind, reason string) error {
 	if !m.HasLiveNode() {
 		return nil
 	}
-	// A forced reboot is not recorded yet: the agent may never carry it out, so only the node's next
-	// boot counts.
+	// Marking the node as restarted makes the planner drop a reboot that the node is waiting for. A forced
+	// reboot does not set the mark yet, because the agent may never carry it out. Only the next boot counts.
 	if ends(work.Reboot) && newWork != work.ForcedReboot {
 		if err := t.MarkRestarted(m.Node.ID); err != nil {
 			return err

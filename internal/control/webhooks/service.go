@@ -1,9 +1,10 @@
 // Package webhooks sends audit entries to webhooks.
 //
-// Each webhook has a position in the audit log. QueueWebhookEvents turns the entries after it
-// into deliveries, up to a limit, so an outage of the receiver costs no storage and loses no
-// event. A replica leases the webhook for each attempt, so a receiver gets one request at a
-// time. Queuing and sending events write no audit entries, and so cannot cause further events.
+// Each webhook has a position in the audit log. QueueWebhookEvents turns the entries after that
+// position into queued deliveries. The queue's length is limited, and further events wait in the
+// log, so an outage of the receiver costs no more storage and loses no event. A replica takes a
+// lease on the webhook for each attempt to send, so a receiver gets one request at a time.
+// Queuing and sending events write no audit entries, and so cannot cause further events.
 //
 // The calls of modules' on_expunge hooks use the same queue; see QueueHookCall.
 package webhooks
@@ -41,12 +42,13 @@ func New(c *core.Core, allow []netip.Prefix, secrets *secrets.Service) *Service 
 		Name: "muster_webhook_attempts_total",
 		Help: "Attempts to deliver an event to a webhook, by result: success or failure.",
 	}, []string{"result"})
+	// Create both series at zero, so that they are exported before the first attempt.
 	s.webhookAttempts.WithLabelValues(webhookSuccess)
 	s.webhookAttempts.WithLabelValues(webhookFailure)
 
 	s.Tasks.Add(task.Task{
 		Name: "webhooks", Interval: task.Tick, Run: task.PerKey(s.Tasks, s.findDue, s.work),
-		DuringRecovery: true, // receivers must learn of recovery mode; findDue holds back hook calls
+		DuringRecovery: true, // receivers must learn of recovery mode; findDue withholds the calls of modules' hooks in that mode
 		Failure:        "cannot load webhooks; will retry",
 	})
 	s.Tasks.Add(task.Task{

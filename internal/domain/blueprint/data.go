@@ -10,7 +10,7 @@ import (
 	"muster.internal/api/module"
 )
 
-// DataOf identifies the data of a placement of node n.
+// DataOf returns a description of the data that placement p has on node n: whose it is, and where it is.
 func DataOf(n *api.BlueprintNode, p *api.BlueprintPlacement) api.PlacementData {
 	return api.PlacementData{Placement: p.ID, Name: p.Name, Module: p.Module, Node: n.ID,
 		NodeName: api.NodeTitle(n.ID, n.Hostname, ""), Disk: p.Disk, Ended: p.HasEnded(), Retained: p.Retained}
@@ -36,8 +36,8 @@ func LeftOn(b *api.Blueprint, nodeID string) []api.PlacementData {
 	return nil
 }
 
-// HasData reports whether p, a placement of version m, has data on its node that no operator has
-// given up.
+// HasData reports whether placement p has data on its node that no operator has given up. m is the module
+// version that p runs.
 func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
 	if p.Guest != "" && m.Guest() != nil && !m.Guest().HasLocalDisks() { // the guest's disks are on shared storage
 		return false
@@ -97,18 +97,19 @@ func findVersion(b *api.Blueprint, name string, version int64) *module.Module {
 // An Abandonment is an operator's decision to give up the data of one placement.
 type Abandonment struct {
 	api.PlacementData
-	// Version, unless it is 0, limits the decision to the data that an update to that version drops.
+	// Version is a version of the placement's module, or 0. If it is set, the operator gives up only the data
+	// that this version no longer keeps.
 	Version int64
-	// Path limits the decision to the data that stays at the old path when a label or value changes the
-	// path of the placement's data.
+	// Path is set if a changed label or template value gives the placement's data a new path, and the
+	// operator gives up only the data that stays behind at the old path.
 	Path bool
 	// Drops names an example of the data that Version or Path gives up.
 	Drops string
 }
 
-// Abandon returns a child of target that records the decisions, with the given ID and creation time.
-// A placement that has not ended may then be removed although its data has no copy. The data of a
-// placement that has ended is released, and so is no longer listed as left behind.
+// Abandon returns a successor of the target blueprint, with the given ID and creation time, that records
+// operators' decisions to give up data. A placement that has not ended may then be removed although its
+// data has no copy. The data of a placement that has ended is no longer protected, or listed as left behind.
 func Abandon(target *api.Blueprint, id string, now time.Time, decisions []Abandonment) (api.Blueprint, api.PlanReport) {
 	b, report := *target, api.PlanReport{Parent: target.ID, Blueprint: id}
 	b.ID, b.Parent = id, target.ID
@@ -147,11 +148,11 @@ func Abandon(target *api.Blueprint, id string, now time.Time, decisions []Abando
 	return b, report
 }
 
-// DataGivenUp returns the data that is protected in blueprint old, and that next gives up without
-// evidence of a copy. Only an operator who names the data's module may make such a change. old may
-// be nil.
+// DataGivenUp returns the placements' data that the old blueprint protects, and that the next blueprint
+// gives up without evidence of a copy. Only an operator who names the data's module may make such a
+// change. The old blueprint may be nil.
 //
-// DataGivenUp compares only the two blueprints, so it applies whatever has produced next. It cannot
+// DataGivenUp uses only the two blueprints, so it works no matter which code made the change. It cannot
 // see the agents' reports, so the planner's own check is stricter about what counts as a copy.
 func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
 	if old == nil {
@@ -182,9 +183,9 @@ func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
 	return all
 }
 
-// CopiesCountedOn finds the modules that lose a placement with data between old and next, and
-// returns the IDs of the nodes and disks that hold their remaining placements. The removal is safe
-// only while those copies exist. old may be nil.
+// CopiesCountedOn finds the modules from which the next blueprint removes a placement with data. It
+// returns the IDs of the nodes and disks that hold those modules' remaining placements, because the
+// removal is safe only while their copies of the data exist. The old blueprint may be nil.
 func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
 	if old == nil {
 		return nil
@@ -223,8 +224,9 @@ func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
 // A dataCheck decides whether the change from blueprint old to next keeps the data of a placement.
 type dataCheck struct {
 	old, next *api.Blueprint
-	// live holds the IDs of the placements of next that have not ended. caughtUp holds the modules for
-	// which such a placement has started and has a caught_up check. Both are filled on first use.
+	// live holds the IDs of the placements in the next blueprint that have not ended. caughtUp holds the
+	// names of the modules with a live placement that has started and has a caught_up check, which is the
+	// command that confirms that a placement's copy of the data is current. Both are filled on first use.
 	live, caughtUp map[string]bool
 }
 
@@ -271,8 +273,9 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 	return VersionIn(c.next, next).DroppedData(inputs, m, p.Inputs) == ""
 }
 
-// movesData reports whether changing a placement's pinned variables from old to next changes where
-// version m keeps its data. A variable that is missing from old counts as unchanged.
+// movesData reports whether new values of a placement's template variables change where the module version
+// m keeps its data. The arguments old and next hold the values before and after the change. A variable
+// that had no value before counts as unchanged.
 func movesData(m *module.Module, old, next map[string]string) bool {
 	if len(next) == 0 || maps.Equal(old, next) {
 		return false
@@ -298,8 +301,9 @@ func (c *dataCheck) hasMigrated(p *api.BlueprintPlacement) bool {
 }
 
 // needsNoCopy reports whether p, a placement of version m that has data, may end without an
-// operator's decision. It may if it has never been up, if it was being evacuated, or if a remaining
-// placement of its module has a caught_up check.
+// operator's decision. It may if it has never been up, if its data was being moved away by the module's
+// evacuate command, or if a remaining placement of its module has a caught_up check, with which the planner
+// verifies that another copy is current.
 func (c *dataCheck) needsNoCopy(p *api.BlueprintPlacement, m *module.Module) bool {
 	if c.live == nil {
 		c.live, c.caughtUp = map[string]bool{}, map[string]bool{}

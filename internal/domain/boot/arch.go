@@ -28,7 +28,7 @@ const (
 )
 
 // archs lists the architectures by code. Boards report either 7 or 9, and either 16 or
-// 17, for 64-bit UEFI. Officially 9 and 17 are EFI byte code; a quirk corrects them.
+// 17, for 64-bit UEFI. Officially 9 and 17 mean EFI byte code; a firmware quirk rule corrects them.
 var archs = [...]arch{
 	0:  {"BIOS", "amd64", biosLoaders, anyIPXE},
 	1:  {name: "NEC PC98"},
@@ -96,8 +96,8 @@ func ArchName(code uint16) string {
 	return fmt.Sprintf("architecture %d", code)
 }
 
-// findLoader returns the first available loader. If there is none, it returns the
-// preferred one and false.
+// findLoader returns the first of the architecture's loader files that exists according to the function
+// has. If none exists, it returns the preferred one and false.
 func (a arch) findLoader(has func(string) bool) (name string, found bool) {
 	for _, l := range a.loaders {
 		if has(l) {
@@ -120,7 +120,8 @@ func LoaderSets() []LoaderSet {
 	return []LoaderSet{{"BIOS", biosLoaders, anyIPXE}, {"UEFI x64", x64Loaders, anyIPXE}, {"UEFI arm64", arm64Loaders, arm64IPXE}}
 }
 
-// Loaders returns the name of every iPXE file that a booter serves without a quirk.
+// Loaders returns the name of every iPXE file that a booter serves by default. A quirk rule, which works
+// around a particular firmware, may select another file.
 func Loaders() []string {
 	var names []string
 	for _, s := range LoaderSets() {

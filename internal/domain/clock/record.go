@@ -13,13 +13,14 @@ const (
 	MaxDowntime = 5 * 24 * time.Hour
 	// SaveInterval is how often a running control plane records its time.
 	SaveInterval = 5 * time.Minute
-	// MaxConfirmationAge is how long a person may take to confirm the time that was shown.
+	// MaxConfirmationAge is how long an admin may take between seeing the control plane's time and
+	// confirming that it is right.
 	MaxConfirmationAge = 5 * time.Minute
 	// maxError is how far the clock may be wrong without harm when old records are deleted by their age.
 	maxError = time.Hour
 )
 
-// A Cause is why a clock is in doubt.
+// A Cause is the reason why a replica suspects its own clock to be wrong.
 type Cause string
 
 const (
@@ -32,7 +33,7 @@ const (
 type Doubt struct {
 	Cause   Cause     `json:"cause"`
 	Replica string    `json:"replica,omitempty"`
-	At      time.Time `json:"at"` // according to the suspect clock
+	At      time.Time `json:"at"` // when the doubt was last recorded, according to the suspect clock
 	// Offset is how far the suspect clock is ahead of the recorded time. If Cause is Contradicted, it is
 	// how far the clock is ahead of the nodes' clocks.
 	Offset time.Duration `json:"offset"`
@@ -88,7 +89,8 @@ type Record struct {
 	// here, because the clock would then be doubted again after its correction.
 	SeenAt time.Time `json:"seen_at"`
 	Doubt  Doubt     `json:"doubt,omitzero"`
-	// AcceptedSkew is Nodes.Skew at the time when an admin confirmed the clock.
+	// AcceptedSkew is how far the nodes' clocks were ahead of the replica's when an admin confirmed the
+	// replica's clock. A similar difference raises no new doubt.
 	AcceptedSkew time.Duration `json:"accepted_skew,omitempty"`
 	// MustRewind is set while the database may hold times from the future, which have yet to be corrected.
 	MustRewind bool `json:"must_rewind,omitempty"`
@@ -99,8 +101,8 @@ type Record struct {
 // Nodes summarizes the clocks of the nodes that are connected to a replica.
 type Nodes struct {
 	Count int
-	// Skew is how far ahead of the replica more than half of the nodes are, at least. It is negative if
-	// they are behind.
+	// Skew is the largest amount by which more than half of the nodes' clocks are ahead of the replica's. It
+	// is negative if more than half are behind, and zero if neither is the case.
 	Skew  time.Duration
 	Agree bool // the median of the nodes' clocks is within MaxSkew of the replica's clock
 	// Awaited is set while most nodes have yet to connect after the replica's start. The other fields
@@ -128,8 +130,8 @@ func Summarize(skews []time.Duration) Nodes {
 const minWitnesses = 3
 
 // Among returns n, or an empty summary if the nodes disagree with the replica but are too few to count
-// in a fleet of total nodes. A doubt stops the expiry of all records. A node can choose its replica, so
-// a node that is alone on a replica must not be able to raise a doubt.
+// in a fleet of the given size. Otherwise one node with a false time could connect to a replica that has no
+// other nodes, put that replica's clock in doubt, and so stop the expiry of all records.
 func (n Nodes) Among(total int) Nodes {
 	isFew := n.Count < minWitnesses && n.Count <= total/2
 	if isFew && !n.Agree {
@@ -168,8 +170,9 @@ func (r Record) Next(o Observation) Record {
 // renewed only once in each SaveInterval.
 func (r Record) withDoubt(d Doubt) Record {
 	elapsed := d.At.Sub(r.Doubt.At)
-	// A clock that is only a little behind reaches SeenAt, which ends the doubt, before the time that
-	// has passed could be mistaken for a jump.
+	// While a doubt lasts, SeenAt is moved forward below, so that the corrected clock will not seem to have
+	// jumped. A clock that is only a little behind does not need that. It reaches SeenAt, which ends the
+	// doubt, before enough time has passed to look like a jump.
 	mayCatchUp := d.Cause == Behind && d.Offset.Abs() < MaxDowntime-maxError
 	switch {
 	case d.Cause != r.Doubt.Cause: // a new doubt is stored at once
@@ -183,7 +186,8 @@ func (r Record) withDoubt(d Doubt) Record {
 	return r
 }
 
-// judge returns the doubt that the observer should have about its clock, or the zero Doubt.
+// judge returns the doubt that the replica which made the observation o should have about its own clock,
+// or the zero Doubt.
 func (r Record) judge(o Observation) Doubt {
 	d := Doubt{Replica: o.Replica, At: o.Now, Offset: api.ClockSkew(o.Now, r.SeenAt)}
 	switch {
@@ -218,7 +222,7 @@ func (r Record) isContradicted(n Nodes) bool {
 	return n.Skew.Abs() > tolerated && (n.Skew-r.AcceptedSkew).Abs() > maxError
 }
 
-// Confirm returns the record after an admin has confirmed the observer's clock.
+// Confirm returns the record after an admin has confirmed the clock of the replica that made the observation o.
 func (r Record) Confirm(o Observation) Record {
 	accepted := o.Nodes.Skew
 	isSameClock := o.Now.Sub(r.Doubt.At).Abs() <= maxError || r.Doubt.Replica == o.Replica
@@ -229,14 +233,14 @@ func (r Record) Confirm(o Observation) Record {
 	return r.trusting(o.Now, accepted)
 }
 
-// trusting returns a record that accepts now as the correct time and has no doubt. It sets MustRewind,
+// trusting returns a record that accepts the given time as correct and has no doubt. It sets MustRewind,
 // because the clock may have stored times from the future while it was wrong.
 func (r Record) trusting(now time.Time, acceptedSkew time.Duration) Record {
 	latest := slices.MaxFunc([]time.Time{r.AheadUntil, r.SeenAt, r.Doubt.At}, time.Time.Compare)
 	return Record{SeenAt: now, AcceptedSkew: acceptedSkew, MustRewind: true, AheadUntil: latest}
 }
 
-// Lead returns how far ahead the corrected clock was at most, or 0 if it was not ahead.
+// Lead returns an upper bound on how far the clock was ahead before it was corrected, or 0 if it was not ahead.
 func (r Record) Lead(now time.Time) time.Duration {
 	if !IsFuture(r.AheadUntil, now) {
 		return 0
@@ -244,7 +248,7 @@ func (r Record) Lead(now time.Time) time.Duration {
 	return r.AheadUntil.Sub(now) + SaveInterval // the wrong clock may have run this long after its last save
 }
 
-// DoubtAt returns the stored doubt. If there is none, it checks now against the record, which reveals
+// DoubtAt returns the stored doubt. If there is none, it checks the given time against the record, to find
 // a doubt that has not been stored yet. The result is zero if the clock is plausible.
 func (r Record) DoubtAt(now time.Time) Doubt {
 	if r.Doubt.Exists() {
@@ -253,8 +257,9 @@ func (r Record) DoubtAt(now time.Time) Doubt {
 	return r.judge(Observation{Now: now})
 }
 
-// AllowsExpiry reports whether now is trustworthy enough to delete records by their age. After downtime,
-// it reports false until SeenAt is renewed, which waits for the nodes to connect and report their clocks.
+// AllowsExpiry reports whether the given clock reading is trustworthy enough to delete records by their age.
+// After a long downtime, it reports false until SeenAt is renewed. That happens only after the nodes have
+// had time to connect and report their clocks.
 func (r Record) AllowsExpiry(now time.Time) bool {
 	isCurrent := r.SeenAt.IsZero() || now.Sub(r.SeenAt) <= maxError
 	return isCurrent && !r.DoubtAt(now).Exists()

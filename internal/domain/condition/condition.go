@@ -1,5 +1,5 @@
-// Package condition holds the rules for the conditions of a machine's hardware: when one begins and
-// ends, and how long an acknowledgement lasts.
+// Package condition holds the rules for conditions, which are faults found in a machine's hardware: when
+// one begins and ends, and how long an operator's acknowledgement of it lasts.
 package condition
 
 import (
@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Limits on what one source stores about one machine.
+// Limits on what is stored about one machine from one source of checks: the number of conditions, and the
+// length in bytes of a key and of a text.
 const (
 	MaxPerSource = 64
 	maxKey       = 96
@@ -43,7 +44,8 @@ type Report struct {
 	Deliberate bool
 }
 
-// A Finding is a condition as its source sees it. See api.Condition for the fields.
+// A Finding is a fault as one check reports it, before it is merged into the stored conditions. See
+// api.Condition for the fields.
 type Finding struct {
 	// Key names the part and the kind of fault, and stays the same from check to check. Characters that a
 	// shell would interpret become hyphens. If several findings have the same key, only the most
@@ -52,8 +54,8 @@ type Finding struct {
 	Severity        api.Severity // anything but critical is a warning
 	OneTime         bool
 	Message, Remedy string
-	// Occurrence changes when the fault happens again or grows, which withdraws an acknowledgement. It is never
-	// shown. Examples are the ID of the newest log entry, and an error count.
+	// Occurrence is an opaque value that changes when the fault happens again or grows, such as the ID of the
+	// newest log entry or an error count. A change cancels an operator's acknowledgement. It is never shown.
 	Occurrence string
 }
 
@@ -110,8 +112,9 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	}
 	unchecked := cleanText(strings.Join(slices.Compact(gaps), "; "))
 
-	// A flapping condition is held only if the source reports periodically, because only a later report
-	// can end the hold.
+	// A condition that keeps disappearing and returning is held: it stays listed unchanged for a while after
+	// a check finds it gone or milder. That is done only if the source reports periodically, because only a
+	// later report can end the hold.
 	damped := IsPeriodic(r.Source) && !r.Deliberate
 
 	// Update the record of each finding.
@@ -163,7 +166,7 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	return u
 }
 
-// put adds next to the records to store, unless it equals old.
+// put adds the next version of a record to the records to store, unless it equals the old version.
 func (u *Update) put(old, next Record) {
 	if next != old {
 		u.Put = append(u.Put, next)
@@ -171,7 +174,8 @@ func (u *Update) put(old, next Record) {
 }
 
 // observeAbsence returns the new record for a condition that its source no longer finds, and whether to
-// keep the record. damped says whether a flapping condition may be held, and an ended one remembered.
+// keep the record. If the argument damped is true, a flapping condition stays listed for a while, and the
+// record of an ended condition is kept so that its return can be recognized.
 func observeAbsence(old Record, damped bool, now time.Time) (next Record, keep bool) {
 	switch held, stays := old.hold(now); {
 	case old.OneTime:
@@ -183,10 +187,10 @@ func observeAbsence(old Record, damped bool, now time.Time) (next Record, keep b
 	return old, damped && old.isRecent(now)
 }
 
-// observe returns the new record for the finding f. If found is set, old is the stored record with the
-// same key. raised reports that the condition needs a person's attention again: it is new, has returned,
-// has become worse, or has recurred after it was acknowledged.
-func observe(old Record, found bool, source api.ConditionSource, f Finding, now time.Time) (next Record, raised bool) {
+// observe returns the new record for the finding f. If hasOld is true, the argument old is the stored record
+// with the same key. The result raised says that the condition needs a person's attention again: it is new,
+// has returned, has become worse, or has recurred after it was acknowledged.
+func observe(old Record, hasOld bool, source api.ConditionSource, f Finding, now time.Time) (next Record, raised bool) {
 	next = Record{
 		Condition: api.Condition{
 			Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
@@ -196,14 +200,15 @@ func observe(old Record, found bool, source api.ConditionSource, f Finding, now 
 		PlainMessage: f.Message,
 		Damping:      Damping{Phase: Found, PhaseSince: now},
 	}
-	if !found {
+	if !hasOld {
 		return next, true
 	}
 	worse := rank(f.Severity) < rank(old.Severity)
 	milder := rank(f.Severity) > rank(old.Severity)
 	recurred := f.Occurrence != old.Occurrence
 
-	// Set the phase, and note whether the condition is flapping.
+	// Set the phase, and note whether the condition is flapping. Eased is the phase of a warning that was
+	// critical before.
 	isEased := milder || (old.Phase == Eased && !worse)
 	switch {
 	case f.OneTime:

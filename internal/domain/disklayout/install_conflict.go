@@ -13,9 +13,10 @@ import (
 // OpenNebula and IBM Cloud.
 var seedLabels = []string{"cidata", "config-2", "context", "metadata"}
 
-// InstallConflict describes the contents of d that would confuse a system installed from image on another
-// disk: a cloud-init seed, or labels, UUIDs and volume groups equal to the image's. Boot loaders, fstab,
-// LVM and cloud-init search all disks, and use the first match. The result is "" if there is no conflict.
+// InstallConflict describes the contents of disk d that would confuse the operating system after the given
+// image is written to another disk of the machine: a cloud-init seed, or labels, UUIDs and volume groups
+// equal to the image's. Boot loaders, fstab, LVM and cloud-init search all disks, and use the first match.
+// The result is "" if there is no conflict.
 func InstallConflict(d api.Disk, image api.DiskImage) string {
 	same := func(a, b string) bool { return a != "" && strings.EqualFold(a, b) }
 	isSet := func(id string) bool { return strings.Trim(id, "0-") != "" }
@@ -53,8 +54,9 @@ func label(c api.Content) string {
 	return c.Name
 }
 
-// resolveConflicts sets Clear on the disks in unused that the request asks to clear. It returns an error
-// if a disk that is not cleared has an InstallConflict, or if a disk cannot or need not be cleared.
+// resolveConflicts deals with the disks to which the image is not written, which the argument unused lists.
+// It sets Clear on those that the request asks to clear. It returns an error if a disk that is not cleared
+// has an InstallConflict, or if the request asks to clear a disk that cannot or need not be cleared.
 func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage,
 	reserved []api.UnusedDisk) error {
 	cleared, err := resolveNames("clear", q.Clear, disks)
@@ -111,6 +113,7 @@ func clearBlocker(d Identified, disks []Identified, excluded map[string]bool, re
 	if d.Remote {
 		return "it is on a storage network, where other machines may use it; unmap it from this machine"
 	}
+	// Check a copy of the disk without the two defects that do not prevent clearing it.
 	sound := d.Disk
 	sound.Failing, sound.Removable = "", false
 	reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(sound),

@@ -13,7 +13,7 @@ import (
 type Fitness struct {
 	ServerUUID    string
 	Conditions    []api.Condition // most urgent first
-	BurnIn        *api.BurnIn     // the newest, or nil
+	BurnIn        *api.BurnIn     // the machine's latest burn-in (a hardware stress test), or nil
 	PolicySeconds int             // the length of the burn-in that the boot policy asks for before a setup, or 0
 }
 
@@ -23,8 +23,8 @@ const maxExplainedConditions = 3
 const holdSuffix = "; it can be approved only by itself, with its serial number"
 
 // Hold returns the warning that excludes the machine from the approval of several machines at once, or "".
-// The warning quotes no readings and no progress. It is part of the setup plan's digest, which must not
-// change between the preview and the approval.
+// The warning contains no sensor readings or progress figures, which keep changing. It is hashed as part of
+// the setup plan, and that hash must stay the same between the operator's preview and the approval.
 func (f Fitness) Hold() string {
 	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
 	b, critical := f.BurnIn, f.Critical()
@@ -67,7 +67,7 @@ func describeBurnIn(b api.BurnIn) string {
 	return "burn-in: " + burnin.Label(b).Text + ": " + burnin.Summary(b)
 }
 
-// describe adds the machine's burn-in and conditions to an explanation of it, or of its node.
+// describe adds the machine's burn-in and hardware conditions to x, which explains the machine or its node.
 func (f Fitness) describe(x *api.Explanation) {
 	suggest := func(verb, effect string) {
 		command := "muster machine " + verb + " " + f.ServerUUID

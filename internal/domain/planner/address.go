@@ -15,8 +15,9 @@ func (p *plan) dampingInterval() time.Duration {
 	return addressDamping * time.Duration(p.input.Budget.MinHealthySeconds) * time.Second
 }
 
-// isTooSoon reports whether less than dampingInterval has passed since the last change, and then
-// asks for another plan when it has. It ignores a last change that is dated in the future.
+// isTooSoon reports whether less than dampingInterval has passed since lastChange. If so, it also
+// schedules another planning pass for the end of the interval. It returns false if lastChange is in
+// the future.
 func (p *plan) isTooSoon(lastChange time.Time) bool {
 	return !lastChange.After(p.input.CreatedAt) && !p.hasPassed(lastChange.Add(p.dampingInterval()))
 }

@@ -11,15 +11,16 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// The functions in this file judge a change before it is stored. They compare the input
-// before and after it, and use only the target blueprint, the modules, and the names
+// The functions in this file judge a change before it is stored. They compare the planner's input
+// before and after the change, and use only the target blueprint, the modules, and the names
 // and labels of nodes and disks. They evaluate the placement rules directly, because
 // the planner may take any number of steps to carry out a change.
 
-// Impacts returns the harm that changing the input from before to after would do, sorted by module.
-// It lists a module if the change makes it match no node, abandons its data, removes host
-// configuration, or ends more than half of its placements. Harm that an earlier change already
-// caused is not reported again, but counts toward the placements that end.
+// Impacts returns the harm that a change would do, sorted by module. The arguments are the planner's
+// input before and after the change. A module is listed if the change makes it match no node, abandons
+// its data, or ends more than half of its placements. A module that configures the host itself is listed
+// if any of its placements ends. Harm that an earlier change already caused is not reported again, but
+// placements that are still due to end because of it count toward the half.
 func Impacts(before, after *Input) []api.Impact {
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
 	placements := livePlacements(before.Parent, newRules.nodes)
@@ -33,6 +34,7 @@ func Impacts(before, after *Input) []api.Impact {
 	for _, name := range slices.Compact(names) {
 		old, next := oldRules.modules[name], newRules.modules[name]
 		impact := api.Impact{Module: name, Total: len(placements[name])}
+		// Matching no node is news only if the module matched before, or its placement rules have changed.
 		impact.MatchesNoNode = newRules.matchesNoNode(next)
 		newlyUnmatched := false
 		if impact.MatchesNoNode {
@@ -41,6 +43,7 @@ func Impacts(before, after *Input) []api.Impact {
 				!slices.Equal(old.RequiredLabels(), next.RequiredLabels())
 		}
 
+		// Count the placements that end. newlyEnded says that this change, not an earlier one, ends some.
 		newlyEnded := false
 		if next != nil && next.Place.Replicas > 0 {
 			impact.Ended = max(0, impact.Total-next.Place.Replicas)
@@ -143,7 +146,8 @@ func (f fleetRules) selects(m *module.Module, place placementLocation) bool {
 	return m.Place.Replicas > 0 || f.matches(m, place)
 }
 
-// matches reports whether the labels and pins of m select the node and disk of a placement.
+// matches reports whether the node and disk of a placement satisfy m's label selectors, and whether the
+// node is in m's list of pinned nodes, if m has one.
 func (f fleetRules) matches(m *module.Module, place placementLocation) bool {
 	n := f.nodes[place.node]
 	return n != nil && selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
@@ -185,7 +189,8 @@ type Obstacle struct {
 	Reason string
 }
 
-// Obstacles returns the changes from before to after that the planner would refuse.
+// Obstacles compares the planner's input before and after a change, and returns the reasons why the
+// planner would refuse to carry out the changes to modules.
 func Obstacles(before, after *Input) (all []Obstacle) {
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
 	p := &plan{input: before, versions: indexVersions(before.Parent)}
@@ -211,7 +216,8 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 			all = append(all, Obstacle{m.Name, "after", reason})
 		}
 		for _, id := range m.Place.Pinned {
-			// An old pin to a node that has since left must not block every update.
+			// Check only the nodes that this version newly pins. Otherwise a pinned node that has since left the
+			// fleet would block every update of the module.
 			if newRules.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
 				reason := "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"
 				all = append(all, Obstacle{m.Name, "place.pinned", reason})
@@ -221,8 +227,8 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 	return all
 }
 
-// fieldAtFault returns the field of version m to blame after validateModule has refused m. placed is
-// the module's newest version in the blueprint, or nil.
+// fieldAtFault returns the name of the field to blame after validateModule has refused the module version
+// m. The argument placed is the module's newest version in the blueprint, or nil.
 func fieldAtFault(placed, m *module.Module) string {
 	samePlace := placed != nil && describePlacement(placed) == describePlacement(m)
 	switch {

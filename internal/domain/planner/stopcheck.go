@@ -15,21 +15,24 @@ import (
 // stops.
 
 const (
-	// maxStopGroups limits how many groups of a module's placements are asked at once. Only one group
-	// can stop, and each request is a new declaration. A group that has been waiting for api.StallTime
-	// no longer counts, so that it cannot keep the others from being asked.
+	// maxStopGroups limits how many groups of a module's placements run its ok_to_stop command at once. A
+	// group is the placements on one node that would stop together. Asking more is wasteful, because only
+	// one group can stop, and each question needs a new declaration. A group that has been waiting for
+	// api.StallTime no longer counts, so that it cannot keep the others from being asked.
 	maxStopGroups = 8
-	// stopCheckHeadStart is how long only the first waiting node of a reboot rollout is asked. That node
-	// usually gets permission, and its reboot would invalidate the answers on all other nodes.
+	// stopCheckHeadStart is how long ok_to_stop runs only on the first waiting node of a reboot rollout,
+	// before it also runs on other nodes. The first node usually gets permission, and its reboot would
+	// invalidate the answers on all other nodes.
 	stopCheckHeadStart = 20 * time.Second
-	// stopCheckLinger is how long a request is kept although no step needs it. Delivering the request
-	// briefly makes the node's health unknown, which may keep the step from asking again.
+	// stopCheckLinger is how long an ok_to_stop question stays in the blueprint although no planning step
+	// asks it any more. Delivering the question briefly makes the node's health unknown. The step that needs
+	// the answer may then wait for the node's health instead, and not repeat its question in that pass.
 	stopCheckLinger = 30 * time.Second
 )
 
 // needsStopCheck reports whether the module's ok_to_stop command must agree before the node's
 // placement at the given index stops. A placement that is known to be down, or has never been up, is
-// not asked, because its repair could then never begin.
+// not asked. Its command might never agree, which would block the restart that repairs the placement.
 func (p *plan) needsStopCheck(n *node, at int) bool {
 	pl := &n.planned.Placements[at]
 	if !pl.Declared() || p.versionOf(pl).Commands().OKToStop == nil {
@@ -41,8 +44,8 @@ func (p *plan) needsStopCheck(n *node, at int) bool {
 }
 
 // stopCheckBlocker asks the module's ok_to_stop command whether its placements at the given indexes
-// of node n may stop together. It returns why they may not stop yet, or "". asked is false if none
-// of them needs to be asked.
+// of node n may stop together. It returns why they may not stop yet, or "". The result asked is false
+// if none of them needs to be asked.
 func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect stopEffect) (reason string, asked bool) {
 	var group []int  // indexes of the placements that run the command
 	var ids []string // all running placements that would stop; the application may count on one that is not asked
@@ -61,7 +64,8 @@ func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect
 		return mod.name + " cannot be asked whether it may stop: " + obstacle, true
 	}
 
-	// Register the question for updateTasks, unless other placements are asked first.
+	// Record the question, which updateTasks later writes to the blueprint, unless other placements must be
+	// asked first.
 	previous, leaving := n.planned.Placements[group[0]].StopCheck, effect == remove
 	stalled := previous != nil && !mod.tasks.disrupted && p.hasMissed(previous.AskedAt, api.StallTime)
 	isFirst := mod.tasks.stopping == nil
@@ -76,7 +80,7 @@ func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect
 		mod.tasks.headStart = previous == nil || !p.hasMissed(previous.AskedAt, stopCheckHeadStart)
 	}
 
-	// Read the answers to the questions in the parent blueprint.
+	// Read the agent's answers to the questions that earlier planning passes have put in the blueprint.
 	for _, at := range group {
 		pl := &n.planned.Placements[at]
 		c := pl.StopCheck
@@ -90,9 +94,9 @@ func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect
 	return reason, true
 }
 
-// hasValidStopCheck reports whether pl has been asked whether it may stop, and the answer would
-// still count. It would not if pl has restarted since, or this pass has stopped a placement of the
-// module.
+// hasValidStopCheck reports whether pl has an ok_to_stop question whose answer would still count. An
+// answer no longer counts if pl has restarted since it was asked, or if this planning pass has stopped a
+// placement of the module.
 func (mod *moduleState) hasValidStopCheck(pl *api.BlueprintPlacement) bool {
 	return pl.StopCheck != nil && !mod.tasks.disrupted && pl.StopCheck.Request >= pl.Since
 }
@@ -106,10 +110,10 @@ func coversStop(c *api.StopCheck, ids []string, leaving bool) bool {
 	return !slices.ContainsFunc(ids, func(id string) bool { return !slices.Contains(c.Together, id) })
 }
 
-// wantStopCheck records that the placements at the indexes in group, on node n, must be asked the
-// question. It returns false if maxStopGroups other groups are already being asked. A stalled group
-// does not count toward that limit. If several steps want to stop a placement, the first question
-// stands.
+// wantStopCheck records that some placements on node n must be asked the given ok_to_stop question. The
+// argument group holds their indexes. It returns false if maxStopGroups other groups are already being
+// asked. The argument stalled exempts a group that has long been waiting for permission from that limit.
+// If several planning steps want to stop the same placement, only the first step's question is kept.
 func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck, stalled bool) bool {
 	if t.stopping == nil {
 		t.stopping = map[placementRef]api.StopCheck{}
@@ -129,10 +133,10 @@ func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck
 	return true
 }
 
-// disruptionInProgress returns a wait that names a stop or restart of one of the module's placements
-// which the application may not have noticed yet, or "". An ok_to_stop answer means nothing until
-// that is over. It ignores the placements with the given IDs on node asking, which are the subject
-// of the question.
+// disruptionInProgress returns a message if one of the module's placements is stopping or restarting, and
+// otherwise "". The application may not have noticed that disruption yet, so its answer to ok_to_stop
+// cannot be trusted until the disruption is over. The arguments asking and ids are the node and the
+// placements that want to stop; those placements are ignored.
 func (p *plan) disruptionInProgress(mod *moduleState, asking *node, ids []string) string {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
@@ -156,15 +160,16 @@ func (p *plan) disruptionInProgress(mod *moduleState, asking *node, ids []string
 }
 
 // updateStopCheck starts, renews or withdraws the ok_to_stop question of placement r, according to
-// what the steps of this pass have asked for.
+// the questions that the steps of this planning pass have recorded with wantStopCheck.
 func (p *plan) updateStopCheck(mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	previous, isValid := pl.StopCheck, mod.hasValidStopCheck(pl)
 	// ids are the placements to ask about, or nil if there is no question.
 	ids, leaving := mod.tasks.stopping[r].Together, mod.tasks.stopping[r].Leaving
 
-	// Keep an unneeded question for a while. Keep it throughout an evacuation, or each change of the
-	// evacuation's result would create a blueprint.
+	// Keep a question that no step has repeated for stopCheckLinger. During an evacuation, keep it without a
+	// limit. Otherwise each change in the evacuate command's result would add or withdraw the question, and
+	// so create a new blueprint.
 	if ids == nil && isValid {
 		if isEvacuating(pl) || !p.hasMissed(previous.AskedAt, stopCheckLinger) {
 			ids, leaving = previous.Together, previous.Leaving

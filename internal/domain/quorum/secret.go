@@ -75,9 +75,9 @@ func (shamir) generate(seed []byte) Secret {
 	return scalarSecret(group.Ristretto255.HashToScalar(seed, []byte("muster quorum secret v1")))
 }
 
-// split returns n shares, any k of which give the secret. It derives the polynomial's coefficients from
+// split returns n shares, any k of which recover the secret. It derives the polynomial's coefficients from
 // the secret, so that the shares are deterministic. It cannot use secretsharing.New, which for this group
-// ignores its reader and draws the coefficients from crypto/rand.
+// ignores the source of randomness that it is given, and draws the coefficients from crypto/rand.
 func (shamir) split(secret Secret, k, n int) ([]Secret, error) {
 	constant, err := parseScalar(secret)
 	if err != nil {
@@ -145,13 +145,13 @@ func shareDigest(share Secret) Digest {
 	return sha256.Sum256(append([]byte("muster quorum share v1\x00"), share.Reveal()...))
 }
 
-// isShareOf reports whether share is the one that was dealt to id.
+// isShareOf reports whether the given share of c's secret is the one that belongs to the member with this ID.
 func (c *Config) isShareOf(id MemberID, share Secret) bool {
 	i := c.index(id)
 	return i >= 0 && shareDigest(share) == c.ShareDigests[i]
 }
 
-// deriveKey derives a key from an epoch's secret with HKDF. context names the key's purpose.
+// deriveKey derives a key from an epoch's secret with HKDF. The context strings name the key's purpose.
 func deriveKey(secret Secret, quorum string, epoch Epoch, context ...string) []byte {
 	info := appendEpoch(nil, epoch)
 	for _, part := range context {
@@ -160,8 +160,8 @@ func deriveKey(secret Secret, quorum string, epoch Epoch, context ...string) []b
 	return must(hkdf.Key(sha256.New, secret.Reveal(), []byte(quorum), string(info), secretSize))
 }
 
-// olderCipher returns the cipher and the nonce for Config.Older. A fixed nonce is safe, because each key
-// encrypts only one message.
+// olderCipher returns the cipher and the nonce that encrypt the secrets of earlier epochs in Config.Older.
+// A fixed nonce is safe, because each key encrypts only one message.
 func (p *Proposal) olderCipher(secret Secret) (aead cipher.AEAD, nonce []byte) {
 	key := deriveKey(secret, p.Quorum, p.Epoch, "muster quorum older secrets v1")
 	aead = must(cipher.NewGCM(must(aes.NewCipher(key))))
@@ -197,8 +197,8 @@ func (k *Keyring) DiskKey(epoch Epoch, node, disk string) (Secret, error) {
 	return newSecret(deriveKey(k.secrets[epoch], k.quorum, epoch, "muster quorum disk key v1", node, disk)), nil
 }
 
-// Unlock returns the keyring, given the decrypted contents of c.Recovery. It needs no
-// member and no control plane.
+// Unlock returns a keyring with the secrets of c's epoch and of all earlier epochs. The plaintext is the
+// epoch's secret, as obtained by decrypting c.Recovery. Unlock needs no member and no control plane.
 func (c *Config) Unlock(plaintext []byte) (*Keyring, error) {
 	secret := newSecret(plaintext)
 	if secretDigest(secret) != c.SecretDigest {
@@ -220,8 +220,8 @@ func (c *Config) Unlock(plaintext []byte) (*Keyring, error) {
 	return keys, nil
 }
 
-// encryptOlder returns the value of Config.Older: all secrets in keys, encrypted under the new epoch's
-// secret. keys is nil in the first epoch.
+// encryptOlder returns the value of Config.Older: all secrets in the given keyring, encrypted under the new
+// epoch's secret. The keyring is nil in the first epoch.
 func (p *Proposal) encryptOlder(secret Secret, keys *Keyring) []byte {
 	var older []byte
 	if keys != nil {

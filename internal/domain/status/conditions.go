@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// checkFirstBoot adds an item for the unacknowledged conditions that a node's installation and first boot raised.
+// checkFirstBoot adds an item to the list of things that need attention if a node's installation or first
+// boot has raised conditions that nobody has acknowledged.
 func (f *fleetFacts) checkFirstBoot(l *itemList, s *server, v *api.MachineView) {
 	open := slices.DeleteFunc(slices.Clone(f.Conditions[v.ServerUUID]), func(c api.Condition) bool {
 		return c.Acknowledged != nil || c.Source != api.SourceInstall
@@ -18,7 +19,7 @@ func (f *fleetFacts) checkFirstBoot(l *itemList, s *server, v *api.MachineView) 
 	}
 }
 
-// checkConditions adds one item for all unacknowledged conditions of a server's hardware.
+// checkConditions adds one attention item that covers all unacknowledged conditions of a server's hardware.
 func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView) {
 	all := f.Conditions[v.ServerUUID]
 	if len(all) == 0 {
@@ -48,8 +49,9 @@ func (l *itemList) addConditions(kind api.AttentionKind, s *server, v *api.Machi
 	worst := open[0]
 	message := worst.Message
 	if worst.Source == api.SourceDisk {
-		// The last check did not find the disk's fault, but it is likely to return. The usual remedy refers
-		// to the disk's own item, which exists only while the fault is present.
+		// A disk's condition gets here only if the last check did not find the fault, which is likely to
+		// return. The condition's usual remedy refers to the attention item that checkDisks adds for the
+		// disk, but that item exists only while the fault is present.
 		worst.Remedy = "look for a loose disk or cable, and acknowledge this after the repair"
 	}
 	if worst.Remedy != "" {
@@ -61,7 +63,8 @@ func (l *itemList) addConditions(kind api.AttentionKind, s *server, v *api.Machi
 	l.add(kind, about, message, "machine conditions "+name)
 }
 
-// hardwareSubject returns the subject of an item about a server's hardware, and the server's name in a command.
+// hardwareSubject returns the subject of an attention item about a server's hardware, and the name by which
+// to refer to the server in a suggested CLI command.
 func hardwareSubject(s *server, v *api.MachineView) (_ subject, name string) {
 	if !inFleet(v) {
 		return newSubject("machine "+v.Name, api.RefMachine, v.ID), Argument(v, s.registration.Serial)
@@ -86,7 +89,8 @@ func (f *fleetFacts) dropAcknowledgedWarnings(l *itemList, nodeID string, all []
 	}
 }
 
-// checkFaultyLimit adds an item if more nodes have a critical condition than the planner may avoid.
+// checkFaultyLimit adds an attention item if too many nodes have a critical condition. The planner keeps new
+// placements off such nodes, but only off a limited number of them.
 func (f *Fleet) checkFaultyLimit(l *itemList) {
 	if n, limit := len(f.Budget.Faulty), f.Budget.FaultyLimit; n > limit {
 		l.add(api.AttentionFaultyLimit, plannerSubject, fmt.Sprintf(

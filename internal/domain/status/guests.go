@@ -25,7 +25,7 @@ func (f *Fleet) checkLostGuests(l *itemList) {
 			message += "if its migration to " + f.nodeTitle(m.Destination.Node) + " left a copy, " +
 				"the agent's log there names the directory; "
 		}
-		// Removing the module would shut down the guests that survived.
+		// Advise removing the module only if none of its guests has survived, because that would shut them down.
 		advice, command := "remove its module and add it again", "module rm "+g.Module+" --wait"
 		if slices.ContainsFunc(f.guests(), func(o api.Guest) bool { return o.Module == g.Module && o.Lost == "" && !o.Retired }) {
 			advice, command = "lower the replicas in its module and raise them again", "module show "+g.Module+" -o yaml"
@@ -64,8 +64,8 @@ func (f *Fleet) nodeTitle(id string) string {
 	return api.NodeTitle(id, hostname, "")
 }
 
-// addStuckGuest adds an item for a line in which the planner refuses to act on a virtual machine. It skips a
-// virtual machine that is lost, which checkLostGuests reports.
+// addStuckGuest adds an attention item for a line of the plan report in which the planner refuses to act on a
+// virtual machine. It skips a virtual machine that is lost, which checkLostGuests reports.
 func (f *Fleet) addStuckGuest(l *itemList, line api.PlanLine) {
 	if slices.ContainsFunc(f.guests(), func(g api.Guest) bool { return g.Name == line.Guest && g.Lost != "" }) {
 		return

@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// LongWait is how long a wait may last before it is reported to operators, unless the wait has a
-// deadline of its own.
+// LongWait is how long muster may wait for something, such as the end of a drain, before it reports the
+// wait to operators. It does not apply to a wait that has a deadline of its own.
 const LongWait = 10 * time.Minute
 
 // ForcedRebootDeadline is how long a reboot without a drain stays queued. Such a reboot overrides the
@@ -25,7 +25,8 @@ type Exit struct {
 
 func (e Exit) String() string { return e.Purpose + ", run muster " + e.Command }
 
-// Suffix returns what to append to the description of the wait.
+// Suffix returns the advice as text to append to a message, as in "; to cancel the drain, run muster ...".
+// It returns "" if there is no command.
 func (e Exit) Suffix() string {
 	if e.Command == "" {
 		return ""
@@ -101,13 +102,15 @@ func DiskExit(d *api.NodeDisk) Exit {
 	return Exit{}
 }
 
-// EpochExit returns the command that ends the wait for a quorum to commit an epoch.
+// EpochExit returns the command that ends the wait for a trust quorum to commit a new epoch, that is, a new
+// version of the secret from which its members' disk keys derive.
 func EpochExit(quorum string) Exit {
 	return Exit{"to abort the epoch", "disk encryption rotate " + quorum + " --cancel"}
 }
 
 // GrantExit returns the command that ends the wait for a provider to create or delete a node's account.
-// A revocation cannot be given up, because the account would go on working.
+// The deletion of an account cannot be canceled, because the account would go on working. In that case the
+// command corrects the provider's settings instead.
 func GrantExit(g *api.Grant) Exit {
 	if g.State == api.GrantRevoking {
 		return ProviderExit(g.Provider)
@@ -141,7 +144,7 @@ func BurnInExit(ref string) Exit {
 func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
 
 // VersionExit returns the command that adds a new version of a module that is serving or being removed.
-// That ends any wait of the module, because the new version replaces the version that is waiting.
+// Whatever the module's current version is waiting for, the wait ends when the new version replaces it.
 func VersionExit(name string) Exit {
 	return Exit{"to give " + name + " a version that does not need that", "module add FILE"}
 }

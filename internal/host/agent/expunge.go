@@ -16,7 +16,8 @@ import (
 // nothing.
 const TriggerCutOff = "cut_off"
 
-// The delay between attempts to confirm the stop doubles within these bounds.
+// An expunged machine tells the control plane that its workloads have stopped. The delay between attempts
+// to do so doubles within these bounds.
 const (
 	minConfirmDelay = 2 * time.Second
 	maxConfirmDelay = time.Minute
@@ -26,9 +27,9 @@ const (
 // It is not saved: after a restart, the agent verifies and confirms everything again.
 type stopProgress struct {
 	verified     bool          // the notice of the expunge (a tombstone) is valid for the current credential
-	stopped      bool          // every workload was read back as stopped
+	stopped      bool          // the agent has checked that every workload is stopped
 	acknowledged bool          // the control plane has received the confirmation
-	confirmAt    time.Duration // time since boot of the next attempt to confirm
+	confirmAt    time.Duration // when to try next to send the confirmation, as the time since boot
 	delay        time.Duration // current backoff between attempts
 }
 
@@ -46,7 +47,8 @@ func (n *node) isTombstone(err error) bool {
 
 // askIfExpunged asks the control plane at startup whether this machine was expunged, so that an
 // expunged machine does not start its workloads. If no answer comes, the workloads start, because a
-// fleet must be able to boot while its control plane is down. Only exclusive placements wait for one.
+// fleet must be able to boot while its control plane is down. Only exclusive placements, which must never
+// run on two nodes at once, wait for an answer.
 func (n *node) askIfExpunged() {
 	if n.state.Declaration == nil || n.state.CutOff != "" {
 		return
@@ -100,8 +102,8 @@ func (n *node) cutOff(reason error) {
 	n.trigger = TriggerCutOff
 }
 
-// stopWork stops the workloads of a machine that was expunged from the fleet, and runs in place of a
-// reconcile. It notes whether all have stopped, but sends no report.
+// stopWork stops the workloads of a machine that was expunged from the fleet. It runs whenever the agent
+// would otherwise apply its declaration. It notes whether all workloads have stopped, but sends no report.
 func (n *node) stopWork() {
 	d := &resource.Declaration{Generation: n.state.Newest}
 	if last := n.state.Declaration; last != nil {
@@ -151,9 +153,10 @@ func (a *applier) stopAll() (err error) {
 	return err
 }
 
-// reportStillActive adds a failure to the report for each workload of a placement that is still
-// active, apart from those in handled. These are workloads that the agent may not stop. The failure
-// keeps the expunged machine from confirming its stop, so that no replacement runs at the same time.
+// reportStillActive adds a failure to the report for each placement's workload that is still running or
+// enabled. It skips the resources that stopAll has already handled, which leaves those that the agent is
+// not allowed to stop. A failure keeps the expunged machine from confirming that its workloads have
+// stopped, so that no replacement runs at the same time.
 func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 	var refs []resource.Ref
 	for _, w := range a.Declaration.Workloads {
@@ -200,8 +203,8 @@ func startedByAgent(o resource.Owned) bool {
 	return takenOver || wasInactiveService
 }
 
-// stopWorkload stops a workload of an expunged machine and reads it back. It stops the workload
-// whatever its current state, because one that is waiting to restart does not read as running.
+// stopWorkload stops a workload of an expunged machine, and checks that it has stopped. It does so even
+// if the workload does not appear to be running, because it may be waiting to restart.
 func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	const reason = "this machine was expunged from its fleet"
 	ref, stop := o.Ref, a.machine.Stop
@@ -214,6 +217,7 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	}
 	before, err := a.machine.Read(ref)
 	stopErr := stop(ref)
+	// An unreadable state is not a failure if the agent need not confirm this workload's stop.
 	if excuse := whyNotAwaited(o); err != nil && excuse != "" {
 		return resource.Line{Outcome: resource.OutcomeKept, Reason: excuse + ", and its state is unknown: " + err.Error()}
 	}

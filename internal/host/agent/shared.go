@@ -15,25 +15,27 @@ import (
 // This file keeps the node's copies of the shared sets (the DNS zone and the overlay's peers) up to
 // date. A new version needs no full apply and no report: the next poll acknowledges it.
 
-// sharedRetryDelay is the pause before the next poll after the node has failed to save a shared set.
-// Without it, the node would fetch the same update in a tight loop.
+// sharedRetryDelay is the pause before the next poll after the node has failed to save an update of the DNS
+// zone or the overlay's peer list. Without it, the node would fetch the same update in a tight loop.
 const sharedRetryDelay = 10 * time.Second
 
-// slowFailurePause determines how long the agent waits after failing to load a shared set, as a
-// multiple of the time that the attempt took. Without that pause, a reload that hangs would keep the
-// agent from all its other work.
+// slowFailurePause determines how long the agent waits after failing to put a new DNS zone or overlay peer
+// list into effect, as a multiple of the time that the attempt took. Without that pause, a workload whose
+// reload hangs would keep the agent from all its other work.
 const slowFailurePause = 2
 
-// sharedProgress tracks how far the node has got with saving and loading one shared set. Loading means
-// writing the set into its files and reloading the workloads that read them.
+// sharedProgress tracks how far the node has got with saving and loading one shared set: the DNS zone or
+// the overlay's peer list. Loading means writing the set into its files and reloading the workloads that
+// read them.
 type sharedProgress struct {
 	loaded               int64         // the version that is in effect, or 0
 	loadAt               time.Duration // earliest time since boot for the next attempt to load
-	needsSnapshot        bool          // the last update did not fit the copy, so the whole set is needed
+	needsSnapshot        bool          // the last incremental update did not match the node's copy, so the whole set is needed
 	saveError, loadError string        // the current failures, or ""
 }
 
-// receiveShared saves an update to a shared set. loadShared puts it into effect before the next poll.
+// receiveShared saves an update to the DNS zone or the overlay's peer list. loadShared puts it into effect
+// before the next poll.
 func (n *node) receiveShared(u api.SharedUpdate) {
 	p := n.shared[u.Name]
 	if p == nil {
@@ -51,17 +53,18 @@ func (n *node) receiveShared(u api.SharedUpdate) {
 		return
 	}
 	if u.Name == resource.SharedPeers {
-		p.loadAt = 0 // the update may revoke a peer, so it must not wait out an earlier failure
+		p.loadAt = 0 // the update may revoke a peer, so cancel any pause that follows a failed load
 	}
-	n.pollAt = 0
+	n.pollAt = 0 // poll again at once
 	if isFirstCopy && n.state.Declaration.NamesSharedSet(u.Name) {
 		// The last apply had to skip the resources that need this set.
 		n.trigger = cmp.Or(n.trigger, triggerDeclaration)
 	}
 }
 
-// loadShared writes each shared set whose saved version is not in effect yet into its files. It runs
-// before every attempt to poll, and so retries a failure even while the control plane is down.
+// loadShared writes the saved DNS zone and overlay peer list into their files, unless those versions are
+// already in effect. It runs before every attempt to poll, and so retries a failure even while the control
+// plane is down.
 func (n *node) loadShared() {
 	if n.state.CutOff != "" || n.ledgerLost || n.loadError != "" {
 		return
@@ -98,8 +101,8 @@ func (n *node) noteError(last *string, err error, format string, args ...any) {
 	}
 }
 
-// sharedCopies returns, for a poll, which version of each shared set the node has saved and loaded, and
-// the first error in doing so.
+// sharedCopies returns what a poll reports about the node's copies of the DNS zone and the overlay's peer
+// list: the versions that are saved and in effect, and the first current error in saving or loading them.
 func (n *node) sharedCopies() (all api.SharedCopies) {
 	for _, name := range resource.SharedSets {
 		p, c := n.shared[name], all.Of(name)

@@ -24,7 +24,8 @@ const (
 	mountPoint = "/sys/firmware/efi/efivars"
 	globalGUID = "-8be4df61-93ca-11d2-aa0d-00e098032b8c"
 	musterGUID = "-6d0c5a1e-74b3-4f29-9c57-e2a8d41b30f6" // for the variables whose names start with Muster
-	// attributes precede a variable's value: non-volatile, and visible before and after boot.
+	// attributes is the header that precedes the value in a variable's file. It marks the variable as
+	// non-volatile, and as accessible both before and after the operating system has started.
 	attributes = "\x07\x00\x00\x00"
 	// ownLabel names the boot entries that muster creates.
 	ownLabel = "muster"
@@ -40,7 +41,8 @@ var le = binary.LittleEndian
 // Variables is the directory of the firmware's variables.
 type Variables string
 
-// Open mounts the variables if necessary. It returns fs.ErrNotExist on a machine without UEFI.
+// Open returns the directory of the firmware's variables, after mounting efivarfs there if necessary. It
+// returns fs.ErrNotExist on a machine without UEFI.
 func Open() (Variables, error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(mountPoint, &s); err != nil {
@@ -63,7 +65,8 @@ type Partition struct {
 	Signature      [16]byte // the partition's GUID as stored, or the disk signature of an MBR
 }
 
-// A DevicePath says what a boot entry boots. Unlike the entry's number, it is stable.
+// A DevicePath is UEFI's encoding of the device or file that a boot entry boots. It identifies an entry
+// more reliably than the entry's number, which can change.
 type DevicePath []byte
 
 // LoaderPath returns the device path of a file, such as \EFI\BOOT\BOOTX64.EFI.
@@ -165,7 +168,7 @@ func (v Variables) readNumbers(name string) (numbers []uint16, err error) {
 func entryName(n uint16) string { return fmt.Sprintf("Boot%04X", n) }
 
 type entry struct {
-	label []byte // as encodeText returns it
+	label []byte // in UTF-16, with a terminating zero
 	path  DevicePath
 }
 

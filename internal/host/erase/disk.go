@@ -42,7 +42,7 @@ func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 			return d, err
 		}
 		missing := f.Reason == api.ErasureReasonNotFound
-		limit := 0 // in polls
+		limit := 0 // how many times to sleep and retry
 		switch {
 		case (missing || f.heldByTool) && j.commandMayRun():
 			// The drive may still be executing the erase command from before the interruption.
@@ -66,7 +66,7 @@ func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 }
 
 // rescanEmptyDisks makes the kernel reread the size of SCSI disks whose size is 0. A drive
-// does not report its size if the machine boots during a sanitize.
+// does not report its size if the machine boots while the drive is executing a SANITIZE (erase) command.
 func (j *job) rescanEmptyDisks() {
 	for _, dir := range j.glob("block/sd*") {
 		if j.attribute(dir, "size") == "0" {
@@ -75,7 +75,8 @@ func (j *job) rescanEmptyDisks() {
 	}
 }
 
-// openDisk finds the approved disk, takes down the idle devices on top of it, and opens it exclusively.
+// openDisk finds the disk whose erasure was approved, stops the unused RAID arrays and device mappings
+// that are built on it, and opens it exclusively.
 func (j *job) openDisk(ctx context.Context) (*disk, error) {
 	found, siblings, err := j.findDisk()
 	if err != nil {
@@ -120,7 +121,8 @@ func (j *job) openDisk(ctx context.Context) (*disk, error) {
 
 const checkIdentity = "compare the machine's inventory with the approved disk; detach other paths to it, and disks that report the same identifiers"
 
-// findDisk returns the one attached disk that matches the request, and its siblings on the same drive.
+// findDisk returns the one attached disk that matches the erasure request, and the other namespaces or
+// logical units of the same drive.
 func (j *job) findDisk() (api.Disk, []api.Disk, error) {
 	d, siblings, err := j.machine.FindExactDisk(j.Request.Disk)
 	switch {
@@ -178,7 +180,7 @@ func (d *disk) dropKernelCaches() {
 	unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0)
 }
 
-// read returns n bytes from the offset off. n is at most bufferSize. The result is valid until the next
+// read returns n bytes from the given offset. n is at most bufferSize. The result is valid until the next
 // read or write.
 func (d *disk) read(off, n int64) ([]byte, error) {
 	b := d.buffer[:n]
@@ -188,7 +190,7 @@ func (d *disk) read(off, n int64) ([]byte, error) {
 	})
 }
 
-// write writes the first n bytes of d.buffer at the offset off.
+// write writes the first n bytes of d.buffer at the given offset.
 func (d *disk) write(off, n int64) error {
 	return retry("write", off, n, func() error {
 		_, err := d.file.WriteAt(d.buffer[:n], off)

@@ -23,7 +23,8 @@ const (
 	// minLoadInterval is the least time between two measurements. Over a shorter time, the CPU use would
 	// mostly show the agent's own work.
 	minLoadInterval = 5 * time.Second
-	// maxLoadBytes keeps a poll within the control plane's limit of 4 KiB.
+	// maxLoadBytes limits the JSON size of a measurement, so that the poll that carries it stays within the
+	// control plane's limit of 4 KiB.
 	maxLoadBytes = 2 << 10
 )
 
@@ -44,7 +45,7 @@ type LoadMeter struct {
 // Measure returns the current load, or nil if it cannot be read promptly.
 func (m *LoadMeter) Measure() *api.Load {
 	if !m.mu.TryLock() {
-		return nil
+		return nil // an earlier measurement is still running, perhaps on a hung file system
 	}
 	result := make(chan *api.Load, 1)
 	go func() {
@@ -63,7 +64,8 @@ func (m *LoadMeter) Measure() *api.Load {
 	}
 }
 
-// read parses the files that proc(5) describes.
+// read measures the load from the files in /proc, or returns nil if they cannot be parsed. The CPU use is
+// the average since the previous call.
 func (m *LoadMeter) read() *api.Load {
 	proc := m.proc
 	if proc == nil {
@@ -116,7 +118,7 @@ func parseCPUTicks(stat string) (busy, total uint64, cpus int) {
 			continue
 		}
 		for i, field := range strings.Fields(line) {
-			ticks, _ := strconv.ParseUint(field, 10, 64)
+			ticks, _ := strconv.ParseUint(field, 10, 64) // the label "cpu" in column 0 counts as 0
 			if i <= steal {
 				total += ticks
 			}

@@ -25,7 +25,8 @@ func RunModuleCommand(ctx context.Context, command, environment []string, timeou
 }
 
 // ReadModuleCommand is like RunModuleCommand, but also returns the lines of the standard output. The
-// outcome's Output comes from the standard error, unless that is empty. Too much output is a failure.
+// outcome's Output comes from the standard error, unless that is empty. The command counts as failed if its
+// standard output reaches 64 KiB, because the first lines may then have been dropped.
 func ReadModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) (agent.TaskOutcome, []string) {
 	stdout := &tool.Tail{Limit: 4 * maxCommandOutput}
 	stderr := &tool.Tail{Limit: maxCommandOutput}

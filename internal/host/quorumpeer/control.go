@@ -21,10 +21,11 @@ import (
 
 const (
 	exchangeTimeout = 15 * time.Second
-	// pendingInterval is how often a member asks the control plane about an unfinished epoch. The
-	// agent's polls also learn of changes, but during an apply they run only every api.LinkBusyInterval.
+	// pendingInterval is how often a member asks the control plane for news while a new epoch (a new version
+	// of the quorum's members and secret) is being prepared. The agent's polls also learn of changes, but
+	// during an apply they run only every api.LinkBusyInterval.
 	pendingInterval = 2 * time.Second
-	reportSpacing   = 100 * time.Millisecond // combines the changes of one epoch into few reports
+	reportSpacing   = 100 * time.Millisecond // the least time between reports, so that a burst of changes needs few of them
 	maxReportDelay  = time.Minute
 )
 
@@ -33,12 +34,13 @@ type ControlPlane interface {
 	LinkQuorum(ctx context.Context, r api.QuorumReport) (api.QuorumAssignment, error)
 }
 
-// Connect gives the member its node's link, and returns the value for api.LinkPoll.Quorum. Call it
-// before each poll. If the machine has become another node, its old member is deleted.
+// Connect gives the peer its node's ID and connection to the control plane. Call it before each poll. It
+// returns the version of the last assignment received, which the poll sends in api.LinkPoll.Quorum. If the
+// saved quorum state belongs to another node ID, Connect deletes that state.
 func (p *Peer) Connect(node string, c ControlPlane) (version string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer p.publish() // the addresses may have changed
+	defer p.publish() // triggers a report, because this node's network addresses may have changed
 	p.link = c
 	if !p.loaded {
 		return ""
@@ -53,7 +55,7 @@ func (p *Peer) Connect(node string, c ControlPlane) (version string) {
 	return p.version
 }
 
-// SetDisks sets the encrypted disks to report.
+// SetDisks sets the list of encrypted disks that the member reports to the control plane.
 func (p *Peer) SetDisks(disks []api.QuorumDisk) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -61,8 +63,8 @@ func (p *Peer) SetDisks(disks []api.QuorumDisk) {
 	p.publish()
 }
 
-// Sync sends a report and applies the assignment that it gets. Call it when api.LinkResponse.Quorum
-// asks for it. The first call creates the member's key.
+// Sync reports the member's state to the control plane, and applies the assignment in the response. Call
+// it when a poll returns with api.LinkResponse.Quorum set. The first call creates the member's key.
 func (p *Peer) Sync(ctx context.Context) error {
 	if err := p.ensureKey(); err != nil {
 		p.reportFailure(ctx)
@@ -73,8 +75,8 @@ func (p *Peer) Sync(ctx context.Context) error {
 	return err
 }
 
-// reportFailure tells the control plane why the member has no key, so that its last report no
-// longer counts. If that fails too, the next poll asks again.
+// reportFailure tells the control plane why the member has no key, so that the control plane stops relying
+// on the member's previous report. An error is ignored, because the next poll will cause another Sync.
 func (p *Peer) reportFailure(ctx context.Context) {
 	p.exchanging.Lock()
 	defer p.exchanging.Unlock()
@@ -122,8 +124,9 @@ func (p *Peer) reportChanges() {
 	}
 }
 
-// exchange sends the member's report and applies the assignment in the response. It skips an unchanged
-// report unless always is set. pending reports whether an epoch is unfinished.
+// exchange sends the member's report to the control plane, and applies the assignment in the response. It
+// skips an unchanged report unless the argument always is true. The result pending says whether a new epoch
+// is still being prepared.
 func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err error) {
 	p.exchanging.Lock()
 	defer p.exchanging.Unlock()
@@ -206,8 +209,9 @@ func (p *Peer) report() api.QuorumReport {
 	return r
 }
 
-// assign applies an assignment from the control plane. changed says whether its version is new. An
-// assignment without an instruction leaves the saved state alone.
+// assign applies an assignment from the control plane, which tells the member its quorum, its peers and
+// what to do next. The argument changed says whether the assignment's version differs from the previous
+// one's. An assignment without an instruction leaves the saved state alone.
 func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	if changed {
 		defer notify(p.tickNow)
@@ -230,19 +234,20 @@ func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	err := out.Err
 	if changed {
 		p.problems.protocol = nil
-		for _, r := range p.remotes {
+		for _, r := range p.remotes { // reset the backoff, so that every peer may be dialed at once
 			r.delay, r.dialAt = 0, time.Time{}
 		}
 	}
 	p.setAddresses(a.Peers)
-	out.Err = nil
+	out.Err = nil // the error is returned, so p.apply must not also record it as a protocol problem
 	p.apply(out)
 	p.updateListener()
 	return err
 }
 
-// join records the quorum that this node belongs to and the control plane's signing key for it. Once a
-// certificate lists the node as a member, neither can change, because its disk keys depend on them.
+// join records the name of this node's quorum, and the key with which the control plane signs for that
+// quorum. It refuses to change either while the quorum's newest certificate lists the node as a member,
+// because the node's disk keys then depend on the quorum.
 func (p *Peer) join(name string, signingKey []byte) error {
 	if p.member != nil && p.record.Quorum == name && bytes.Equal(p.record.SigningKey, signingKey) {
 		return nil

@@ -18,13 +18,13 @@ import (
 // the machine falls back to the image on its EFI partitions. The state of a trial is kept in these EFI variables
 // and not on the pool, because a bad image may be unable to open the pool.
 const (
-	goodImageNote = "Image" // the image on the EFI partitions
-	trialNote     = "Trial" // the image and boot ID of an agent.Trial
+	goodImageNote = "Image" // names the image on the EFI partitions, to which a failed trial falls back
+	trialNote     = "Trial" // names the image on trial and the boot that tries it, as "IMAGE BOOT-ID"
 )
 
 // A trialTimer is a systemd timer that reboots the machine if a marker file still exists after a deadline.
 type trialTimer struct {
-	name     string // names the marker file in System.Run, and the units
+	name     string // the name of the marker file in the directory System.Run; also part of the systemd units' names
 	failure  string // completes the sentence "the new image has not ..."
 	deadline time.Duration
 }
@@ -62,7 +62,8 @@ func (m *LocalBoot) BeginTrial(t agent.Trial) (bool, error) {
 // The agent cannot watch the deadlines itself, because the agent may be what is broken in that image.
 func (m *LocalBoot) ContinueTrial() (err error) {
 	if _, _, err := m.goodBoot(); errors.Is(err, fs.ErrNotExist) {
-		// The pool has no image to fall back to. The firmware's entries are left from an earlier pool.
+		// The storage pool has no image to fall back to, so the firmware's entries for booting from disk must
+		// be left over from an earlier pool. Remove them, and set no timers.
 		return m.removeBootEntries()
 	}
 	units := filepath.Join(filepath.Dir(m.Run), "systemd/system")
@@ -71,6 +72,7 @@ func (m *LocalBoot) ContinueTrial() (err error) {
 		mark := filepath.Join(m.Run, t.name)
 		head := "[Unit]\nDescription=Reboot if a new image has not " + t.failure + "\nDefaultDependencies=no\nIgnoreOnIsolate=yes\n"
 		timer := head + fmt.Sprintf("[Timer]\nOnActiveSec=%.0f\nAccuracySec=1\n", t.deadline.Seconds())
+		// The service only prints a message. systemd reboots when it ends, whether it succeeds or fails.
 		service := head + "ConditionPathExists=" + mark + "\nSuccessAction=reboot\nFailureAction=reboot\n" +
 			"[Service]\nType=oneshot\nStandardOutput=journal+console\n" +
 			"ExecStart=/bin/echo the new image has not " + t.failure + " in time\n"

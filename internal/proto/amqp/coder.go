@@ -37,8 +37,9 @@ func (c *coder) readBytes(n int) []byte {
 	return v
 }
 
-// octet codes an 8-bit field. Like the methods for the other field types, which are also named as
-// in the specification, it appends *v when encoding, and sets *v when decoding.
+// octet encodes or decodes an 8-bit field: it appends *v when encoding, and sets *v when decoding. The
+// methods for the other field types work the same way, and are also named after the types in the AMQP
+// specification.
 func (c *coder) octet(v *uint8) {
 	if c.writing {
 		c.b = append(c.b, *v)
@@ -213,7 +214,7 @@ func (c *coder) endLength(start int) {
 	binary.BigEndian.PutUint32(c.b[start-4:], uint32(len(c.b)-start))
 }
 
-// readDelimited reads a length prefix and passes exactly that many bytes to read.
+// readDelimited reads a length prefix, and calls the given function with a coder for exactly that many bytes.
 func (c *coder) readDelimited(read func(*coder)) {
 	var n uint32
 	c.long(&n)
@@ -264,7 +265,7 @@ func (c *coder) value(v *any, depth int) {
 	*v = c.readValue(kind, depth)
 }
 
-// readValue decodes a table value whose type tag is kind. Table lists the tags.
+// readValue decodes a table value with the given type tag. The comment on the type Table lists the tags.
 func (c *coder) readValue(kind uint8, depth int) any {
 	switch kind {
 	case 'S':

@@ -26,17 +26,19 @@ var MaxTTL = map[api.TicketKind]time.Duration{
 	api.TicketMove:     10 * time.Minute,
 }
 
-// DeriveKey returns the log key of a machine that was enrolled without a setup, and
-// so received no ticket keys. agentKeyHash is the SHA-256 hash of its agent key, which is
-// all that the control plane stores. That hash is stored unencrypted, so anyone who reads the
-// database can derive the key. Use it only for requests that also arrive over the agent's link.
+// DeriveKey returns the key that signs log tickets for a machine that was enrolled without a setup, and so
+// received no ticket keys. agentKeyHash is the SHA-256 hash of the machine's agent key; the control plane
+// stores only this hash. The hash is stored unencrypted, so anyone who reads the database can derive the
+// key. Accept a ticket signed with it only in a request that arrives over the agent's own authenticated
+// connection to the control plane.
 func DeriveKey(agentKeyHash []byte) []byte {
 	m := hmac.New(sha256.New, agentKeyHash)
 	m.Write([]byte("muster console tickets"))
 	return m.Sum(nil)
 }
 
-// Mint creates a ticket for one machine, issued to holder and valid for ttl. The key must be 32 bytes.
+// Mint creates a ticket for one machine, issued to the named holder and valid for the given duration. The
+// key must be 32 bytes.
 func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.Time, ttl time.Duration) (string, error) {
 	if len(key) != 32 {
 		return "", fmt.Errorf("the %s key of machine %s is not 32 bytes", kind, serverUUID)

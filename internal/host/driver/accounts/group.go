@@ -20,7 +20,8 @@ func (d *Driver) ReadGroup(name string) (resource.State, error) {
 	return resource.State{resource.FieldType: string(resource.KindGroup), resource.FieldGID: row[passwd.IDColumn]}, nil
 }
 
-// PutGroup creates a group if current is nil, and otherwise changes its ID.
+// PutGroup creates a group, or changes the ID of an existing one. The argument current is the group's
+// present state, or nil if it does not exist.
 func (d *Driver) PutGroup(g *resource.Group, current resource.State) error {
 	ids, err := d.loadIDs()
 	if err != nil {
@@ -39,12 +40,13 @@ func (d *Driver) PutGroup(g *resource.Group, current resource.State) error {
 		return explainIDInUse(err, "gid")
 	}
 	ids.Groups[g.Name] = gid
-	ids.SharedGroups[g.Name] = true
+	ids.SharedGroups[g.Name] = true // so that the group survives the removal of a user with the same name
 	return d.saveIDs(ids)
 }
 
-// explainIDInUse adds advice to a tool's error that an ID is taken. The agent checks only the local
-// files, so this happens when the ID belongs to an account in a network directory such as LDAP.
+// explainIDInUse adds advice to the error of a tool such as groupadd, if the error says that an ID is taken.
+// The agent has already checked the local account files, so the ID then belongs to an account in a network
+// directory such as LDAP.
 func explainIDInUse(err error, field string) error {
 	if exitedWith(err, exitIDInUse) {
 		return fmt.Errorf("%w; declare a %s that is not in use", err, field)
@@ -73,7 +75,8 @@ func (d *Driver) RemoveGroup(name string) error {
 	return d.run("groupdel", "--", name)
 }
 
-// RestoreGroup gives an adopted group its original ID back, if the declaration has changed the ID.
+// RestoreGroup gives a group that existed before the agent managed it its original ID back, if the
+// declaration has changed the ID.
 func (d *Driver) RestoreGroup(o resource.Owned) error {
 	current, err := d.ReadGroup(o.Ref.Key())
 	if err != nil {

@@ -10,12 +10,13 @@ import (
 )
 
 // Foreign returns the running containers that muster does not manage: they lack the agent's label,
-// and ours returns false for their name. complete is false if a runtime did not respond.
-func Foreign(ours func(name string) bool) (all []api.ForeignName, complete bool) {
-	return foreignContainers(engineSockets, ours)
+// and isManaged returns false for their name. The result complete is false if a container runtime did
+// not respond.
+func Foreign(isManaged func(name string) bool) (all []api.ForeignName, complete bool) {
+	return foreignContainers(engineSockets, isManaged)
 }
 
-func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, complete bool) {
+func foreignContainers(sockets []string, isManaged func(string) bool) (all []api.ForeignName, complete bool) {
 	for _, socket := range sockets {
 		if !isSocket(socket) {
 			continue
@@ -29,7 +30,7 @@ func foreignContainers(sockets []string, ours func(string) bool) (all []api.Fore
 				continue
 			}
 			name := inventory.Printable([]byte(strings.TrimPrefix(c.Names[0], "/")))
-			if _, declared := c.Labels[declaredLabel]; !declared && !ours(name) {
+			if _, declared := c.Labels[declaredLabel]; !declared && !isManaged(name) {
 				all = append(all, api.ForeignName{Kind: "container", Name: name})
 			}
 		}

@@ -11,8 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// readDpkgRecords returns the packages that have files on the machine. It includes dpkg's journal, because
-// the status file says nothing of a run that was killed.
+// readDpkgRecords returns the packages that are fully or partly installed. It reads dpkg's status file and
+// then its journal, because the changes of a dpkg process that was killed are only in the journal.
 func (p *Driver) readDpkgRecords() ([]dpkgRecord, error) {
 	var records []dpkgRecord
 	position := map[string]int{}
@@ -67,7 +67,8 @@ func (r dpkgRecord) needsReinstall() bool {
 // isUnfinished reports whether dpkg has any work left on the package.
 func (r dpkgRecord) isUnfinished() bool { return r.state() != "installed" || r.needsReinstall() }
 
-// isHalfInstalled reports whether the package's own files or configuration are incomplete. Triggers do not count.
+// isHalfInstalled reports whether the package's own files or configuration are incomplete. It is
+// false for a package that only waits for dpkg triggers to run.
 func (r dpkgRecord) isHalfInstalled() bool {
 	return r.needsReinstall() || r.state() == "unpacked" || r.state() == "half-configured"
 }

@@ -25,17 +25,19 @@ func (p *Driver) IsAutomatic(name string) (bool, error) {
 	return p.automatic[name], err
 }
 
-// SetAutomatic marks an installed package as automatically or manually installed, and reads the mark back.
+// SetAutomatic marks an installed package as automatically or manually installed, and checks that the
+// mark has changed.
 func (p *Driver) SetAutomatic(name string, automatic bool) error {
 	m, err := p.findManager()
 	if err != nil {
 		return err
 	}
-	p.automatic = nil
+	p.automatic = nil // discard the cached marks
 	alternatives := m.markManual
 	if automatic {
 		alternatives = m.markAutomatic
 	}
+	// Try the alternative commands until one succeeds, or finds the package manager busy.
 	var out string
 	for _, command := range alternatives {
 		out, err = p.run(m, slices.Concat(command, []string{name}))
@@ -62,7 +64,9 @@ func (p *Driver) listAutomaticDebs(*manager) (map[string]bool, error) {
 	automatic := map[string]bool{}
 	err := scanDpkgFile(filepath.Join(p.root, "var/lib/apt/extended_states"), func(r dpkgRecord) {
 		automatic[r.qualifiedName()] = r.automatic
-		// apt records a package with the architecture "all" under the native architecture.
+		// A package of the native architecture, or of the architecture "all", is also looked up by its plain
+		// name. The native architecture is that of the installed package dpkg. apt records a package of the
+		// architecture "all" under the native one, so NAME:all is set too.
 		if p.installed[r.name+":all"] != "" || p.installed["dpkg:"+r.arch] != "" {
 			automatic[r.name], automatic[r.name+":all"] = r.automatic, r.automatic
 		}

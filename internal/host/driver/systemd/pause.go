@@ -29,7 +29,8 @@ func writeFalseCondition(file string) error {
 	return atomicfile.Replace(file, []byte(text), 0o644)
 }
 
-// Pause blocks, disables and stops a unit, which need not exist yet.
+// Pause disables and stops a unit, and writes a drop-in that keeps anything from starting it again. The
+// unit need not exist yet.
 func (s *Driver) Pause(name string) error {
 	if _, err := s.connect(); err != nil {
 		return err
