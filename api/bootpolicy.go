@@ -5,11 +5,13 @@ import "context"
 // DefaultDHCPLease is the DHCP lease time in seconds for an admin network that sets none.
 const DefaultDHCPLease = 3600
 
-// BootPolicyService manages the boot policy and reports the use of its limited resources.
+// BootPolicyService manages the boot policy, and reports how much is in use of the admin networks'
+// addresses and of the quotas for unapproved machines.
 type BootPolicyService interface {
 	// BootPolicy returns the current policy.
 	BootPolicy(ctx context.Context) (BootPolicy, error)
-	// SetBootPolicy replaces the whole policy. It returns a conflict of TypeStale if p.Seq is outdated.
+	// SetBootPolicy replaces the whole policy. If p.Seq is not 0 and the policy has changed since
+	// that position, it returns a CodeConflict problem of TypeStale instead.
 	SetBootPolicy(ctx context.Context, p BootPolicy) (BootPolicy, error)
 	// BootUsage returns how many addresses of each admin network are in use, and how full the
 	// quotas on unapproved boot records and registrations are.
@@ -38,11 +40,12 @@ type BootUsage struct {
 	Quotas   []DiscoveryQuota `json:"quotas"`
 }
 
-// A BootPolicy determines how the site treats unknown machines.
+// A BootPolicy holds the fleet-wide settings for booting from the network: which unknown machines
+// may enroll, which image they boot, and which addresses they get.
 type BootPolicy struct {
 	AutoEnroll      bool           `json:"auto_enroll"`
 	AnswerOnlyPXE   bool           `json:"answer_only_pxe"`
-	Allow           []AllowEntry   `json:"allow"` // empty admits all machines
+	Allow           []AllowEntry   `json:"allow"` // the machines that may enroll automatically; empty means all
 	EnrollmentImage *ImageRef      `json:"enrollment_pi,omitempty"`
 	RescueImage     *ImageRef      `json:"rescue_pi,omitempty"`
 	Networks        []AdminNetwork `json:"networks"`
@@ -52,10 +55,11 @@ type BootPolicy struct {
 	NodeConfig map[string]string `json:"node_config,omitempty"`
 	// Quirks are the site's workarounds for firmware, in the order in which they apply.
 	Quirks []FirmwareQuirk `json:"quirks,omitempty"`
-	// AdoptDisks determines how newly attached disks are adopted.
+	// AdoptDisks determines whether a disk that is newly attached to a node joins the fleet
+	// automatically, or only when an operator adopts it.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
 	// BurnInSeconds is the duration of the burn-in that each new machine gets while it awaits
-	// setup, or 0 for no burn-in. While it is set, a machine that has not passed a burn-in can be
+	// setup, or 0 for no burn-in. If it is not 0, a machine that has not passed a burn-in can be
 	// approved only individually, not in a batch.
 	BurnInSeconds int `json:"burn_in_seconds,omitempty"`
 	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of
@@ -74,7 +78,7 @@ const (
 	AdoptAuto     DiskAdoption = "auto"     // automatically, if the disk is empty, has no warnings, and was never adopted on that node
 )
 
-// DiskAdoptions lists every mode.
+// DiskAdoptions lists every DiskAdoption.
 var DiskAdoptions = []DiskAdoption{AdoptExplicit, AdoptAuto}
 
 // DefaultBootPolicy returns the policy of a new installation.
@@ -82,7 +86,8 @@ func DefaultBootPolicy() BootPolicy {
 	return BootPolicy{AutoEnroll: true, AnswerOnlyPXE: true, Allow: []AllowEntry{}, Networks: []AdminNetwork{}}
 }
 
-// An AllowEntry admits matching machines. Exactly one field is set.
+// An AllowEntry is an entry of BootPolicy.Allow. It selects machines by their service tag or by the
+// start of their MAC address. Exactly one field is set.
 type AllowEntry struct {
 	ServiceTag string `json:"service_tag,omitempty"` // case-insensitive
 	MACPrefix  string `json:"mac_prefix,omitempty"`  // canonical octets, e.g. 52:54:00
@@ -114,8 +119,8 @@ type NetworkUsage struct {
 	Used  int    `json:"used"`
 	Free  int    `json:"free"`
 	// Unannounced counts addresses that the boot policy reserved for NICs whose machine
-	// has not announced itself on the boot bus. These reservations expire, and are
-	// capped at UnannouncedCap so that operators can still enroll a NIC manually.
+	// has not yet connected to a booter to announce itself. These reservations expire. Their number
+	// is limited to UnannouncedCap, so that addresses remain for NICs that operators enroll manually.
 	Unannounced    int `json:"unannounced"`
 	UnannouncedCap int `json:"unannounced_cap"`
 	// Outside counts this network's boot records whose address is no longer in its

@@ -5,7 +5,7 @@ import (
 	"iter"
 )
 
-// Page sizes of every list.
+// The default and the maximum number of items in a page, for every list of the API.
 const (
 	DefaultPageSize = 100
 	MaxPageSize     = 1000
@@ -82,5 +82,6 @@ func All[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Cont
 	return all, nil
 }
 
-// MinIDPrefix is the shortest ID prefix that the Name field of a filter matches.
+// MinIDPrefix is the fewest characters that the Name field of a filter must have in order to match
+// an object by a prefix of the object's ID.
 const MinIDPrefix = 4

@@ -7,9 +7,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A selector for any kind of object can use the keys of a machine. A selector for disks or boot
-// records also has keys of its own, which take precedence. Its other keys match the machine that
-// the disk or boot record belongs to.
+// The keys that a selector, such as "state=in_service", can use besides labels. Disks and boot
+// records have a few keys of their own, and inherit the other keys from the machine that they belong
+// to. If both have a key, such as "state", it refers to the disk or boot record.
 var (
 	// MachineSelectorKeys are the properties in MachineView.Attributes.
 	MachineSelectorKeys = SelectorKeys{
@@ -53,9 +53,9 @@ func (k SelectorKeys) with(own SelectorKeys) SelectorKeys {
 	}
 }
 
-// Attributes returns the labels and properties of a machine, for a selector to match. software is
-// called only if a selector asks for a property of the software. It must return nil unless the
-// machine is a node in the fleet.
+// Attributes returns the labels and properties of a machine, for a selector to match. The function
+// software is called only if a selector asks for a property such as "os" or "kernel". That function
+// must return nil unless the machine is a node in the fleet.
 func (v *MachineView) Attributes(software func() *SoftwareSummary) Attributes {
 	return Attributes{Labels: v.Labels, Property: func(key string) string {
 		var boot BootSummary
@@ -122,8 +122,9 @@ func (d NodeDisk) Attributes(machine Attributes) Attributes {
 }
 
 // Attributes returns the properties of a boot record, for a selector to match. Other keys are
-// looked up in machine, the attributes of the machine that the record is bound to. Pass the zero
-// value for an unbound record, even if its NIC has reported the UUID of a machine.
+// looked up in the argument machine, which holds the attributes of the machine that the record is
+// bound to (r.ServerUUID). If the record is bound to no machine, pass zero Attributes, even if the
+// record's NIC has reported the UUID of a machine.
 func (r BootRecord) Attributes(machine Attributes) Attributes {
 	return Attributes{machineLabels: machine.Labels, Property: func(key string) string {
 		switch key {

@@ -20,9 +20,9 @@ import (
 // exchange does not allocate.
 type responder struct {
 	b     *Booter
-	atPXE bool // serves the PXE boot server port
-	x     boot.Exchange
-	judge boot.Judge
+	atPXE bool          // serves the PXE boot server port
+	x     boot.Exchange // the current message and its reply
+	judge boot.Judge    // the method decide, stored once so that passing it does not allocate
 
 	// These describe the current message.
 	now time.Time
@@ -35,29 +35,31 @@ func newResponder(b *Booter, atPXE bool) *responder {
 	return r
 }
 
-// decide chooses the booter's address for the current message, and decides the request.
+// decide determines whether and how to answer the request q. As part of that, it chooses which of
+// the booter's addresses the reply names as the server. It also returns the client's boot record, or nil.
 func (r *responder) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
-	b, n := r.b, r.b.network.Load()
-	m, pol := b.dir.machineAndPolicy(q.MAC)
+	b, host := r.b, r.b.network.Load()
+	machine, policy := b.dir.machineAndPolicy(q.MAC)
 	var network netip.Prefix
 	var routed bool
 	if !b.cfg.Proxy {
-		network, routed = m.Subnet(pol)
+		network, routed = machine.Subnet(policy)
 	}
 	via := r.via
 	if !r.x.Packet.GIAddr.IsUnspecified() {
 		via.index = 0 // the request was relayed, so the machine is not attached to the receiving interface
 	}
 	env := b.env
-	server, reachable := n.serverFor(network, routed, via)
+	server, reachable := host.serverFor(network, routed, via)
 	env.Server, env.Unreachable, env.Now = server, !reachable, r.now
-	d, rec := b.decideFor(q, m, pol, env)
+	d, rec := b.decideFor(q, machine, policy, env)
 	switch {
-	case len(n.addresses) == 0 && d.Serve:
+	case len(host.addresses) == 0 && d.Serve:
 		// The booter has no address to reply from, so it cannot even answer a renewal.
 		d = d.Deny(boot.Unreachable)
-	case len(n.addresses) > 0 && d.Reason == boot.Unreachable && b.refusals.record(network, r.now):
-		// This is the first refusal in that network, so report the network as unreachable at once.
+	case len(host.addresses) > 0 && d.Reason == boot.Unreachable && b.refusals.record(network, r.now):
+		// This is the first request that is refused because machines in the client's network cannot
+		// reach the booter. Report the booter's new status at once.
 		trySignal(b.statusChanged)
 	}
 	return d, rec
@@ -75,6 +77,7 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 	}
 	now, d := r.now, &x.Decision
 	if d.Sight {
+		// Tell the control plane that the machine was seen, and track its progress to detect boot loops.
 		b.sightings.recordPacket(&x.Packet, &x.Request, d, x.Record != nil, index, now)
 		b.watch.Requested(d, now)
 	}
@@ -92,7 +95,7 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 			b.recordStage(d, x.Packet.XID, now)
 		}
 	}
-	if d.Holder {
+	if d.Holder { // the machine is renewing its reserved address
 		b.counters.add(countRenewals)
 	}
 	route := r.replyRoute(src)
@@ -100,8 +103,8 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 	return out, route
 }
 
-// reject logs a message that cannot be decided, and traces it if its sender can be
-// identified. It never creates a boot record.
+// reject logs a message that is malformed or not from an Ethernet client. If the sender's MAC address
+// can be read, it also adds the message to the sender's boot trace. It never creates a boot record.
 func (r *responder) reject(msg []byte, err error, src netip.AddrPort, index int) {
 	b, p := r.b, &r.x.Packet
 	if len(msg) > 0 && msg[0] == dhcp.BootReply { // another server's reply to a relay
@@ -125,11 +128,11 @@ func (r *responder) replyRoute(src netip.AddrPort) dhcp.Route {
 	if r.atPXE {
 		return dhcp.PXEDestination(src)
 	}
-	yours := r.x.Decision.Address.Addr()
-	if r.x.Decision.Proxied {
-		yours = netip.Addr{}
+	assigned := r.x.Decision.Address.Addr()
+	if r.x.Decision.Proxied { // another DHCP server assigns the client's address
+		assigned = netip.Addr{}
 	}
-	return dhcp.Destination(&r.x.Packet, yours, src)
+	return dhcp.Destination(&r.x.Packet, assigned, src)
 }
 
 // A replySender sends DHCP replies from one socket.
@@ -178,11 +181,12 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 	}
 }
 
-// enqueue queues the reply out to client m for the next flush. server is its source address, and
-// index is the interface on which the request arrived.
+// enqueue queues a reply, whose bytes are in out, for the next flush. m is the client's MAC address,
+// server is the reply's source address, and index is the interface on which the request arrived.
 //
-// A reply to a hardware address is sent immediately through the packet socket. If that fails, the
-// reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
+// A reply that must go to the client's MAC address in a raw frame (route.Frame) is not queued, but
+// sent immediately through the packet socket. If that fails, the reply is queued as a broadcast, as
+// RFC 2131 §4.1 allows when unicast is not possible.
 func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, server netip.Addr, index int) {
 	b := v.b
 	if route.Frame {
@@ -229,7 +233,8 @@ func (v *replySender) flush() {
 	v.out, v.macs = v.out[:0], v.macs[:0]
 }
 
-// recordStage records a served boot stage and logs a warning if the machine is in a
+// recordStage records that the machine of d was served one stage of its boot, such as a loader or a
+// script. It logs a warning if the machine keeps repeating that stage, and so is in a
 // boot loop. xid is the DHCP transaction ID, or 0 for a download.
 func (b *Booter) recordStage(d *boot.Decision, xid uint32, now time.Time) {
 	l := b.watch.Served(d, xid, now)

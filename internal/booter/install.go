@@ -29,10 +29,10 @@ func (a action) String() string { return actionNames[a] }
 
 // installState holds all inputs of decideAction.
 type installState struct {
-	entry     *entry       // the journal entry, or nil
+	entry     *entry       // the install's progress as the booter's journal records it, or nil
 	install   *api.Install // the install that the control plane requests, or nil
-	fresh     bool         // the Directory is at least as new as the journal entry
-	alive     bool         // the approved boot bus session is live on this booter and belongs to the machine
+	fresh     bool         // the booter's copy of the requested installs (Directory) is at least as new as entry
+	alive     bool         // the machine's connection for which the install was approved is still open on this booter
 	hasBundle bool         // the credential bundle of the entry's setup attempt is in memory
 	running   bool         // an earlier script is still running in this boot of the machine
 	staging   bool         // the install's cloud image cannot be served yet
@@ -48,16 +48,17 @@ const (
 	reasonBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
 )
 
-// reportedTTL limits how long a reported install outcome stays in the journal if the
-// change feed never confirms it.
+// reportedTTL limits how long an install stays in the journal after its outcome was reported to the
+// control plane. Normally it is deleted sooner, when the control plane stops requesting the install.
 const reportedTTL = time.Hour
 
 // decideAction returns the next action for an install, and the reason if it is actFail.
 // All of the installer's decisions are made here.
 //
-// The script of a setup attempt is sent at most once. It is sent only from step
-// "taken", by the process that holds the credential bundle in memory, and only to the
-// approved boot bus session, which cannot outlive that process.
+// The script of a setup attempt is sent at most once, even if the booter restarts. It is sent only
+// while the journal entry is at stepTaken, and only by the process that holds the credential bundle
+// in memory. It is also sent only over the machine's connection for which the install was approved,
+// and that connection ends with the process.
 func decideAction(s installState) (action, string) {
 	e, requested := s.entry, s.install
 	if e == nil {
@@ -73,7 +74,8 @@ func decideAction(s installState) (action, string) {
 	}
 
 	// The journal's attempt is over if the control plane no longer requests it, or requests a later
-	// attempt. A Directory that is behind the journal proves nothing.
+	// attempt. A missing request counts only if s.fresh is set, because otherwise the booter's copy of
+	// the requests may be too old to contain it.
 	over := s.fresh
 	if requested != nil {
 		over = requested.Attempt > e.Attempt
@@ -112,8 +114,8 @@ func decideAction(s installState) (action, string) {
 // maxLog is the size limit of a script's stored output, in bytes.
 const maxLog = 16 << 10
 
-// parseOutcome interprets the reply to a setup script. Only the success line (sentinel)
-// of this setup attempt means success, regardless of the exit status.
+// parseOutcome interprets the reply to a setup script. The script has succeeded only if it printed
+// its success line (see setup.Sentinel) with the given attempt number, whatever its exit status.
 func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) {
 	if r.lost {
 		return api.SetupOutcome{Attempt: attempt, Reason: reasonLost}, false
@@ -156,8 +158,8 @@ func causeInOutput(r busReply) string {
 // maxStream is the size limit of the stored stdout and of the stored stderr, in bytes.
 const maxStream = 8 << 10
 
-// scriptLog returns the end of a setup script's output, with the secret proof of
-// success removed.
+// scriptLog returns at most the last maxLog bytes of a setup script's stdout followed by its stderr.
+// It omits the success line, which contains a secret.
 func scriptLog(r busReply) string {
 	log := ""
 	for _, s := range []string{r.Stdout, r.Stderr} {
@@ -169,8 +171,8 @@ func scriptLog(r busReply) string {
 	return tail(log, maxLog)
 }
 
-// withoutProof returns at most the last n bytes of s, omitting lines that contain the
-// secret proof of success.
+// withoutProof returns at most the last n bytes of the script output s, as valid UTF-8 without NULs.
+// It omits the lines with "proof=", which hold the secret by which a setup script proves its success.
 func withoutProof(s string, n int) string {
 	var b strings.Builder
 	for line := range strings.Lines(tail(s, 2*n)) {

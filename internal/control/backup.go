@@ -40,8 +40,10 @@ type BackupSummary struct {
 
 // Backup writes the database, the keys and the blobs to a new file, whether or not musterd is
 // running. It does not migrate the database. If blobs are missing, it writes everything else,
-// lists them in the summary, and does not record a backup. It first deletes the archives that
-// are older than keep; see backup.Prune.
+// lists the missing blobs in the summary, and does not record in the database that a backup was made.
+//
+// The archive is encrypted for the recipients in the argument to. Before writing, Backup deletes the
+// earlier archives whose age exceeds the duration keep; see backup.Prune.
 func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient, keep time.Duration) (BackupSummary, error) {
 	b := &backupJob{cfg: cfg, recipients: to}
 	err := b.run(ctx, file, keep)
@@ -108,11 +110,13 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return false, err
 			}
+			// A blob may be missing only because its image or package was removed during the backup.
+			// In that case, start over with a new snapshot of the database.
 			lacksBlob := errors.Is(err, fs.ErrNotExist) || len(b.Missing) > 0
 			if lacksBlob && b.sawRemoval(ctx) {
 				return false, errRemovedMeanwhile
 			}
-			return len(b.Missing) == 0, err
+			return len(b.Missing) == 0, err // the first result says whether the archive is complete
 		})
 		if err != errRemovedMeanwhile {
 			break
@@ -145,7 +149,8 @@ func (b *backupJob) sawRemoval(ctx context.Context) (removed bool) {
 func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 	var w *backup.Writer
 	b.Rows, b.Blobs = 0, 0
-	// Blobs never change, so the database snapshot is closed before they are copied.
+	// The blobs are copied after the database snapshot is closed. That is safe, because a blob's content
+	// never changes.
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if err := b.describe(ctx, e); err != nil {
 			return err
@@ -192,7 +197,8 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
 		}
 	}
 
-	// Skip the image blobs that nothing refers to. Those that are left in used afterwards are missing.
+	// Skip the image blobs that nothing refers to. Then remove the stored blobs from the map used, which
+	// leaves in it the blobs that are referred to but missing.
 	b.blobs[blob.Images] = slices.DeleteFunc(b.blobs[blob.Images], func(i blob.Info) bool { return used[i.Digest] == "" })
 	for _, stored := range b.blobs[blob.Images] {
 		delete(used, stored.Digest)

@@ -60,6 +60,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 	if args.Mode == string(agent.RoleRescue) {
 		return runRescue(ctx, e, args, string(cmdline))
 	}
+	// If this is the first boot of a new image, arrange to fall back to the image on the disks should it fail.
 	poolOpened := e.beginTrial(args)
 
 	// Bring up the boot network. A machine that has booted from its disks can do without it.
@@ -128,7 +129,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 			return enterRootWithRetry(ctx, e, boot.Pool, args, password, cred)
 		}
 		// If the control plane rejects the credential of a machine that was booted to
-		// enroll, the machine announces itself on the boot bus again.
+		// enroll, the machine announces itself to its booter again, as a new machine does.
 		err := runHeartbeat(ctx, e, "", cred, args.Mode == string(agent.RoleEnroll))
 		if !errors.Is(err, agent.ErrRefused) {
 			return ignoreIfCanceled(ctx, err)
@@ -166,7 +167,7 @@ const rootRetryInterval = 2 * time.Minute
 
 // enterRootWithRetry mounts the root file system of a node whose image has one, and then returns
 // exitRootReady. Between failed attempts, the node stays in the initrd and sends heartbeats with the
-// credential c. password is the result of setRootPassword.
+// credential c. password is the hash of the root password, or "" to keep the current one.
 func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent.Args, password string, c setup.Credential) error {
 	m := e.linuxMachine()
 	logf := func(s string) { e.logf("%s", s) }
@@ -181,14 +182,14 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 		if err := runHeartbeat(untilRetry, e, "", c, false); err != nil {
 			e.logf("cannot send heartbeats: %v", err)
 		}
-		<-untilRetry.Done() // the pause holds even if the heartbeats have failed
+		<-untilRetry.Done() // wait out the interval even if runHeartbeat has returned early
 		cancel()
 	}
 	return nil
 }
 
-// announceAndServe announces this machine on the boot bus and runs the scripts it
-// receives, until a setup requests a reboot.
+// announceAndServe connects to the booter, announces this machine as waiting for approval, and runs
+// the scripts that the booter sends, until a setup requests a reboot.
 func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
 	machine := e.linuxMachine()
 	private, public, err := setup.GenerateKey()
@@ -211,7 +212,9 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	}
 	f.Revisions = machine.Revisions(f.Disks)
 	neighbors := machine.WatchNeighbors(ctx)
-	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs)) // some drivers take seconds
+	// Bring up the unused NICs, so that the switches announce themselves on them. Do it in the
+	// background, because some drivers take seconds.
+	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs))
 	burnIn := burnjob.NewRunner(ctx, e.netbootBurnInTools(args), e.logLimited)
 	defer burnIn.Stop()
 
@@ -233,7 +236,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 				e.logf("waiting for approval before changing anything; run: muster machine approve %s", displayName(f))
 				announced = true
 			}
-			f.Disks = machine.RelistDisks(f.Disks) // if they have changed, the control plane asks for a survey
+			f.Disks = machine.RelistDisks(f.Disks) // if the disks have changed, the control plane asks for a new scan of their contents
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
 			machine.UpdateLinkSpeeds(f.Revisions.NICs)
 			return f.Sysinfo(), nil
@@ -269,7 +272,7 @@ func saveBootKey(m *linux.Machine, private []byte) error {
 	return os.WriteFile(filepath.Join(m.Run, keyFile), private, 0o600)
 }
 
-// runScript runs a script from the boot bus as the stock SmartOS agent does: from a
+// runScript runs a script that the booter has sent, as the stock SmartOS agent does: from a
 // file, with only the message's environment. The output of a setup is also shown on the
 // console.
 func runScript(ctx context.Context, console io.Writer, m busclient.Message, report func(setup.Progress) error) busclient.Reply {
@@ -319,8 +322,8 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 	return reply
 }
 
-// A tailBuffer keeps the end of its input. Whenever it exceeds twice limit bytes, it drops all but the
-// last limit bytes.
+// A tailBuffer keeps the end of its input. Whenever it holds more than 2*limit bytes, it drops all but
+// the last limit bytes.
 type tailBuffer struct {
 	b     bytes.Buffer
 	limit int

@@ -8,15 +8,16 @@ import (
 	"slices"
 )
 
-// addProgram adds a program and its shared libraries to the tree. It finds the
-// libraries by reading ELF headers and never executes anything.
+// addProgram adds the program at the path root/from to the tree under the given name, together with its
+// shared libraries. It finds the libraries by reading ELF headers and never executes anything.
 func (t tree) addProgram(root, from, name string, arch string) error {
 	src := filepath.Join(root, from)
 	t.addFile(name, src, 0o755)
 	return t.addLibraries(root, src, arch)
 }
 
-// addLibraries adds the shared libraries that the ELF file needs, directly or indirectly, from below root.
+// addLibraries adds to the tree the shared libraries that the ELF file needs, directly or indirectly. It
+// looks for them under the directory root.
 func (t tree) addLibraries(root, file, arch string) error {
 	f, err := elf.Open(file)
 	if err != nil {
@@ -38,7 +39,8 @@ func (t tree) addLibraries(root, file, arch string) error {
 	return nil
 }
 
-// addLibrary adds a library, by soname, to the dynamic loader's search path.
+// addLibrary finds the library with the soname lib under the directory root. It adds that library and its
+// dependencies to the tree, in a directory that the dynamic loader searches.
 func (t tree) addLibrary(root, lib, arch string) error {
 	m := archInfo[arch]
 	name := filepath.Join("lib", m.triplet, lib)
@@ -64,8 +66,8 @@ func (t tree) addLibrary(root, lib, arch string) error {
 	return fmt.Errorf("%s, which is in none of the packages", lib)
 }
 
-// resolveInRoot follows symlinks as if root were "/", because a package's links may be
-// absolute.
+// resolveInRoot follows the symlinks at path p as if the directory root were "/", because the links in
+// a package that was unpacked there may be absolute.
 func resolveInRoot(root, p string) (string, error) {
 	for range 16 {
 		st, err := os.Lstat(p)
@@ -100,8 +102,8 @@ var archInfo = map[string]struct {
 	"arm64": {elf.EM_AARCH64, "aarch64-linux-gnu", "lib/ld-linux-aarch64.so.1", "ttyAMA0", false},
 }
 
-// checkStatic returns an error unless file is a static binary for arch, as init must
-// be.
+// checkStatic returns an error unless file is a statically linked program for arch, which
+// the image's init program must be.
 func checkStatic(file, arch string) error {
 	f, err := elf.Open(file)
 	if err != nil {

@@ -99,8 +99,9 @@ func Verify(i api.Image) error {
 	return nil
 }
 
-// verifyVariant validates one variant of an image. field is its path in the manifest, for errors. needed
-// and optional list the roles that its files must and may have.
+// verifyVariant validates one variant of an image. The argument field is the variant's path in the
+// manifest, for errors. The lists needed and optional hold the roles that the variant's files must and
+// may have.
 func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed, optional []string) error {
 	have := map[string]bool{}
 	for n, f := range v.Files {

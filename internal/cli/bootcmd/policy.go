@@ -215,7 +215,7 @@ func EditPolicy(ctx context.Context, f cmdutil.Fleet, edit func(*api.BootPolicy)
 		if !changed {
 			return nil
 		}
-		p.Seq = api.ExpectSeq(seq)
+		p.Seq = api.ExpectSeq(seq) // makes the write fail if the policy has changed since it was read
 		p, err = f.SetBootPolicy(ctx, p)
 		return err
 	})
@@ -256,8 +256,9 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 	})
 }
 
-// editSSHKeys returns keys without the keys that --rm-ssh-key names, followed by added. An added
-// key replaces an existing key with the same fingerprint, which updates that key's comment.
+// editSSHKeys returns a copy of the list keys, from which it removes the keys that --rm-ssh-key names,
+// and to which it appends the list added. A new key replaces an existing key with the same
+// fingerprint, so adding a key again updates its comment.
 func (o *policyFlags) editSSHKeys(keys, added []string) ([]string, error) {
 	remove := func(name string) (found bool) {
 		count := len(keys)

@@ -16,23 +16,26 @@ type ProgressBar struct {
 
 	mu   sync.Mutex // needed because net/http reads an upload, and so calls Show, in another goroutine
 	step string
-	mark int64 // the progress that was shown last, in the units that Show describes
+	mark int64 // the progress that was printed last, coarsely rounded; Show prints again only when it changes
 }
 
-// NewProgressBar calls App.BeginStage with stage, and returns a bar that has shown nothing yet. The
-// caller must call Finish, which ends the stage.
+// NewProgressBar returns a bar that has shown nothing yet. stage describes the whole transfer, for
+// the periodic messages about slow work (see App.BeginStage). The caller must call Finish, which stops
+// those messages.
 func NewProgressBar(a *App, stage string) *ProgressBar {
 	return &ProgressBar{app: a, endStage: a.BeginStage(stage)}
 }
 
-// Show reports that done of a step's total bytes are complete. total is negative if unknown.
+// Show displays the progress of the named step. done is the number of bytes transferred so far, and
+// total is the step's size in bytes, or negative if unknown.
 func (b *ProgressBar) Show(step string, done, total int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	const width = 30
 
 	// Progress is printed only when mark changes. mark is a percentage or, if the total is unknown, a
-	// number of 8 MiB units. Without a terminal, it changes 25 times less often.
+	// number of 8 MiB units. Without a terminal, each update takes a new line, so mark is
+	// divided by 25 to print less often.
 	const sizeUnit = 8 << 20
 	mark, text := done/sizeUnit, display.Size(done)
 	if total > 0 {
@@ -61,7 +64,7 @@ func (b *ProgressBar) Show(step string, done, total int64) {
 	fmt.Fprintf(b.app.Stderr, "\r%-11s %-10s", step, text)
 }
 
-// Finish moves the cursor below the bar.
+// Finish moves the cursor below the bar, and ends the stage that NewProgressBar began.
 func (b *ProgressBar) Finish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

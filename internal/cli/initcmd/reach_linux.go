@@ -19,8 +19,9 @@ import (
 	"muster.internal/internal/image"
 )
 
-// readReach gathers the facts for the warnings in reach.go. It ignores errors, because the step that needs
-// apt or the image reports them.
+// readReach fills in the facts about this server from which reach.go warns of addresses and names that
+// machines may be unable to reach: IP forwarding, DNS, /etc/hosts, HTTP proxies and package mirrors.
+// It ignores errors. If apt or the image is unusable, a later step of "muster init" reports that.
 func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 	forwarding, _ := os.ReadFile("/proc/sys/net/ipv4/ip_forward")
 	f.forwards = strings.HasPrefix(string(forwarding), "1")
@@ -33,6 +34,7 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 		}
 	}
 
+	// Collect the host names in /etc/hosts. Each line has an address, its names, and an optional comment.
 	hosts, _ := os.ReadFile("/etc/hosts")
 	for line := range strings.Lines(strings.ToLower(string(hosts))) {
 		entry, _, _ := strings.Cut(line, "#")
@@ -55,9 +57,9 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 	}
 }
 
-// readOtherNetworks returns the IPv4 networks that this server reaches without a router, through interfaces
-// other than link. It reads all routing tables, because the main table lacks this server's own addresses
-// and the routes of some VPNs.
+// readOtherNetworks returns the IPv4 networks that this server reaches without a router, through
+// interfaces other than the given one. It reads all routing tables, because the main table lacks this
+// server's own addresses and the routes of some VPNs.
 func readOtherNetworks(link netlink.Link) (all []netip.Prefix, err error) {
 	routes, err := netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 	if err != nil {

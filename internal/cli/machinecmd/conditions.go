@@ -78,7 +78,7 @@ func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions
 		ends := "when it is no longer observed"
 		if c.OneTime {
 			ends = "when it is acknowledged"
-		} else if c.Held {
+		} else if c.Held { // the last check did not find the fault, but it is likely to return
 			ends = "when it has stayed away for a while"
 		}
 		acknowledged := ""

@@ -94,7 +94,7 @@ func describePolicyChange(ctx context.Context, f api.Fleet, m api.MachineView) s
 }
 
 // formatHistoryEntry returns the EVENT cell for e, wrapped so that the table fits cmdutil.TableWidth.
-// withState adds the state of the machine's registration.
+// If withState is set, the cell also has the state of the machine's registration.
 func formatHistoryEntry(e api.HistoryEntry, withState bool) cmdutil.Styled {
 	const width = cmdutil.TableWidth - len(time.DateTime) - 2 // without the time column and its padding
 	parts := []string{e.Text}

@@ -92,9 +92,9 @@ func describeNodes(nodes []api.Node) (ids []string, subject string) {
 // A nodesRequest sends a command's request for the nodes with the given IDs.
 type nodesRequest func(ctx context.Context, ids []string) error
 
-// leaveOutUnable uses dry runs of request to find the nodes that the control plane would refuse. It warns
-// about those nodes and returns the rest, or fails if no node is left. It ignores errors that are not
-// about a particular node, because the real request reports them.
+// leaveOutUnable sends the request as a dry run, to find the nodes for which the control plane would refuse
+// it. It warns about those nodes and returns the rest, or fails if no node is left.
+// It ignores errors that are not about a particular node, because the real request reports them.
 func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, request nodesRequest) ([]api.Node, error) {
 	ids, _ := describeNodes(nodes)
 	refused, _ := api.LeaveOutUnable(ids, func(ids []string) error { return request(api.WithDryRun(ctx), ids) })
@@ -109,7 +109,8 @@ func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, reque
 }
 
 // findRebootNodes returns the nodes to reboot or patch: those with the given names, or those that match
-// selector. It leaves out any match of the selector for which the control plane would refuse request.
+// the selector. With a selector, it leaves out the nodes for which the control plane refuses a dry run
+// of the given request.
 func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string,
 	request nodesRequest) (nodes []api.Node, err error) {
 	if selector != "" {
@@ -146,7 +147,7 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 	}
 	change := cmdutil.Change{Action: action, GivesUp: true}
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
-		req.GiveUp = change.Agreed.GiveUp
+		req.GiveUp = change.Agreed.GiveUp // the services and workloads that the user has agreed to lose
 		return f.RebootNodes(ctx, req)
 	})
 	if err != nil {

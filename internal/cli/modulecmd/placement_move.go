@@ -35,12 +35,12 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls 
 					return err
 				}
 			}
-			vs, err := api.All(ctx, f.Moves, q)
+			moves, err := api.All(ctx, f.Moves, q)
 			if err != nil {
 				return err
 			}
-			slices.SortStableFunc(vs, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) })
-			return printMoves(a, vs, a.NodeTitler(ctx, f))
+			slices.SortStableFunc(moves, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) })
+			return printMoves(a, moves, a.NodeTitler(ctx, f))
 		}),
 	}
 	c.Flags().StringVar(&node, "node", "", "list only moves from or to this machine, also from before it was reinstalled")

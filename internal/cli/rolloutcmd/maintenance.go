@@ -113,11 +113,12 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 	return c
 }
 
-// confirmPatching asks the user for confirmation if change would start recurring patches, and then sets
-// change.Confirm. Any other change of the schedule needs no prompt.
+// confirmPatching asks the user for confirmation if the given change would start recurring patches, and
+// sets change.Confirm if the user agrees. Any other change of the schedule needs no prompt.
 func confirmPatching(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
 	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
-	// The control plane refuses an unconfirmed change that starts patching, and describes the patch in its error.
+	// Use a dry run to find out whether the change starts patching. If it does, the control plane refuses
+	// it as unconfirmed, and describes the patch in the error.
 	err := cmdutil.ValidateRequest(c.Context(), request)
 	patch := api.RecurringPatchOf(err)
 	if patch == nil {

@@ -61,8 +61,8 @@ func UseMinimumPasswordCost() {
 	passwordCost = bcrypt.MinCost
 }
 
-// dummyPasswordHash is the hash checked for unknown operators, so that the response takes
-// the same time.
+// dummyPasswordHash returns the hash against which a login with an unknown name is checked. Such a
+// login then takes as long as one with a wrong password, and does not reveal which names exist.
 var dummyPasswordHash = sync.OnceValue(func() string {
 	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
 	if err != nil {
@@ -114,7 +114,7 @@ func (op Operations) CreateOperator(ctx context.Context, n api.CreateOperatorReq
 	return o, err
 }
 
-// checkOperator validates an operator's name, access and password, and returns the password's hash.
+// checkOperator validates an operator's name, role, selector and password, and returns the password's hash.
 func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if !api.ValidStamp(n.Name) {
 		return nil, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
@@ -144,7 +144,7 @@ func checkAccess(role api.Role, selector string) error {
 	return err
 }
 
-// withSelector adds an operator's selector to the detail of an audit entry, unless it is empty.
+// withSelector adds an operator's selector to the detail of an audit entry, unless the selector is empty.
 func withSelector(d db.Detail, selector string) db.Detail {
 	if selector != "" {
 		d["selector"] = selector
@@ -152,11 +152,12 @@ func withSelector(d db.Detail, selector string) db.Detail {
 	return d
 }
 
-// changeOperator stores the role and selector of next, and audits the change. newPassword says that
-// the caller has also stored a new password.
+// changeOperator changes an operator's role and selector from those in prev to those in next, and
+// audits the change. newPassword says that the caller has also stored a new password.
 //
-// The audit entry makes every replica flush its authentication cache. It contains both the role and
-// the selector if either changed, because recovery from a backup applies the two together.
+// Every replica flushes its authentication cache when it sees the audit entry. The entry contains both
+// the role and the selector if either changed, because the recovery after a restore from a backup
+// repeats the change from the entry, and sets both at once.
 func changeOperator(t *store.Tx, prev, next api.Operator, newPassword bool) error {
 	d := db.Detail{"password": newPassword}
 	if next.Role != prev.Role || next.Selector != prev.Selector {
@@ -311,6 +312,7 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 	if err := checkNotSSO(name); err != nil {
 		return err
 	}
+	// Validate and hash the password. The role is only a placeholder that passes the validation.
 	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
 	if err != nil {
 		return err
@@ -458,13 +460,14 @@ func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 	return err
 }
 
-// ChangePassword changes the caller's own password. It limits wrong old passwords as Login does, so
-// that a stolen token cannot be used to guess the password.
+// ChangePassword changes the caller's own password. Like Login, it limits the rate of attempts with
+// a wrong current password, so that a stolen token cannot be used to guess the password.
 func (op Operations) ChangePassword(ctx context.Context, c api.PasswordChange) error {
 	now, who := op.Now(), "operator "+op.by.Operator
 	if err := op.operatorLimiter.Check(now, who); err != nil {
 		return err
 	}
+	// Hashing a password is expensive, so wait in the queue that limits how many hashes run at once.
 	if err := op.knownHashing.AwaitTurn(ctx, who); err != nil {
 		return err
 	}
@@ -485,6 +488,7 @@ func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Cal
 	if err := checkNotSSO(by.Operator); err != nil {
 		return err
 	}
+	// Validate and hash the new password. The role is only a placeholder that passes the validation.
 	newHash, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
 	if api.IsCode(err, api.CodeInvalid) {
 		return api.Invalid("new", "a password must be 12 to 72 bytes long")

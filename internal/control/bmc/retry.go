@@ -17,11 +17,13 @@ const (
 	defaultActionTimeout  = 2 * time.Minute
 )
 
-// The retry policy. It is the same for both protocols, and for every request from the login to the read-back.
+// The retry policy. It is the same for Redfish and IPMI, and for every request of an operation, from the
+// login to the final read that verifies the result.
 const (
 	firstPause = 50 * time.Millisecond
 	maxPause   = 2 * time.Second
-	// maxRetryAfter limits the pause that a BMC can ask for, so that a BMC cannot delay fencing for long.
+	// maxRetryAfter limits the pause that a BMC can ask for, so that a BMC cannot long delay fencing,
+	// which is the power-off of an expunged machine.
 	maxRetryAfter = 10 * time.Second
 	// requestAttempts is how often one request is sent before its whole operation starts again.
 	requestAttempts = 3
@@ -30,22 +32,25 @@ const (
 	// resendInterval is how long an accepted request has to take effect before it is sent again.
 	resendInterval = 5 * time.Second
 
-	// LoginPause is the wait before a refused login is repeated. The repetition is the last attempt, so
-	// the pause is as long as fencing a node can afford to wait.
+	// LoginPause is the wait before a refused login is repeated. There is only one repetition (see
+	// MaxRefusedLogins), so the pause gives a busy BMC as much time to recover as the power-off of an
+	// expunged machine can afford to wait.
 	LoginPause = 20 * time.Second
-	// StartTime is how long a BMC may take to start. For this long after a refused login, the last attempt
-	// is held back if the BMC also refuses requests that need no password.
+	// StartTime is how long a BMC may take to start. For this long after a refused login, the login is not
+	// repeated if the BMC also refuses requests that need no password, because the BMC may still be starting.
 	StartTime = 100 * time.Second
-	// MaxRefusedLogins is one less than the fewest failures after which a vendor locks an account.
+	// MaxRefusedLogins is the number of refused logins in a row after which muster stops trying. The
+	// strictest BMCs lock the account after one more.
 	MaxRefusedLogins = 2
-	// LockoutWindow is longer than the time for which BMCs count failed logins by default.
+	// LockoutWindow is the time after which a refused login no longer counts toward locking the account.
+	// It is longer than BMCs remember failed logins by default.
 	LockoutWindow = 16 * time.Minute
 )
 
 // A LoginRecord counts an account's refused logins across all connections and replicas.
 type LoginRecord interface {
 	// Lock serializes the logins to one account, so that concurrent logins with a wrong password cannot
-	// exceed the limit together.
+	// together exceed MaxRefusedLogins.
 	Lock(ctx context.Context) (unlock func(), err error)
 	// Check returns an error if the caller must not log in, because another refusal could lock the account.
 	// proven says that the caller's password has worked before. If such a password was refused, Check waits
@@ -114,8 +119,9 @@ func mayResend(attempts int, err error) bool {
 	return attempts < requestAttempts && !errors.Is(err, ErrUnreachable)
 }
 
-// write sends a request that changes something, if BeforeRequest still allows it. It repeats only a
-// request that was not carried out. After any other failure, the operation reads the state again.
+// write sends a request that changes something, unless the hook c.BeforeRequest returns an error. It
+// repeats the request only if the BMC was too busy to carry it out. After any other failure the request
+// may have taken effect, so write returns the error, and the caller must read the BMC's state again.
 func (c *retrier) write(ctx context.Context, send func(context.Context) error) error {
 	return c.retry(ctx, func(ctx context.Context) error {
 		if c.BeforeRequest != nil {
@@ -165,9 +171,12 @@ func (c *retrier) notConnected(err error) error {
 	return Temporary(unreachable(err))
 }
 
-// withPassword calls send, which uses the password, unless another refusal could lock the account. It counts
-// the outcome. A busy BMC can refuse the right password, so the first refusal of a password that has worked
-// before is a temporary error. send receives the result of LoginRecord.Check.
+// withPassword calls send, which presents the password to the BMC, and records whether the BMC accepted
+// the password. If one more refusal could lock the account, it returns an error without calling send.
+// The argument of send says whether the BMC refused a login less than StartTime ago.
+//
+// A busy BMC can refuse the right password, so the first refusal of a password that has worked before
+// is returned as a temporary error.
 func (c *retrier) withPassword(ctx context.Context, send func(justRefused bool) error) error {
 	if c.refusals >= MaxRefusedLogins {
 		return errRefusedAgain
@@ -201,9 +210,9 @@ func (c *retrier) withPassword(ctx context.Context, send func(justRefused bool) 
 		c.refusals = 0
 	}
 	if c.Logins != nil {
-		// If a refusal could not be saved, a retry could lock the account. An accepted login that could not
-		// be saved does no harm.
-		if unsaved := c.Logins.Save(ctx, !refused); unsaved != nil && refused {
+		// A refusal that could not be saved is not counted, so a retry could lock the account. Return it as a
+		// permanent error. An accepted login that could not be saved does no harm.
+		if saveErr := c.Logins.Save(ctx, !refused); saveErr != nil && refused {
 			return err
 		}
 	}

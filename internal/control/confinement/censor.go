@@ -11,9 +11,10 @@ import (
 	"muster.internal/api"
 )
 
-// A censor removes the nodes outside the caller's limit ("other nodes") from a response. It uses
-// reflection, so that a new field cannot be forgotten. Even the caller's own objects mention other
-// nodes, for example when a drain waits for another node or a replica moves to another node.
+// A censor edits a response for a caller whose access is limited to the nodes that match a selector.
+// It removes or hides every mention of the nodes outside that limit. Even objects that the caller may
+// see mention such nodes, for example when a drain waits for another node or a replica moves to
+// another node. The censor uses reflection, so that a new field of a response cannot be forgotten.
 type censor struct {
 	*request
 	known   string // text that the caller has sent; the IDs in it are not hidden
@@ -21,9 +22,9 @@ type censor struct {
 	err     error
 }
 
-// clean removes the parts of v that are about nodes outside the caller's limit, and hides the IDs of
+// clean removes the parts of v that are about nodes that the caller may not see, and hides the IDs of
 // those nodes in the rest. It returns false if v as a whole is about such a node. Values that v points
-// to may be cached, so clean replaces them with copies instead of changing them.
+// to may be shared with a cache, so clean replaces them with copies instead of changing them.
 func (c *censor) clean(v reflect.Value) (keep bool) {
 	switch v.Kind() {
 	case reflect.String:
@@ -53,12 +54,12 @@ func (c *censor) clean(v reflect.Value) (keep bool) {
 	return true
 }
 
-// isOwnName reports whether name is the ID or the hostname of a node within the caller's limit.
+// isOwnName reports whether name is the ID or the hostname of a node that the caller may see.
 func (c *censor) isOwnName(name string) bool {
 	return c.limit.Nodes[name] || slices.ContainsFunc(c.directory.byName[name], c.limit.Allows)
 }
 
-// isOtherID reports whether nodeID is set, and is not a node within the caller's limit.
+// isOtherID reports whether nodeID is set, and is not a node that the caller may see.
 func (c *censor) isOtherID(nodeID string) bool { return nodeID != "" && !c.limit.Nodes[nodeID] }
 
 // cleanCopy is like clean, but leaves v unchanged and returns a cleaned copy.
@@ -69,7 +70,7 @@ func (c *censor) cleanCopy(v reflect.Value) (copied reflect.Value, keep bool) {
 }
 
 // cleanStruct cleans each field of the struct v, and zeroes the fields that are wholly about a node
-// outside the caller's limit. It returns false if the struct itself is about such a node.
+// that the caller may not see. It returns false if the struct itself is about such a node.
 func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 	if !c.maySee(v.Addr().Interface()) {
 		return false
@@ -97,8 +98,9 @@ func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 	return true
 }
 
-// maySee reports whether the caller may see an object of one of the types that do not name their node
-// in a field node_id. It returns true for every other type.
+// maySee reports whether the caller may see the object, if that is an audit entry, an event, a hardware
+// diff or a rollout. These types concern nodes, but lack the field node_id that cleanStruct checks.
+// maySee returns true for every other type.
 func (c *censor) maySee(object any) bool {
 	own := true
 	var err error
@@ -166,7 +168,7 @@ func (c *censor) cleanJSON(raw json.RawMessage) json.RawMessage {
 	return raw
 }
 
-// hideIDs replaces the IDs of nodes outside the caller's limit with api.HiddenNode. Where a short ID
+// hideIDs replaces the IDs of nodes that the caller may not see with api.HiddenNode. Where a short ID
 // is part of a title such as "web1 (SHORTID)", it replaces the whole title. It searches for IDs and
 // not for hostnames, because an ID does not occur by chance in the caller's own data.
 func (c *censor) hideIDs(text string) string {

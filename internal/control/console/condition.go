@@ -147,7 +147,8 @@ var acknowledgeAction = machineAction{
 	},
 }
 
-// faultyNodesCard lists the nodes that count against the budget's limit for critical conditions.
+// faultyNodesCard lists the nodes in service that have an unacknowledged critical condition. The
+// planner keeps new placements away from at most b.FaultyLimit of them, and the card shows which.
 func faultyNodesCard(b api.BudgetStatus) card {
 	t := newTable(
 		empty{Title: "No node in service has an unacknowledged critical condition"},

@@ -9,8 +9,8 @@ import (
 )
 
 // A terminalView is the box in which terminal.js shows a serial console, either of a machine or of a
-// placement's guest. A session opens only when the operator clicks a button, so merely loading the page
-// changes nothing.
+// placement's virtual machine. A session opens only when the operator clicks a button, so merely
+// loading the page changes nothing.
 type terminalView struct{ Machine, Placement, CSRF string }
 
 func (terminalView) template() string { return "terminal" }

@@ -13,7 +13,8 @@ import (
 // WhileLeased calls work, and calls renew periodically to extend the lease on that work. If renew
 // reports that another replica has taken over, it cancels work's context and returns false.
 //
-// Renewal lets a lease be shorter than its work, so that a frozen replica soon loses the lease.
+// Because it is renewed, the lease can be much shorter than the work takes. A replica that hangs
+// therefore soon loses the lease.
 func (c *Core) WhileLeased(ctx context.Context, renew func(context.Context, time.Time) (held bool, err error), work func(context.Context)) (held bool) {
 	working, cancel := context.WithCancel(ctx)
 	defer cancel() // stops the renewals if work panics

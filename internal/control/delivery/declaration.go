@@ -22,6 +22,7 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	if len(d.Parts)+len(d.Revocations) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
 	}
+	// The template variables for the DNS zone and the overlay's peer list are reserved for modules.
 	for _, name := range resource.SharedSets {
 		if d.NamesSharedSet(name) {
 			return api.NodeDeclaration{}, api.Invalid("resources", "only the module that provides {{ %s }} can use it; remove it from the template", name)
@@ -52,9 +53,10 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	return op.redactDeclaration(n), err
 }
 
-// SaveOwnDeclaration replaces a node's own declaration, which holds the resources that an operator declares
-// for that node alone. An unchanged declaration does not create a generation, unless the agent has reverted
-// it. If d.Generation is set, the own declaration must not have changed since that generation.
+// SaveOwnDeclaration replaces a node's own declaration, which holds the resources that an operator
+// declares directly on that node rather than in a module. Saving the same declaration again creates no
+// new generation, unless the agent has reverted it. If d.Generation is set, the call fails if the
+// stored declaration has changed since that generation.
 func (s *Service) SaveOwnDeclaration(
 	ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration,
 ) (out api.NodeDeclaration, err error) {
@@ -83,7 +85,8 @@ func (s *Service) SaveOwnDeclaration(
 			return err
 		}
 		out, err = s.findNodeDeclaration(t, nodeID)
-		// An undecryptable latest generation is no failure here, because the planner is about to replace it.
+		// It does not matter if the node's latest complete declaration cannot be decrypted, because the
+		// planner is about to build a new one from the declaration that was just saved.
 		willBeReplaced := out.Own != nil && errors.Is(err, store.ErrUndecryptable)
 		if err != nil && !willBeReplaced {
 			return err
@@ -94,7 +97,8 @@ func (s *Service) SaveOwnDeclaration(
 	return out, err
 }
 
-// checkOwn returns a problem if d cannot take effect as the own declaration of m's node, in place of prev.
+// checkOwn returns a problem if d cannot replace prev as the resources that are declared directly on
+// m's node, rather than by modules.
 func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d resource.Declaration) error {
 	if data := blueprint.Own(d.Resources).Data(); len(data) > 0 && m.Node.Policy == api.PolicyGracefulRemove {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: it is being removed, and the declaration keeps data in %s; "+
@@ -122,8 +126,9 @@ func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d res
 	return nil
 }
 
-// retryOwnDeclaration delivers the node's own declaration again if the agent has reverted it. The declaration
-// is checked like a new one, because its ports, disks and addresses have counted as free since the revert.
+// retryOwnDeclaration delivers the declaration that an operator made directly on the node again, if the
+// agent has reverted it. The declaration is checked like a new one, because its ports, disks and
+// addresses have counted as free since the revert, and something else may have taken them.
 func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 	own, err := store.FindOwnDeclaration(t, m.Node.ID)
 	if err != nil {
@@ -137,7 +142,9 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 		return err
 	}
 	if retire != nil {
-		return nil // a retiring agent would not apply the declaration, but can still send the requested report
+		// A retiring agent would not apply the declaration. This is no error, because the retry is only a
+		// side effect of an operator's request for a report, which the agent can still send.
+		return nil
 	}
 	d, err := t.Store.OpenOwn(own)
 	if err != nil {
@@ -155,8 +162,8 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 }
 
 // checkBaseGeneration prevents lost updates. base is the generation on which an operator's edit is based,
-// or 0 to skip the check. It returns a conflict unless own, the node's current own declaration, was
-// already in place in that generation.
+// or 0 to skip the check. The argument own is the stored declaration that the edit would replace. The
+// result is a conflict if that declaration is newer than base, or if generation base does not exist yet.
 func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, base int64) error {
 	newest, err := store.FindLatestGeneration(t, n.ID)
 	if err != nil {
@@ -171,8 +178,8 @@ func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, b
 		"review the newer one (muster machine config show %s), then declare again", n.Title(), newest, base, n.ID)
 }
 
-// checkNoConflict rejects own resources that conflict with the node's placements in the
-// target blueprint.
+// checkNoConflict returns a conflict if a resource of d, which an operator declares directly on node n,
+// clashes with one of the node's placements in the target blueprint.
 func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
@@ -181,20 +188,21 @@ func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	if b == nil || len(d.Resources) == 0 {
 		return nil
 	}
-	r := blueprint.NewRenderer(b)
-	share := r.Node(n.ID)
-	if share == nil {
+	renderer := blueprint.NewRenderer(b)
+	planned := renderer.Node(n.ID)
+	if planned == nil {
 		return nil
 	}
-	if c := r.OwnConflict(n.ID, d.Resources, share.Placements); c != nil {
+	if c := renderer.OwnConflict(n.ID, d.Resources, planned.Placements); c != nil {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, "+
 			"or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
 	}
 	return checkNotTaken(t, n, b, d.Resources)
 }
 
-// findNodeDeclaration returns a node's latest complete declaration together with its own declaration. If
-// the former cannot be decrypted, it returns store.ErrUndecryptable, but still fills in the latter.
+// findNodeDeclaration returns a node's latest complete declaration, which includes the resources of its
+// modules. The field Own holds what an operator has declared directly on the node. If the complete
+// declaration cannot be decrypted, the error is store.ErrUndecryptable, but Own is still filled in.
 func (s *Service) findNodeDeclaration(from db.Querier, nodeID string) (api.NodeDeclaration, error) {
 	d, latestErr := s.FindDeclaration(from, nodeID)
 	if latestErr != nil && !errors.Is(latestErr, store.ErrUndecryptable) {
@@ -221,9 +229,10 @@ func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDe
 	return op.redactDeclaration(n), err
 }
 
-// ResolveConflict republishes the node's own declaration with the operator's
-// decision (take or keep) set on one conflicting resource. The decision "forget" instead tells
-// the agent to give up a resource that it cannot remove or stop.
+// ResolveConflict records an operator's decision about a resource that the agent reports as in conflict
+// with what it found on the machine. The decisions "take" and "keep" are stored on the resource, which
+// must be declared directly on the node and not by a module, and the node is declared again. The
+// decision "forget" instead tells the agent to give up a resource that it cannot remove or stop.
 func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	if r.Resolve == resource.ResolveForget {
 		if err := op.giveUp(ctx, nodeID, r); err != nil {
@@ -238,14 +247,14 @@ func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.C
 	if err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	mirror, err := op.LoadOwned(ctx, nodeID)
+	reported, err := op.LoadOwned(ctx, nodeID) // the resources that the agent manages, as it last reported them
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return api.NodeDeclaration{}, err
 	}
-	if current.Declaration.Find(r.Ref) == nil || !isResolvable(mirror.Owned, r.Ref) {
-		return api.NodeDeclaration{}, errNoConflict(op.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+	if current.Declaration.Find(r.Ref) == nil || !isResolvable(reported.Owned, r.Ref) {
+		return api.NodeDeclaration{}, errNoConflict(op.nodeTitle(ctx, nodeID), nodeID, r.Ref, reported.Owned)
 	}
-	isOverruled := slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled })
+	isOverruled := slices.ContainsFunc(reported.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled })
 	if r.Resolve == resource.ResolveTake && isOverruled {
 		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict,
 			"on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; "+
@@ -299,7 +308,7 @@ type PendingUpdates struct {
 	// PatchWithheld is set if Patch is an instruction to install updates that was delivered once, and is not
 	// delivered again because an operator has ended the node's drain.
 	PatchWithheld bool
-	// LogsRequested is set if PendingLogRequests may return something.
+	// LogsRequested is set if a request for the node's logs may be waiting; see PendingLogRequests.
 	LogsRequested bool
 	// QuorumVersion is the version of the node's api.QuorumAssignment.
 	QuorumVersion string
@@ -415,7 +424,8 @@ func isPatchWithheld(from db.Querier, nodeID string, n PendingUpdates) (bool, er
 }
 
 // awaitsFirstBoot reports whether the node still waits for the first boot of its cloud image. Until then,
-// a declaration could interfere with cloud-init, or reach another system than the installed one.
+// a declaration could interfere with cloud-init, or be applied to an operating system other than the
+// one that was installed.
 func awaitsFirstBoot(from db.Querier, nodeID string) (bool, error) {
 	n, err := store.FindNodeByID(from, nodeID)
 	if err != nil {
@@ -448,9 +458,9 @@ func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Decl
 	return d.Declaration, err
 }
 
-// seesHashes reports whether the caller may see hashes of secrets, against which guesses can be
-// tested. A caller who may change declarations gains nothing from them, because that caller could make a
-// node disclose the secrets themselves.
+// seesHashes reports whether the caller may see hashes in place of a declaration's sensitive values.
+// A hash lets its reader test guesses of the value, so only callers who may change declarations see
+// hashes. Such a caller could make a node disclose the value anyway.
 func (op Operations) seesHashes() bool { return op.by.May(api.ActDeclare) }
 
 func (op Operations) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
@@ -475,8 +485,8 @@ func errResolveInModule(title string, r api.ConflictResolution) error {
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 
-// isResolvable reports whether a take or keep decision would affect a resource: it is
-// in conflict, or an earlier decision kept it.
+// isResolvable reports whether the decision "take" or "keep" would affect the resource ref. That is so
+// if the agent's list of its resources, owned, shows it as in conflict or as resolved earlier.
 func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
 }

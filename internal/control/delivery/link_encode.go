@@ -22,6 +22,8 @@ func encodeReport(r resource.Report) (document string, digest []byte, err error)
 	var text strings.Builder
 	text.Grow(len(head) + estimateSize(r.Lines))
 	text.Write(head[:len(head)-1]) // without the closing brace, so that the lines can follow
+	// ReportDigest encodes each line to hash it, and passes the JSON to the callback, which appends it
+	// to text.
 	separator := `,"lines":[`
 	digest, err = api.ReportDigest(r, func(line []byte) {
 		text.WriteString(separator)
@@ -35,7 +37,7 @@ func encodeReport(r resource.Report) (document string, digest []byte, err error)
 	return text.String(), digest, err
 }
 
-// estimateSize returns roughly how long lines are as JSON.
+// estimateSize returns the approximate size in bytes of a report's lines when encoded as JSON.
 func estimateSize(lines []resource.Line) (size int) {
 	for i := range lines {
 		l := &lines[i]

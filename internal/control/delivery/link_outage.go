@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// contactsTable has the last contact with each node in the fleet: its agent's last poll, its
-// last heartbeat if it applies no declarations, or else its creation.
+// contactsTable is a subquery for the time of the last contact with each node in the fleet. That is the
+// later of its agent's last poll (linked_at) and its last heartbeat (last_seen), or the node's creation
+// if there has been neither.
 const contactsTable = `(
 SELECT n.node_id, n.disconnected_since,
  CASE WHEN l.linked_at IS NULL THEN COALESCE(n.last_seen, n.created_at)
@@ -35,7 +36,7 @@ type outageChange struct {
 	since   *time.Time // the start of the node's recorded outage, or nil if it has none
 }
 
-// EmitOutages emits an event for each node that has been silent for threshold, once per outage,
+// EmitOutages emits an event for each node that has been silent for the given threshold, once per outage,
 // and another event when the node returns. With a threshold of 0 it emits only the events for nodes that
 // return. The result is the number of new outages.
 func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time.Duration) (begun int, err error) {
@@ -75,8 +76,9 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 	return begun, err
 }
 
-// findOutageChanges returns the nodes for which EmitOutages has something to record. Periods in which the
-// control plane itself was behind postpone the start of an outage.
+// findOutageChanges returns the nodes that have been silent for the given threshold, have returned from
+// an outage, or have a last contact in the future. A silent node gets extra time for the periods in
+// which the control plane was overloaded or stalled, and so may have failed to hear it.
 func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) (all []outageChange, err error) {
 	behind := s.Presence.Lag.Periods(now)
 	var silentSince int64
@@ -94,7 +96,8 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	return all, err
 }
 
-// recordOutage stores since, which is a time or nil, as the start of a node's outage, and audits the change.
+// recordOutage stores the start of a node's outage, and audits the change. The argument since is a
+// time.Time, or nil to end the outage.
 func recordOutage(t *store.Tx, node string, since any, action string, d db.Detail) error {
 	if err := t.UpdateOne(setOutageQuery, node, since); err != nil {
 		return err
@@ -131,18 +134,19 @@ func (s *Service) flushContacts(ctx context.Context) error {
 		return err
 	}
 	if !s.Clock.Simulated() {
-		s.Presence.Lag.Flushed(s.Now())
+		s.Presence.Lag.Flushed(s.Now()) // a long gap between these calls counts as a stall of this replica
 	}
 	return s.SaveLinks(ctx)
 }
 
-// emitOutages emits the events for outages that have begun or ended. After a start of
-// the control plane, agents get api.NodeSilence to reconnect, which is longer than their backoff.
+// emitOutages emits the events for outages that have begun or ended. It reports no new outage
+// during the first api.NodeSilence after this replica began to serve. That is longer than the agents'
+// pause between connection attempts, so they have time to reconnect.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		threshold := s.outageAfter
 		if now.Sub(s.History.ServingSince()) < api.NodeSilence {
-			threshold = 0
+			threshold = 0 // report only the nodes that have returned
 		}
 		_, err := s.EmitOutages(ctx, now, threshold)
 		return err

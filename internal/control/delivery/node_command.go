@@ -19,7 +19,8 @@ import (
 
 // commandDueCondition is the SQL condition for a command that may be delivered to an
 // agent. Retire waits until the node has no placements, workload claims or erasures, and has
-// left its quorum; a drained reboot or patch waits until the node is quiesced.
+// left its quorum; a reboot or patch that needs a drain waits until the node is fully drained
+// (state quiesced). The condition refers to the table node_commands as o.
 var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service'
   AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
@@ -66,6 +67,7 @@ func (s *Service) EnqueueCommand(
 			return err
 		}
 		if kind == api.CommandReportNow {
+			// Asking for a report is also how an operator retries a declaration that the agent has reverted.
 			return retryOwnDeclaration(t, m)
 		}
 		return nil
@@ -131,7 +133,8 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 }
 
 // hasStaleBooter reports whether a booter has yet to apply the latest change to a node's
-// boot records. It ignores booters that have stopped or were last seen before since.
+// boot records. It ignores booters that have stopped, that serve none of the machine's networks, or
+// whose last contact is older than the argument since.
 func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.Time) (stale bool, err error) {
 	err = s.Snapshot(ctx, "reading the booters' positions", func(r *db.ReadTx) error {
 		stale = false
@@ -171,10 +174,12 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 }
 
 // MarkCommandsDelivered marks the given commands of the caller's node as delivered during
-// the given boot, if they are due.
+// the given boot. It skips those that may not be delivered yet; see commandDueCondition.
 func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string, kinds []api.CommandKind) error {
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // the node cannot flood the audit log here, because each entry needs a command
+		// Lift the limit on the audit entries that a node may cause. The node cannot flood the log here,
+		// because each entry needs a command that the control plane has queued.
+		t.AllowOverAuditBudget()
 		for _, kind := range kinds {
 			if err := markDelivered(t, by.NodeID, bootID, kind); err != nil {
 				return err
@@ -203,7 +208,7 @@ func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) 
 	if err != nil {
 		return err
 	}
-	defer t.ActFor(cause)()
+	defer t.ActFor(cause)() // attributes the audit entries to whoever requested the command
 	return t.BeginWork(m, kind, "the agent was asked to "+command.Describe())
 }
 
@@ -219,11 +224,12 @@ func commandAnsweredBy(r resource.Report) api.CommandKind {
 	return ""
 }
 
-// completeCommand deletes the agent command that an apply report completes. After a
-// completed retire, it advances the node's removal.
+// completeCommand deletes the calling node's command that the report r shows as carried out, if any.
+// If that was the command to retire, it also advances the node's removal.
 func completeCommand(t *store.Tx, r resource.Report) error {
 	if r.Trigger == resource.TriggerRetire {
-		// A retiring agent uses this trigger even for a requested report, so r also completes such a request.
+		// A retiring agent marks every report with TriggerRetire, even one that an operator asked for. So r
+		// also answers a pending request for a report.
 		if _, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(api.CommandReportNow)); err != nil {
 			return err
 		}
@@ -246,7 +252,7 @@ func completeCommand(t *store.Tx, r resource.Report) error {
 	if err != nil {
 		return err
 	}
-	_, err = nodes.AdvanceNode(t, m.UUID, true)
+	_, err = nodes.AdvanceNode(t, m.UUID, true) // true: the agent has retired
 	return err
 }
 
@@ -269,10 +275,13 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 }
 
 // RecordReboot completes the reboot commands that were delivered during an earlier boot. A
-// node that was drained for the reboot returns to its previous policy.
+// node that was drained for the reboot returns to the policy that it had before, such as being in
+// service or cordoned. bootID identifies the calling node's current boot.
 func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // the node cannot flood the audit log here, because each entry needs a command
+		// Lift the limit on the audit entries that a node may cause. The node cannot flood the log here,
+		// because each entry needs a command that the control plane has queued.
+		t.AllowOverAuditBudget()
 		m, err := t.LoadMachineByNode(by.NodeID)
 		if err != nil {
 			return err
@@ -314,11 +323,12 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 // deliveredReboot is a reboot command that has been delivered.
 type deliveredReboot struct {
 	Kind   api.CommandKind
-	BootID string // boot ID at delivery
-	Policy api.NodePolicy
+	BootID string         // boot ID at delivery
+	Policy api.NodePolicy // the policy to which a drained node returns after the reboot
 }
 
-// isComplete reports whether the machine has rebooted since the delivery.
+// isComplete reports whether the machine, whose current boot has the given ID, has rebooted since the
+// command was delivered.
 func (r deliveredReboot) isComplete(bootID string) bool {
 	return r.BootID != "" && bootID != "" && r.BootID != bootID
 }
@@ -338,9 +348,9 @@ func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (reboo
 	return rebooted, err
 }
 
-// LinkKey issues a pending agent key to a node that has a rekey command. The current
-// key is revoked when a certificate is signed for the new one. Until then, each call
-// replaces the pending key.
+// LinkKey issues a new agent key to the calling node, which must have a rekey command. The new key
+// stays pending, and the current key valid, until a certificate is signed for the new key. Until then,
+// each call replaces the pending key.
 func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := op.LimitReports(op.by); err != nil {
 		return k, err
@@ -373,8 +383,9 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	return k, err
 }
 
-// ActivatePendingKey makes the caller's pending key its machine's agent key. The old key, and
-// every certificate issued for it, is invalid from the commit on.
+// ActivatePendingKey completes a rekey. The key from LinkKey, with which the caller has authenticated,
+// becomes the agent key of the caller's machine. The old key, and every certificate issued for it, is
+// invalid once the transaction commits.
 func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "changing a node's key", now, by, func(t *store.Tx) error {
 		key, found, err := store.FindPendingKey(t, by.KeyID)

@@ -58,9 +58,9 @@ func (s *Service) ArchiveAuditBefore(ctx context.Context, cutoff time.Time) erro
 	return nil
 }
 
-// planArchives divides the entries that are older than cutoff into new archives. It returns the newest
-// existing archive, and the position of the last entry of each new archive. It verifies the log as it
-// reads, because a signature on an archive must not vouch for altered entries.
+// planArchives divides the audit entries older than cutoff into new archives. It returns the newest
+// existing archive, and the position of the last entry of each new archive. It also verifies the log's
+// hash chain, because the archives will be signed, which would make altered entries look authentic.
 func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous db.Archive, ends []db.Position, err error) {
 	now := s.Now()
 	head, err := s.Position(ctx)
@@ -84,7 +84,8 @@ func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous 
 		return previous, nil, nil // nothing is due, so the log need not be read
 	}
 
-	// Walk the log, and end an archive after every MaxArchiveEntries entries until one entry must stay.
+	// Walk the log up to the first entry that must stay in the database, and end an archive after every
+	// MaxArchiveEntries entries.
 	var (
 		stopped bool        // an entry that must stay has been seen
 		hasHead bool        // the log still contains the head that was read above
@@ -126,8 +127,9 @@ func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous 
 	return previous, ends, s.checkArchivesContinue(ctx, previous)
 }
 
-// checkArchivesContinue returns an error if a new archive must not follow previous, because previous
-// is missing from the storage or cannot be trusted. The zero Archive means that there is none yet.
+// checkArchivesContinue returns an error if no archive may be added, because the newest existing archive
+// is missing from the storage or cannot be trusted. The argument previous is that archive, or zero if
+// there is none yet.
 func (s *Service) checkArchivesContinue(ctx context.Context, previous db.Archive) error {
 	if previous.Last == 0 {
 		return nil
@@ -225,8 +227,9 @@ func (s *Service) encodeArchive(ctx context.Context, a db.Archive) ([]byte, erro
 }
 
 // readArchive verifies an archive and calls visit for its entries. The caller may trust those entries
-// only if the verdict is OK. previous is the hash of the entry before the archive, or "" to accept any
-// hash. A missing or damaged archive gives a failed verdict; an error means that the storage failed.
+// only if the result's field OK is set. The argument previous is the hash of the entry before the archive,
+// or "" to accept any hash. For a missing or damaged archive, OK is false and the error is nil. An error
+// means that the storage failed.
 func (s *Service) readArchive(ctx context.Context, a db.Archive, previous string, visit func(api.AuditEntry)) (api.AuditVerdict, error) {
 	broken := func(reason string) (api.AuditVerdict, error) {
 		return api.AuditVerdict{VerifiedTo: a.First - 1, Head: previous, BrokenAt: a.First, Reason: reason}, nil
@@ -273,7 +276,8 @@ func readCompressed(content io.Reader, known audit.Known, visit func(api.AuditEn
 	return audit.ReadFile(r, known, visit)
 }
 
-// verifyArchives verifies the hash chain through all archives, from entry 1 to the end of newest.
+// verifyArchives verifies the hash chain through all archives, from entry 1 to the last entry of the
+// given archive, which must be the newest.
 func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.AuditVerdict, error) {
 	v := api.AuditVerdict{OK: true}
 	for v.OK && v.VerifiedTo < newest.Last {
@@ -281,7 +285,8 @@ func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.Au
 		if err != nil {
 			return v, err
 		}
-		// Each archive must begin where the previous archive ended, and the final archive must be newest.
+		// Each archive must begin where the previous archive ended, and the final archive must equal the
+		// argument newest.
 		isContiguous := len(next) > 0 && next[0].First == v.VerifiedTo+1
 		if !isContiguous || (next[0].Last >= newest.Last && next[0] != newest) {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1
@@ -295,7 +300,8 @@ func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.Au
 	return v, nil
 }
 
-// verifyAudit verifies the archives and the entries that follow them.
+// verifyAudit verifies the hash chain of the whole audit log: the archives, and the entries that are still
+// in the database.
 func (s *Service) verifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	live, newest, err := s.WalkAudit(ctx, func(api.AuditEntry, bool) {})
 	if err != nil {
@@ -373,21 +379,23 @@ func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter, q au
 // actionArchiveAudit is the audit action that records a new archive.
 const actionArchiveAudit = "archive_audit"
 
-// isAuditExcerpt reports whether the database must keep a copy of e when e is archived. It must be
-// true for every entry that a query with db.SelectWithExcerpts needs.
+// isAuditExcerpt reports whether the database must keep a copy of the entry e, called an excerpt, when e is
+// archived. Queries that use db.SelectWithExcerpts see no other archived entries, so the result must be
+// true for every entry that such a query needs.
 func isAuditExcerpt(e api.AuditEntry) bool {
 	switch subjectType, _, _ := strings.Cut(e.Subject, "/"); {
 	case e.Seq == 1: // the planner derives its random seed from the first entry
 		return true
 	case subjectType == "registration":
-		return lifecycle.MayExtend(e)
-	case subjectType == "node", subjectType == "disk": // a repeated expunge request looks up the original
+		return lifecycle.MayExtend(e) // the entry can be part of the registration's history
+	case subjectType == "node", subjectType == "disk": // a repeated expunge request looks up the first request's entry
 		return e.Action == string(lifecycle.Expunge) || e.Action == string(lifecycle.ExpungeDisk)
 	}
 	return e.Subject == "store" && e.Action == "backup" // for LastBackup
 }
 
-// RecordAuditArchive deletes the audit entries that an archive holds. The caller must have read
+// RecordAuditArchive records an archive in the database, and deletes the audit entries that it holds.
+// Copies of the entries in excerpts are kept, because queries still need them. The caller must have read
 // the archive back and verified it. See also db.Tx.AddArchive.
 func (s *Service) RecordAuditArchive(ctx context.Context, now time.Time, a db.Archive, excerpts []api.AuditEntry) error {
 	return s.Write(ctx, "recording an audit archive", now, api.SystemCaller, func(t *store.Tx) error {

@@ -7,10 +7,12 @@ import (
 	"muster.internal/api"
 )
 
-// RetrySeconds is how long a refused agent or booter waits before it asks again.
+// RetrySeconds is how long an agent or booter waits before it repeats a request that was refused
+// because the control plane is in recovery mode.
 const RetrySeconds = 5
 
-// ErrRecovering returns the refusal of a request in recovery mode.
+// ErrRecovering returns the error with which requests are refused in recovery mode. The control plane
+// enters that mode when its database has lost recent changes, as after a restore from a backup.
 func ErrRecovering() error {
 	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; "+
 		"an admin must review it with muster admin recovery show, and resume")

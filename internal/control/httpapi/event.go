@@ -42,6 +42,7 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 			return nil, invalid
 		}
 	}
+	// Take one of the limited slots for event streams. It is released when the stream ends.
 	select {
 	case a.streams <- struct{}{}:
 	default:
@@ -64,16 +65,17 @@ type sseWriter struct {
 	failed  bool // a write failed
 }
 
-// write sends a part of the stream. It fails instead if the caller has a selector, and the set of
-// matching nodes has changed since the stream began.
+// write sends a part of the stream. If the client is an operator whose access is limited by a selector,
+// and the set of matching nodes has changed since the stream began, it fails instead.
 func (o *sseWriter) write(format string, args ...any) error {
-	if err := o.filter(nil); err != nil {
+	if err := o.filter(nil); err != nil { // with nil, the filter checks only for that change
 		return err
 	}
 	return o.send(format, args...)
 }
 
-// send writes a part of the stream and flushes it, without consulting the filter.
+// send writes a part of the stream and flushes it. Unlike write, it does not check whether the set of
+// nodes that the client may see has changed.
 func (o *sseWriter) send(format string, args ...any) error {
 	if !o.started {
 		o.started = true
@@ -115,16 +117,18 @@ func (a *API) streamEvents(hc huma.Context, s Session, q api.EventQuery) {
 			if e.Kind != "" {
 				return o.writeEvent(e)
 			}
-			// An event without a kind only marks progress. In server-sent events, an ID without data
-			// advances the client's position without dispatching an event.
+			// An event without a kind only says how far the change feed has been read. In server-sent events,
+			// an ID without data advances the client's position without dispatching an event.
 			return o.write(": checkpoint\nid: %d\n\n", e.ID)
 		})
 	})
 }
 
-// serveSSE responds with the server-sent events that produce writes. It cancels produce at shutdown, or
-// when the caller's credentials are revoked. An error is sent as the event "end", or as an ordinary
-// problem if the stream has not begun. retryAdvice tells the client what to do after a shutdown.
+// serveSSE responds with a stream of server-sent events, which the function produce writes. That
+// function's context is canceled at shutdown, or when the caller's credentials are revoked. An error is
+// sent as the event "end", or as an ordinary problem if the stream has not begun.
+//
+// retryAdvice tells the client what to do after a shutdown.
 func (a *API) serveSSE(hc huma.Context, retryAdvice string, produce func(context.Context, *sseWriter) error) {
 	r, w := humago.Unwrap(hc)
 	ctx, end := a.untilDrained(hc.Context())

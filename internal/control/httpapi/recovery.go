@@ -9,17 +9,19 @@ import (
 	"muster.internal/api"
 )
 
-// A RecoveryGate detects a database that went back in time, and restricts access until an
-// admin has reviewed it.
+// A RecoveryGate detects that the database has lost recent changes, as after a restore from a backup.
+// It then restricts access to the API (recovery mode) until an admin has reviewed the loss.
 type RecoveryGate interface {
-	// ObserveCheckpoint checks a checkpoint that a client has sent. The client is not
-	// authenticated, because the database may have lost its credential.
+	// ObserveCheckpoint checks whether the database still contains a checkpoint that a client has sent.
+	// A checkpoint is a position in the audit log that the control plane signed earlier. The client is
+	// not authenticated, because the database may have lost the client's credential.
 	ObserveCheckpoint(ctx context.Context, signed, source string) error
 	// Admit returns an error if recovery mode bars an authorized caller from an operation.
 	Admit(ctx context.Context, by api.Caller, actions []api.Action) error
 }
 
-// observeCheckpoint passes the request's checkpoint, if any, to the gate.
+// observeCheckpoint passes the signed audit log position in the request's header, if there is one, to
+// the RecoveryGate, which uses it to detect that the database has lost changes.
 func (a *API) observeCheckpoint(ctx huma.Context, source string) error {
 	header := ctx.Header(api.CheckpointHeader)
 	if header == "" || a.gate == nil {

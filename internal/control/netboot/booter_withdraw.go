@@ -13,9 +13,10 @@ var (
 	dropBooterTracesQuery = db.Define("traces/withdraw", `DELETE FROM boot_traces WHERE booter = $1`)
 )
 
-// WithdrawReports removes what a booter has reported. It ends the booter's boot bus sessions, and deletes
-// its traces, its conflicts, and the boot records of the NICs that it discovered and that no machine or
-// operator has confirmed. It returns the numbers of those sessions and NICs.
+// WithdrawReports removes what a booter has reported, when the booter itself is removed. It records as
+// ended the connections (sessions) that machines had to the booter. It deletes the booter's boot traces,
+// the conflicts that it reported on boot records, and the boot records of the NICs that it discovered and
+// that no machine or operator has confirmed. It returns the numbers of those sessions and NICs.
 func WithdrawReports(t *store.Tx, booter string) (sessions int, nics int64, err error) {
 	open, err := booterSessions(t, booter, math.MaxInt64)
 	if err != nil {

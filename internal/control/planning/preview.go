@@ -44,21 +44,22 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 			return d, err
 		}
 	}
-	named := d.Impact.Nodes
+	targeted := d.Impact.Nodes
 	if len(w.Nodes) == 0 {
 		// The change affects these nodes only through a disk or a secret, so the warnings below, which are
 		// about whole nodes, do not apply.
-		named = nil
+		targeted = nil
 	}
 	if w.Event == lifecycle.Expunge {
-		if err := s.correctAlive(ctx, named); err != nil {
+		// Correct the planner's warning that a node is still alive, using what the node's BMC reports.
+		if err := s.correctAlive(ctx, targeted); err != nil {
 			return d, err
 		}
-		if err := s.addExposures(ctx, named); err != nil {
+		if err := s.addExposures(ctx, targeted); err != nil {
 			return d, err
 		}
 	}
-	if err := s.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
+	if err := s.addHardwareWarnings(ctx, targeted, in, w.Event); err != nil {
 		return d, err
 	}
 
@@ -132,14 +133,14 @@ func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) erro
 
 // GuardLoss returns the context for a request that treats nodes or disks as lost, such as an expunge. A
 // transaction with that context fails if one of those nodes or disks still works and has the last copy of
-// a module's data, unless abandon names that module.
+// a module's data, unless the list abandon names that module.
 func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
 	seen, _, err := s.ReadInput(ctx, true)
 	return store.WithGuard(ctx, func(t *store.Tx) error { return checkLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
 }
 
-// ReadInput returns the planner's input for the current fleet, and the nodes' failed deliveries. If there
-// is nothing to plan, the input has nodes only if allNodes is set.
+// ReadInput returns the planner's input for the current fleet, and the failures to deliver declarations
+// to nodes. If there is nothing to plan, the input omits the nodes, unless allNodes is set.
 func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := s.loop
 	p.reading.Lock()
@@ -158,9 +159,12 @@ func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Inpu
 		}
 	}
 	if !p.refreshLinks(&state) {
-		p.idleVersion = 0 // the next planning pass has not seen these connection states
+		// Agents have connected or disconnected since the last planning pass, so the next pass must not
+		// be skipped.
+		p.idleVersion = 0
 	}
-	// The loop's cached renderer is not safe for concurrent use, and a pass may be publishing with it.
+	// Create a new renderer. The planning loop's cached renderer is not safe for concurrent use, and a
+	// planning pass may be using it now.
 	var renderer *blueprint.Renderer
 	if state.Blueprint != nil {
 		renderer = blueprint.NewRenderer(state.Blueprint)

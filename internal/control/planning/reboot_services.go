@@ -18,15 +18,16 @@ import (
 // can verify that they run again afterwards. The record is a copy of the agent's report, made in the
 // transaction that begins the turn, so the node's later reports cannot replace it.
 
-// Kinds of rows in node_mirrors, which both hold an api.Services: the agent's latest report, and the copy
-// from when the node's turn in a rollout began.
+// Values of the column kind in the table node_mirrors, which stores what agents have reported. Both kinds
+// of row hold an api.Services. The first is the agent's latest report, and the second is a copy of the
+// report from when the node's turn in a rollout began.
 const (
 	ServicesMirror       = "services"
 	servicesBeforeMirror = "services_before"
 )
 
-// actionGiveUp is the audit action for an operator's consent that a reboot stops the named services and
-// foreign workloads for good.
+// actionGiveUp is the audit action for an operator's consent to a reboot after which certain services,
+// or workloads that muster does not manage, will not start again.
 const actionGiveUp = "give_up_workloads"
 
 var (
@@ -43,8 +44,9 @@ INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES (
 	dropServicesQuery = db.Define("mirrors/drop-services", `DELETE FROM node_mirrors WHERE node_id = $1 AND kind = 'services_before'`)
 )
 
-// findServices returns, by node ID, the services that the nodes in scope have reported, with the services
-// and foreign workloads that a reboot would stop for good.
+// findServices returns, by node ID, the services that the nodes selected by r have reported. Each
+// result also lists the services, and the workloads not managed by muster, that would not start again
+// after a reboot.
 func findServices(r *nodeScope) (map[string]planner.Services, error) {
 	foreign := map[string][]api.ForeignName{}
 	if err := r.Each(fleetForeignQuery, nil, func(scan db.Scan) error {
@@ -93,8 +95,9 @@ func loadServices(r *nodeScope, all []FleetNode, indexByID map[string]int) error
 }
 
 // applyServiceSteps saves a node's list of services when its turn in a reboot rollout begins, and deletes
-// the list when the turn ends. It also audits the workloads that an operator has given up. old is the same
-// rollout in the previous target, and has no nodes if r is new.
+// the list when the turn ends. It also audits the workloads whose loss an operator has newly accepted. r is
+// the rollout in the new target blueprint. old is the same rollout in the previous target blueprint, and
+// has no nodes if r is new.
 func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 	for i, n := range r.Nodes {
 		var was api.RolloutNode
@@ -109,7 +112,8 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 			}
 		}
 		isFirstAttempt := was.BootID == "" && n.BootID != ""
-		// A turn that was withdrawn and begins again needs a new list, unless it repairs a failed attempt.
+		// If a node's turn was called off and now begins again, the saved list may be outdated, so save a new
+		// one. A retry after a failed attempt (Repair) keeps the list from before the failure.
 		beginsAfresh := n.Step == api.RebootDraining && was.Step != api.RebootDraining && !n.Repair
 		var err error
 		switch {
@@ -125,8 +129,9 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// saveServices copies a node's latest report of its services, as the state from before its turn. If the turn
-// repairs a failed turn, an existing copy is kept, because the failure may have stopped services.
+// saveServices copies a node's latest report of its services, to record what ran before the node's turn in
+// a rollout. The argument repairs says that this turn retries or rolls back a failed turn. An existing
+// copy is then kept, because the failure may have stopped services.
 func saveServices(t *store.Tx, nodeID string, repairs bool) error {
 	if !repairs {
 		if _, err := t.Exec(dropServicesQuery, nodeID); err != nil {
@@ -147,8 +152,8 @@ func saveServices(t *store.Tx, nodeID string, repairs bool) error {
 	return err
 }
 
-// acceptDifferences records an operator's consent to lose the services that r lists in a node's Difference.
-// Each of codes selects a node by its DifferenceCode.
+// acceptDifferences records in the rollout r that an operator accepts the loss of the services that are
+// listed in the field Difference of some of its nodes. Each code must equal the DifferenceCode of one node.
 func acceptDifferences(r *api.Rollout, codes []string) error {
 	r.Nodes = slices.Clone(r.Nodes)
 	for _, code := range codes {
@@ -225,8 +230,9 @@ const (
 	previewProbeInterval = 50 * time.Millisecond
 )
 
-// awaitProbes asks the connected agents that report services for a new probe, and waits until all have
-// answered or previewProbeTimeout has passed. It reports whether it asked any agent.
+// awaitProbes asks the agents of the given nodes to report their services afresh, and waits until all have
+// answered or previewProbeTimeout has passed. It skips agents that are not connected or have never reported
+// services. It reports whether it asked any agent.
 func (s *Service) awaitProbes(ctx context.Context, nodes map[string]planner.Services) (asked bool) {
 	ctx, cancel := context.WithTimeout(ctx, previewProbeTimeout)
 	defer cancel()

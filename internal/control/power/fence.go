@@ -32,13 +32,13 @@ UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, 
 // fenceWork says what must be done now to fence one machine, which means making sure that an expunged node
 // no longer runs on it.
 type fenceWork struct {
-	seenOff  []api.Node // unfenced nodes of the machine, which has been seen off since their expunge
+	seenOff  []api.Node // the expunged nodes to mark as fenced, because the BMC has since reported the power as off
 	powerOff bool       // a power-off must be requested
 	returned bool       // the machine is on although it was powered off or fenced
 }
 
-// EnforceFences marks expunged nodes as fenced once their BMCs have reported the power as off. It also keeps
-// expunged machines powered off until they are readmitted.
+// EnforceFences marks expunged nodes as fenced, which means known to have stopped, once their BMCs have
+// reported the power as off. It also keeps expunged machines powered off until they are readmitted.
 func (s *Service) EnforceFences(ctx context.Context, now time.Time) error {
 	var due []string
 	err := s.Snapshot(ctx, "looking for machines to fence", func(r *db.ReadTx) error {
@@ -67,6 +67,8 @@ func (s *Service) EnforceFences(ctx context.Context, now time.Time) error {
 	return err
 }
 
+// enforceFence does what findFenceWork finds for the machine with the given UUID. If the machine was
+// switched on again, other than to erase its disks, it also audits that.
 func enforceFence(t *store.Tx, uuid string) error {
 	b, err := store.FindBMC(t, uuid)
 	if err != nil {
@@ -96,7 +98,8 @@ func enforceFence(t *store.Tx, uuid string) error {
 	return nil
 }
 
-// findFenceWork decides what to do about the machine whose BMC is b. b may be nil.
+// findFenceWork decides, for the machine whose BMC is b, which expunged nodes are now known to have
+// stopped, and whether the machine must be powered off. b may be nil.
 func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, err error) {
 	if !b.Controllable() {
 		return w, nil
@@ -141,7 +144,9 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	case o.Outcome == api.PowerSucceeded:
 		w.powerOff, w.returned = on, on
 	default:
-		// The power-off failed. Once the node is fenced, it is retried only if the machine is seen on.
+		// The power-off failed. Retry it after half the time from the expunge to the failure, so that the
+		// pauses grow. If the BMC has since reported the power as on, it answers again, so retry soon.
+		// Once all the machine's nodes are fenced, retry only while the machine is seen on.
 		delay := min(max(o.FinishedAt.Sub(tombstone.At)/2, MinFenceRetry), MaxFenceRetry)
 		if on && b.ObservedAt.After(o.FinishedAt) {
 			delay = MinFenceRetry
@@ -151,10 +156,11 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	return w, nil
 }
 
-// actionFence is the audit action that records the evidence of a fence.
+// actionFence is the audit action that records the evidence that an expunged node has stopped.
 const actionFence = "fence"
 
-// Fence records evidence that an expunged node has stopped, unless the node is already fenced.
+// Fence records evidence that an expunged node has stopped. It does nothing if such evidence is already
+// recorded.
 func Fence(t *store.Tx, n api.Node, evidence api.FenceEvidence, reason string) error {
 	if !n.Unfenced() {
 		return nil

@@ -50,6 +50,7 @@ func mayReplace(action, pending api.PowerAction) bool {
 
 func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out api.RequestedPower, err error) {
 	if r.Action.CutsPower() {
+		// Describe the change, so that a dry run can preview its impact on workloads.
 		core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfCutPower, Machines: r.Machines, Force: r.Force})
 	}
 	// Recovery mode pauses the task that carries out power actions.
@@ -71,8 +72,9 @@ func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out 
 	return op.QueueRequest(ctx, op.Now(), op.by, r, op.MarkConnected, impactsOf)
 }
 
-// QueueRequest queues an action for all the machines or for none. impactsOf returns the effect
-// of stopping nodes at once; it is needed only with r.Force.
+// QueueRequest queues a power action for all the machines in r, or for none if it fails. The function fill
+// marks whether a node's agent is connected. impactsOf returns the effect of stopping the given nodes
+// without a drain; it is needed only with r.Force.
 func (s *Service) QueueRequest(
 	ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest,
 	fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact,
@@ -122,8 +124,8 @@ func quorumRefusal(i api.Impact) error {
 		"start or uncordon its other members first, or override the disruption budget with --now", i)
 }
 
-// queuePowerRequest queues the action of r on each of its machines. It returns the IDs of the
-// nodes that lose power, and of those among them that are still working.
+// queuePowerRequest queues the action of r on each of its machines. The result stopped has the IDs of
+// the nodes that lose power. The result interrupted has those among them that have not been drained.
 func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (stopped, interrupted []string, _ error) {
 	o := api.PowerOperation{ID: operationID, Action: r.Action, Device: r.Device, Force: r.Force, StartAt: t.Now}
 	stagger := cmp.Or(time.Duration(r.StaggerSeconds)*time.Second, api.DefaultPowerStagger)

@@ -25,12 +25,13 @@ type Service struct {
 	registration *registration.Service
 
 	allow         []netip.Prefix
-	polls         sync.Map // BMC IDs by *context.CancelFunc; see addPoll
+	polls         sync.Map // the running polls of BMCs: maps each poll's *context.CancelFunc to its BMC's ID
 	loginTurns    sync.Map // maps a loginQueue to the channel that serves as its lock
 	runningChecks atomic.Int32
 }
 
-// New returns the service, and adds its tasks to c. allow lists the networks of --bmc-allow; see egress.Resolve.
+// New returns the service, and adds its tasks to c. BMCs are normally refused at loopback, link-local
+// and cloud metadata addresses. The argument allow lists exceptions, from musterd's flag --bmc-allow.
 func New(
 	c *core.Core, allow []netip.Prefix, netboot *netboot.Service, planning *planning.Service,
 	registration *registration.Service,

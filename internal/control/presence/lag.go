@@ -16,14 +16,15 @@ const (
 	// its database. It must not exceed BrokenLinkGrace, or a node would count as disconnected before
 	// the stall is noticed.
 	maxFlushGap = 3 * FlushInterval
-	// MinDelay is the shortest delay that counts as being behind. It applies to agents' wait in the
-	// queue and to the duration of a planning pass.
+	// MinDelay is the shortest delay at which this replica counts as overloaded. It applies to the time
+	// that agents wait to be served, and to the duration of a planning pass.
 	MinDelay = ratelimit.HandshakeQueueTimeout
 )
 
 // A Lag records the periods in which this replica or another replica was behind, that is, overloaded
-// or stalled. Nodes' deadlines are postponed for those periods. Callers should record nothing with a
-// simulated clock, whose jumps would look like stalls.
+// or stalled. Nodes' deadlines are postponed for those periods, so that no node is blamed for the
+// control plane's own delay. Callers should record nothing with a simulated clock, whose jumps would
+// look like stalls.
 type Lag struct {
 	mu        sync.Mutex
 	own       lag.Periods // when this replica was behind
@@ -33,7 +34,8 @@ type Lag struct {
 	passBegan time.Time   // zero unless a planning pass is running
 }
 
-// Flushed records that the database has just answered.
+// Flushed records that the periodic flush of last-seen times has just reached the database. A gap of
+// maxFlushGap or more between two calls counts as a stall.
 func (l *Lag) Flushed(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -41,7 +43,8 @@ func (l *Lag) Flushed(now time.Time) {
 	l.lastFlush = now
 }
 
-// Queued records how long agents currently wait for their turn.
+// Queued records how long agents currently wait before this replica serves them. A wait of MinDelay or
+// more counts as overload.
 func (l *Lag) Queued(now time.Time, wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,10 +66,10 @@ func (l *Lag) TimePass(now func() time.Time) (end func()) {
 	}
 }
 
-// SetReported records the periods in which the other replicas report being behind. A period that
-// lasted until about the time of its report postpones deadlines, but only from now on. If it applied
-// retroactively, a replica that returns after an hour would make the nodes that have died meanwhile
-// count as connected again.
+// SetReported records the periods in which the other replicas say that they were overloaded or stalled.
+// A period that was still going on when it was reported postpones nodes' deadlines, but is treated as if
+// it began now. If its real start counted, a replica that returns from a stall of an hour would make the
+// nodes that died during that hour count as connected again.
 func (l *Lag) SetReported(now time.Time, reports []Report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,8 +78,8 @@ func (l *Lag) SetReported(now time.Time, reports []Report) {
 		l.reported = append(l.reported, r.Periods...)
 		for _, p := range r.Periods {
 			cause := p.Cause
-			// This replica could still hear its own agents during another's stall. So count the stall as
-			// a queue delay, whose effect lag.MaxPostponement limits.
+			// While another replica was stalled, this replica could still hear its own agents. So count
+			// the stall as a mere queue delay, which postpones deadlines by at most lag.MaxPostponement.
 			if cause == lag.Stalled {
 				cause = lag.Queue
 			}
@@ -87,14 +90,14 @@ func (l *Lag) SetReported(now time.Time, reports []Report) {
 	}
 }
 
-// A Report holds the periods in which another replica was behind, as that replica reported them at
-// time At.
+// A Report holds the periods in which another replica was overloaded or stalled, as that replica
+// reported them at time At.
 type Report struct {
 	At      time.Time
 	Periods lag.Periods
 }
 
-// Own returns this replica's current periods of being behind.
+// Own returns the periods of overload or stall that this replica is currently in.
 func (l *Lag) Own(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,7 +105,7 @@ func (l *Lag) Own(now time.Time) lag.Periods {
 	return l.own.Current(now)
 }
 
-// Current returns the current periods of being behind of all replicas.
+// Current returns the periods of overload or stall that this replica or any other is currently in.
 func (l *Lag) Current(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,8 +113,9 @@ func (l *Lag) Current(now time.Time) lag.Periods {
 	return slices.Concat(l.own.Current(now), l.reported)
 }
 
-// Periods returns the periods in which any replica was behind. It includes a stall that no flush has
-// ended yet, because after a stall the caller may run before the next flush does.
+// Periods returns the periods in which any replica was overloaded or stalled. If the next call of Flushed
+// is overdue, that already counts as a stall, because when this replica wakes up from a stall, Periods may
+// be called before Flushed.
 func (l *Lag) Periods(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -125,10 +129,10 @@ func (l *Lag) update(now time.Time) {
 	l.record(lag.Planning, l.passBegan, now, MinDelay)
 }
 
-// record adds a delay that has lasted from since until now, unless it is shorter than least. It
+// record adds a delay that has lasted from start until now, unless it is shorter than minDelay. It
 // updates each cause at most once a second, because Periods is called for many nodes in a row.
-func (l *Lag) record(cause lag.Cause, since, now time.Time, least time.Duration) {
-	if since.IsZero() || now.Sub(since) < least {
+func (l *Lag) record(cause lag.Cause, start, now time.Time, minDelay time.Duration) {
+	if start.IsZero() || now.Sub(start) < minDelay {
 		return
 	}
 	for _, p := range l.own {
@@ -136,7 +140,7 @@ func (l *Lag) record(cause lag.Cause, since, now time.Time, least time.Duration)
 			return
 		}
 	}
-	l.add(cause, now, now.Sub(since))
+	l.add(cause, now, now.Sub(start))
 }
 
 func (l *Lag) add(cause lag.Cause, now time.Time, delay time.Duration) {

@@ -23,7 +23,7 @@ INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, '', '
 	nodeIDsQuery = db.Define("quorum-members/ids", `SELECT node_id FROM quorum_members WHERE quorum = $1`)
 )
 
-// parseReport validates what a node reports about its member of a trust quorum.
+// parseReport validates and converts what a node reports about itself as a member of a trust quorum.
 func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) {
 	r := membership.Report{
 		Member:    quorum.NewMemberID(nodeID, in.Key),
@@ -51,14 +51,16 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 	return r, nil
 }
 
-// isMemberAddress reports whether text is IP:PORT. An IPv6 zone could be any text, so that is limited too.
+// isMemberAddress reports whether text is IP:PORT. It also requires short, printable text, because
+// netip accepts anything as the zone of an IPv6 address.
 func isMemberAddress(text string) bool {
 	_, err := netip.ParseAddrPort(text)
 	return err == nil && len(text) <= 80 && api.Printable(text)
 }
 
-// LinkQuorum stores what the calling node reports about its member of a trust quorum, and returns the node's
-// assignment. A repeated report causes no write.
+// LinkQuorum stores what the calling node reports about itself as a member of a trust quorum. It
+// returns the node's assignment: the control plane's instruction for the member, and its peers. A
+// report that equals the stored one causes no write.
 func (op Operations) LinkQuorum(ctx context.Context, in api.QuorumReport) (out api.QuorumAssignment, err error) {
 	now := op.Now()
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
@@ -106,8 +108,8 @@ func (op Operations) LinkQuorum(ctx context.Context, in api.QuorumReport) (out a
 		return out, nil
 	}
 	return out, op.Write(ctx, "saving a member's report", now, op.by, func(t *store.Tx) error {
-		// Audit each report that can change the quorum. The node's budget of audit entries then limits how often
-		// a faulty node can cause such changes.
+		// Audit each report that can change the quorum. A node may cause only a limited number of audit
+		// entries, so this also limits how often a faulty node can cause such changes.
 		memberChanged := prev.Member != report.Member || prev.Claim() != report.Claim() ||
 			!slices.Equal(prev.Addresses, report.Addresses)
 		if isAhead || memberChanged {
@@ -143,7 +145,8 @@ func (s *Service) newAssignment(q *Quorum, n *membership.Node) (a api.QuorumAssi
 	return a, err
 }
 
-// QuorumVersion returns the version of a node's assignment.
+// QuorumVersion returns the version of a node's api.QuorumAssignment, by which the node's agent can tell
+// that the assignment has changed.
 func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version string, err error) {
 	err = s.Read(ctx, "reading the version of a member's assignment", func(r *db.ReadTx) error {
 		_, err := r.Get(versionQuery, []any{nodeID}, &version)
@@ -159,7 +162,8 @@ func (s *Service) quorumNodeIDs(ctx context.Context, name string) ([]string, err
 	})
 }
 
-// wakeMembers wakes the polls of the nodes whose quorum, or whose quorum policy, the audit entries change.
+// wakeMembers wakes the long polls of the nodes whose trust quorum has changed according to the given audit
+// entries. It wakes all nodes if the quorum policy has changed, or if a quorum's nodes cannot be read.
 func (s *Service) wakeMembers(ctx context.Context, entries []api.AuditEntry) {
 	for _, e := range entries {
 		if e.Subject == quorumPolicySubject() { // the policy concerns every node

@@ -34,8 +34,8 @@ type ViewReader struct {
 	inventories map[string]inventorySummary // by server UUID
 }
 
-// An inventorySummary is the summary of a machine's newest inventory. Its number and time tell whether a
-// cached summary is still current.
+// An inventorySummary is the summary of a machine's newest inventory. The inventory's number and
+// collection time tell whether a cached summary is still current.
 type inventorySummary struct {
 	number, collectedAt int64
 	status.Hardware
@@ -130,8 +130,8 @@ func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, err
 	return summaries, nil
 }
 
-// MachineRecords reads the records of one server that k names, and leaves out those that no longer exist.
-// The server's node says whether its agent is connected.
+// MachineRecords reads the records of one server, whose IDs are in k, and leaves out those that no longer
+// exist. If the server is a node, the node in the result says whether its agent is connected.
 func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found status.Records, err error) {
 	err = s.Snapshot(ctx, "reading a machine's records", func(r *db.ReadTx) (err error) {
 		found = status.Records{}
@@ -157,6 +157,7 @@ func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found stat
 		}
 		found.Expected, err = store.FindExpected(r, expectedByIDQuery, k.ExpectedID)
 		for i := range found.Expected {
+			// An expected machine (one that was imported in advance) shows the progress of its registration.
 			x := &found.Expected[i]
 			x.Note = k.ExpectedNote
 			if len(found.Registrations) > 0 {
@@ -180,12 +181,12 @@ func (s *Service) addRegistrationAndNode(r *db.ReadTx, uuid string, found *statu
 	if stored == nil {
 		return nil
 	}
-	x, err := store.FindTombstone(r, uuid)
+	tombstone, err := store.FindTombstone(r, uuid)
 	if err != nil {
 		return err
 	}
-	if x != nil {
-		stored.Tombstone = &x.Expunged
+	if tombstone != nil {
+		stored.Tombstone = &tombstone.Expunged
 	}
 	found.Registrations = []api.Registration{s.PublicRegistration(stored)}
 	n, err := store.FindNode(r, uuid)
@@ -201,8 +202,8 @@ func (s *Service) addRegistrationAndNode(r *db.ReadTx, uuid string, found *statu
 }
 
 // ChangedByOperators returns the IDs and MAC addresses of the machine records that operators
-// and API keys changed between two change feed positions. It looks at no more than limit changes,
-// starting from the newest. An ID may occur more than once.
+// and API keys changed between two change feed positions. The argument limit is the most changes that it
+// looks at, starting from the newest. An ID may occur more than once.
 func (s *Service) ChangedByOperators(ctx context.Context, after, upTo int64, limit int) (ids []string, err error) {
 	prefixes := []string{
 		store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""),

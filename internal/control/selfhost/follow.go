@@ -17,7 +17,8 @@ import (
 // replica of musterd learns their addresses from the blueprint, in which a new server appears long before it
 // can become the primary.
 
-// hostsFile is the file in the state directory that keeps the addresses of those servers across a restart.
+// hostsFile is the file in the state directory that keeps the addresses of the database's servers
+// across a restart of musterd.
 const hostsFile = "database-hosts"
 
 type savedHosts struct {
@@ -67,17 +68,20 @@ func (s *Service) FollowDatabase(ctx context.Context, now time.Time, dir, config
 }
 
 // databaseHosts returns the addresses at which a replicated module runs the database, or nil if none
-// does. A server that is leaving is listed until it has stopped and is not the primary.
+// does. A server that is being removed stays in the list until it has stopped, and as long as it is
+// the primary.
 func (p *layout) databaseHosts() (hosts []string) {
-	// A node of another module could claim the database's address, and so be sent the replicas'
-	// logins. The primary's cluster_name must therefore be the module's name. Patroni sets it from its scope.
+	// The database's module is recognized by the addresses of its nodes. A node of another module could
+	// falsely report the database's address, and musterd would then send its database login to that module's
+	// nodes. So also require that the primary's cluster_name, which Patroni sets, is the module's name.
 	if p.database == "" || p.servers.Cluster != p.database || p.databaseModules()[0].Place.Replicas < 2 {
 		return nil
 	}
 	if p.servers.Primary.IsValid() && p.servers.Primary.Port() != db.DefaultPort {
 		return nil // SetHosts can connect only to the default port
 	}
-	// The primary comes first, because a client gives up at a stale standby that lacks its login.
+	// The primary comes first, because the client tries no further host after a failed login, and a standby
+	// that is out of date may not know the client's login yet.
 	if primary := p.servers.Primary.Addr(); primary.IsGlobalUnicast() {
 		hosts = append(hosts, primary.Unmap().String())
 	}

@@ -35,8 +35,9 @@ var describeOwnProgram = sync.OnceValues(func() (api.PackageFile, error) {
 
 var replicaPassword = regexp.MustCompile(`^[A-Za-z0-9]{26,128}$`)
 
-// setReplicaLogin gives the calling node a database login with the password that has this
-// verifier, and records that it receives the master key. newLogin is used if it has no login yet.
+// setReplicaLogin sets the password of the calling node's database login, and returns the login's name.
+// verifier is PostgreSQL's hash of the password. If the node has no login yet, one is created with the
+// name newLogin. It also records that the node receives the master key, and fails if that is not allowed.
 func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Caller, newLogin, verifier string) (login string, err error) {
 	err = s.Write(ctx, "giving a node the master key", now, by, func(t *store.Tx) error {
 		h, err := findAllowedHolder(t, by.NodeID)
@@ -74,7 +75,8 @@ func PrepareDatabase(ctx context.Context, server, database string) (string, erro
 	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
 }
 
-// LinkReplica gives the calling node a database login, and returns what its replica needs to start.
+// LinkReplica gives the calling node a database login, and returns what the node needs to start a replica
+// of musterd, including the master keys.
 func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (none api.ReplicaSetup, err error) {
 	if err := op.admitReplicaRequest(ctx); err != nil {
 		return none, err
@@ -124,7 +126,7 @@ func (op Operations) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, err
 	return os.Open(ownProgram)
 }
 
-// admitReplicaRequest returns a problem unless the calling node may run a replica now.
+// admitReplicaRequest returns a problem unless the calling node may run a replica of musterd now.
 func (op Operations) admitReplicaRequest(ctx context.Context) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err

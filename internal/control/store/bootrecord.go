@@ -39,10 +39,10 @@ WHERE mac = $1 AND state = $28 AND seq = $29`)
 type BootRecord struct {
 	api.BootRecord
 	StoredState api.BootState // stored state; lifecycle.Unseen if there is no row
-	StoredSeq   int64
-	ProbeSince  *time.Time
-	Origin      string // the booter that first saw the NIC
-	Touched     bool   // an operator created or modified the record
+	StoredSeq   int64         // the Seq of the stored row
+	ProbeSince  *time.Time    // when Probe was set, or nil if it is not set
+	Origin      string        // the booter that first saw the NIC
+	Touched     bool          // an operator created or modified the record
 }
 
 func newRecord(mac string) *BootRecord {
@@ -55,8 +55,8 @@ func (r *BootRecord) SetNote(cause api.NoteCause, text string) { r.NoteCause, r.
 // ClearNote removes the note and its cause.
 func (r *BootRecord) ClearNote() { r.SetNote("", "") }
 
-// LifecycleState returns the boot record's lifecycle state relative to the machine with
-// the given UUID.
+// LifecycleState returns the boot record's state in the form that package lifecycle uses. The field
+// Bound says whether the record belongs to the machine with the given UUID, to another, or to none.
 func (r *BootRecord) LifecycleState(uuid string) lifecycle.Boot {
 	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
 	switch {
@@ -211,9 +211,9 @@ func (t *Tx) auditBootConflict(serverUUID string, detail db.Detail) error {
 }
 
 // RecordBootConflict stores a conflict on the boot record r of a machine, and audits it unless r
-// already has a current conflict. The record keeps its position in the change feed: a reboot waits
-// until the booters have reached that position, and anyone on the boot network could otherwise delay
-// it by causing conflicts.
+// already has a current conflict. It does not advance the record's position in the change feed (Seq).
+// A reboot of the machine waits until the booters have reached that position, so anyone on the boot
+// network could otherwise delay the reboot by causing conflicts.
 func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConflict) error {
 	if !r.Conflict.IsCurrent(t.Now) {
 		if err := t.auditBootConflict(serverUUID, db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
@@ -238,11 +238,12 @@ func boolToInt(b bool) int64 {
 	return 0
 }
 
-// ApplyState updates the boot record to the lifecycle state next. uuid is the machine to which next
-// may bind the record, and pinned is that machine's image, or nil. Apart from pinned at enrollment, it
-// assigns no image or address: the caller must supply those where an event needs them.
-func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
-	// Only enrollment assigns the pinned image, because an enrolled record may since have been upgraded
+// ApplyState updates the boot record to the lifecycle state next. If that state is BoundHere, the
+// record is bound to the machine with the given UUID. machineImage is that machine's image, or nil,
+// and is assigned when the record becomes enrolled. Otherwise ApplyState only clears the image and the
+// address, so the caller must assign them if the new state needs them.
+func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, machineImage *api.ImageRef) {
+	// Only enrollment assigns machineImage, because an enrolled record may since have been upgraded
 	// to another image.
 	enrolls := r.State != api.Enrolled && next.State == api.Enrolled
 	r.State, r.Mode = next.State, next.Mode
@@ -258,8 +259,8 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	switch {
 	case next.Assigned == lifecycle.NoImage:
 		r.AssignedImage = nil
-	case pinned != nil && enrolls:
-		r.AssignedImage = pinned
+	case machineImage != nil && enrolls:
+		r.AssignedImage = machineImage
 	}
 	if next.Address == lifecycle.NoAddress {
 		r.Address, r.Networking = "", nil

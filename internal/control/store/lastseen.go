@@ -76,7 +76,8 @@ func (s *LastSeenBuffer) takeChangedBooters() map[string]FeedPosition {
 	return moved
 }
 
-// markBooterChanged makes the next flush write a booter's position, which may have moved on since it was taken.
+// markBooterChanged makes the next flush write a booter's buffered position, after a flush has failed. It
+// does not put back the position of the failed flush, because the buffer may hold a newer one by now.
 func (s *LastSeenBuffer) markBooterChanged(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,8 +18,8 @@ var keepDrainedQuery = db.Define("node-commands/keep-drained", `
 UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind IN ('reboot_drained', 'patch_drained') AND policy <> 'quiesce'`)
 
 // withRequestAudit wraps the transaction f, so that no operator's request changes a machine without an
-// audit entry. If f loads a machine and changes rows but audits nothing, the wrapper adds an entry
-// with name, which describes the transaction.
+// audit entry. If f loads a machine and changes rows but audits nothing, the wrapper adds an entry.
+// The argument name describes the transaction in that entry.
 func withRequestAudit(name string, f func(*Tx) error) func(*Tx) error {
 	return func(t *Tx) error {
 		if err := f(t); err != nil {
@@ -59,6 +59,8 @@ func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
 	if e != lifecycle.Quiesce {
 		return nil
 	}
+	// The operator asks for a drain. If a reboot or patch is pending, make the node stay drained after it,
+	// instead of returning to its earlier policy.
 	kept, err := t.Exec(keepDrainedQuery, m.Node.ID)
 	if err != nil {
 		return err

@@ -8,8 +8,9 @@ import (
 	"muster.internal/api/module"
 )
 
-// dnsVariable returns the value of a DNS template variable for placement p: the domain, or else the
-// header of the zone file. It returns false if p's module does not serve DNS.
+// dnsVariable returns the value of a DNS template variable for placement p. That is the domain if name
+// is module.DNSDomainVariable, and otherwise the header of the zone file. It returns false if p's
+// module does not serve DNS.
 func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, bool) {
 	d := r.modules[key{p.Module, p.Version}].DNS
 	switch {
@@ -56,7 +57,7 @@ func zoneEntries(z *api.DNSZone) map[string]string {
 		}
 		suffix := " " + address.String()
 		text := name + " " + kind + suffix + "\n"
-		if r.Published {
+		if r.Published { // also list the placement under its module's name, with address and SRV records
 			entries[r.Module+suffix] = r.Module + " " + kind + suffix + "\n"
 			text += fmt.Sprintf("%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, name)
 		}

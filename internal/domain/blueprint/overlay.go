@@ -25,7 +25,8 @@ func (r *Renderer) overlayVariable(n *api.BlueprintNode, p *api.BlueprintPlaceme
 	case !isPeer(self):
 		return "", true
 	}
-	// The peers are delivered separately, as a shared set. This comment line changes the file when the
+	// The remaining variable is the list of peers. The list itself is delivered separately from the
+	// declaration, so the value is only a comment line. That line makes the rendered file change when the
 	// node's own key changes, so that the node loads the new key.
 	return "# This node is " + self.PublicKey + "\n", true
 }

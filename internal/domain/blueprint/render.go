@@ -22,13 +22,13 @@ type Renderer struct {
 	b       *api.Blueprint
 	modules map[key]*module.Module
 	order   []*module.Module             // base modules first, then dependency order
-	lists   map[string]string            // cached member lists, by group or digest and field
+	lists   map[string]string            // cache of the texts that memberList has formatted
 	members map[string][]api.GroupMember // by module name; nil until a template needs a list
 	nodes   map[string]*api.BlueprintNode
 	guests  map[string]*api.Guest
 	undone  map[string]*api.UndoneVersion // by module name
 
-	unforgotten map[string][]gonePlacement // see indexUnforgotten
+	unforgotten map[string][]gonePlacement // placements that await their module's forget command; see indexUnforgotten
 }
 
 // A key identifies one version of a module.
@@ -133,7 +133,7 @@ func (r *Renderer) activeNode(nodeID string) (*api.BlueprintNode, error) {
 }
 
 // Validate returns the error with which the agent would reject the node's declaration, or nil. It
-// leaves out the placements whose IDs are set in omitted, which may be nil.
+// leaves out the placements whose IDs are in the set omitted, which may be nil.
 func (r *Renderer) Validate(nodeID string, omitted map[string]bool) error {
 	n, err := r.activeNode(nodeID)
 	if err != nil {
@@ -146,7 +146,7 @@ func (r *Renderer) Validate(nodeID string, omitted map[string]bool) error {
 	return d.ValidateForDelivery()
 }
 
-// render returns the declaration of node n, without the placements whose IDs are set in omitted.
+// render returns the declaration of node n, without the placements whose IDs are in the set omitted.
 func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resource.Declaration, error) {
 	placements, size := r.sortedPlacements(n), 0
 	for _, p := range placements {
@@ -167,7 +167,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
 		if single := (resource.Declaration{Confirm: m.Confirm}); single.ConfirmTimeout() > d.ConfirmTimeout() {
-			d.Confirm = m.Confirm // the longest period applies to the whole declaration
+			d.Confirm = m.Confirm // the declaration gets the longest confirmation timeout of all its modules
 		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
 		if err != nil {
@@ -181,6 +181,8 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		r.fillGuest(p, filled)
 		markWorkloads(filled, p.DeclaredStopped(), m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
+		// If a newer version of the module removed accounts, SSH keys or group memberships and was then
+		// rolled back, the rollback must not grant that access again.
 		if undone := r.undone[p.Module]; undone != nil {
 			for i := range filled {
 				d.Revocations = append(d.Revocations, undone.Revocations(p.Version, filled[i].Access(p.Module))...)
@@ -192,6 +194,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 				d.Exclusive = append(d.Exclusive, p.ID)
 			}
 		}
+		// Add the placement's resources. Several placements may declare the same resource, but only identically.
 		for i := range filled {
 			ref := filled[i].Ref()
 			k, isShared := positions[ref]
@@ -210,7 +213,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		}
 	}
 	d.Resources = directoriesFirst(d.Resources, positions)
-	limited, _ := d.WithoutRevoked(d.Revocations)
+	limited, _ := d.WithoutRevoked(d.Revocations) // the list of the withheld access is not needed
 	return *limited, nil
 }
 
@@ -218,20 +221,23 @@ func placementError(n *api.BlueprintNode, p *api.BlueprintPlacement, err error) 
 	return fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 }
 
-// IsExclusive reports whether p must not run twice, by its own version or the desired one.
+// IsExclusive reports whether p must never run at the same time as its replacement. That is so if either
+// the module version that p runs or the version that is being rolled out is exclusive.
 func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return isExclusiveIn(r.b, p) }
 
 // markWorkloads sets Stopped and Exclusive on the services, containers and virtual machines among a
-// placement's resources. m is the version that the placement runs, not the desired one.
+// placement's resources. The argument stopped says whether the placement is declared as stopped. m is
+// the module version that the placement runs, which during a rollout may not be the desired version.
 func markWorkloads(all []resource.Resource, stopped bool, m *module.Module) {
-	hasFixedCount := m.Copies() > 0 // the module has replicas or is pinned
+	hasFixedCount := m.Copies() > 0 // the module asks for a number of replicas, or names its nodes
 	if !stopped && !hasFixedCount {
 		return
 	}
 	for i := range all {
 		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
 			r.Stopped = stopped
-			// An adopted service must stop when its placement leaves the node. Otherwise the fleet would run one
+			// An adopted service, which existed before muster managed it, is normally left running when its
+			// placement leaves the node. Exclusive makes the agent stop it. Otherwise the fleet would run one
 			// copy more than the module asks for.
 			isAdopted := r.Service != nil && r.Adopt && r.Resolve != resource.ResolveKeep
 			r.Exclusive = m.IsExclusive() || hasFixedCount && isAdopted
@@ -239,14 +245,15 @@ func markWorkloads(all []resource.Resource, stopped bool, m *module.Module) {
 	}
 }
 
-// shareWorkload merges other, a second declaration of the same resource, into r. The resource is
+// shareWorkload merges a second declaration of the same resource into r. The resource is
 // stopped or exclusive only if both declarations say so.
 func shareWorkload(r, other *resource.Resource) {
 	r.Stopped = r.Stopped && other.Stopped
 	r.Exclusive = r.Exclusive && other.Exclusive
 }
 
-// pinSecrets records which versions of its secrets a file must be delivered with.
+// pinSecrets records in d which version of each secret is to be filled into a file. It does nothing if
+// the resource has no secrets.
 func pinSecrets(d *resource.Declaration, file *resource.Resource, versions map[string]int64) {
 	if len(versions) == 0 || !file.IsSecret() {
 		return
@@ -331,9 +338,9 @@ func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintP
 	return all
 }
 
-// Refs returns the resources that a placement may have on its node. current lists those that it
-// declares now. If its module declares other resources during a live move, anyPhase lists the
-// resources of all phases of the move; otherwise it is nil.
+// Refs returns the resources that a placement may have on its node. The result current lists those
+// that the placement declares now. Some modules declare different resources during a live move. For
+// those, the result anyPhase lists the resources of all phases of the move; otherwise it is nil.
 func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (current, anyPhase []resource.Ref, err error) {
 	m := r.modules[key{p.Module, p.Version}]
 	if m == nil {
@@ -375,7 +382,7 @@ func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 // the destination of a live move declare different lists.
 func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
-	case p.Guest != "": // a migrating guest keeps its resources, and fillGuest adds the instruction
+	case p.Guest != "": // a migrating guest keeps its resources, and fillGuest adds the instruction to migrate
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
 		return m.HandOver.Leaving
 	case m.Moves == module.Live && p.State == api.PlacementReserved && p.Replaces != "":
@@ -390,6 +397,8 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 		if group, field, isList := module.SplitListName(name); isList {
 			return r.memberList(p, group, field), true
 		}
+		// For variables whose change restarts the placement, p.Inputs holds the value to use. The planner
+		// updates that value only when the disruption budget allows a restart.
 		value, pinned := p.Inputs[name]
 		if module.IsNodeVariable(name) {
 			if !pinned {
@@ -443,8 +452,9 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 	}
 }
 
-// memberList returns the value of a list variable, such as peers.addresses, for placement p. If p
-// has pinned the group in its Inputs, the list has the members from that time, not the current ones.
+// memberList returns the value of a list variable for placement p. In peers.addresses, for example, the
+// group is "peers" and the field is "addresses". If a change of the group would restart p, p.Inputs
+// refers to a saved list of its members, which is used instead of the current members.
 func (r *Renderer) memberList(p *api.BlueprintPlacement, group, field string) string {
 	if r.members == nil {
 		r.members = Members(r.b.Nodes)
@@ -453,7 +463,7 @@ func (r *Renderer) memberList(p *api.BlueprintPlacement, group, field string) st
 	if group == module.Peers {
 		members = r.members[p.Module]
 	}
-	if group == module.Admitted {
+	if group == module.Admitted { // the placements of p's module and of the modules that depend on it
 		cacheKey = group + " " + p.Module
 		if _, known := r.members[cacheKey]; !known {
 			find := func(name string, version int64) *module.Module { return r.modules[key{name, version}] }
@@ -482,8 +492,8 @@ func endpoint(address string, port int) string {
 	return address + ":" + strconv.Itoa(port)
 }
 
-// formatMembers formats one field of each member for a template, and omits the member whose ID is
-// exclude. field is "names", "endpoints", "addresses", "placements" or "hosts".
+// formatMembers formats one field of each member for a template, and omits the member whose ID
+// equals the argument exclude. field is "names", "endpoints", "addresses", "placements" or "hosts".
 func formatMembers(field string, all []api.GroupMember, exclude string) string {
 	var words []string
 	for _, m := range all {

@@ -6,11 +6,12 @@ import (
 	"muster.internal/api"
 )
 
-// BuiltinQuirks returns the quirks that apply at every site, in order. The caller must
-// not modify their fields.
+// BuiltinQuirks returns the workarounds for firmware that are built into muster, in the order in which
+// they apply. The caller must not modify their fields.
 func BuiltinQuirks() []api.FirmwareQuirk { return slices.Clone(builtinQuirks) }
 
-// builtinQuirks lists the quirks of every site. Each entry has a sample packet in testdata/quirks.
+// builtinQuirks lists the workarounds for firmware that apply in every installation. The architectures
+// are codes of DHCP option 93. Each entry has a sample packet in testdata/quirks.
 var builtinQuirks = []api.FirmwareQuirk{
 	{
 		Name:        "u-boot-arch-by-class",

@@ -63,24 +63,26 @@ func placesIn(parts []Part) []string {
 	return places
 }
 
-// TrackMissing returns the parts that a node is missing in its current inventory. missing lists the parts
-// that were already missing in the previous inventory. A part counts as missing only if the number of
-// parts of its kind has dropped, because parts may be replaced or moved, and PCI addresses can shift.
+// TrackMissing returns the parts that a node is missing in its current inventory. The argument missing
+// lists the parts that were already missing in the previous inventory.
+//
+// A part counts as missing only if the number of parts of its kind has dropped, because parts may be
+// replaced or moved, and PCI addresses can shift.
 func TrackMissing(missing []Part, previous, current api.Hardware) (still []Part) {
 	before, now := listParts(previous), listParts(current)
 	for _, kind := range partKinds {
-		lacked := slices.DeleteFunc(slices.Clone(missing), func(p Part) bool { return p.Kind != kind })
+		alreadyMissing := slices.DeleteFunc(slices.Clone(missing), func(p Part) bool { return p.Kind != kind })
 		present, read := now[kind]
-		if !read {
-			still = append(still, lacked...)
+		if !read { // the current inventory says nothing about this kind
+			still = append(still, alreadyMissing...)
 			continue
 		}
 		expected, wasRead := before[kind]
 		if !wasRead { // there is no count to compare with
-			still = append(still, slices.DeleteFunc(lacked, func(p Part) bool { return slices.Contains(present, p) })...)
+			still = append(still, slices.DeleteFunc(alreadyMissing, func(p Part) bool { return slices.Contains(present, p) })...)
 			continue
 		}
-		expected = slices.Concat(expected, lacked)
+		expected = slices.Concat(expected, alreadyMissing)
 		lost := len(expected) - len(present)
 		if lost <= 0 {
 			continue
@@ -118,8 +120,10 @@ func causes(missing []Part) (kinds []string) {
 	return kinds
 }
 
-// ForgetMissing returns the parts that still count as missing after an admin has accepted the value of
-// property. Accepting the count of a kind clears that kind, and accepting the processor count clears all.
+// ForgetMissing returns the parts that still count as missing after an admin has accepted the current
+// value of a hardware property, such as "DIMMs" for the number of DIMMs. Accepting the number of parts
+// of one kind forgets the missing parts of that kind. Accepting the number of processors forgets all
+// missing parts, because the DIMMs and cards attached to a processor disappear with it.
 func ForgetMissing(missing []Part, property string) []Part {
 	return slices.DeleteFunc(slices.Clone(missing), func(p Part) bool {
 		return property == countProperty(p.Kind) || property == countProperty(kindProcessor)
@@ -161,8 +165,9 @@ func ConditionsOf(h api.Hardware, missing []Part) condition.Report {
 		}
 	}
 	if len(unread) > 0 {
-		// This prefix matches no condition. The conditions of unread kinds stay anyway, because TrackMissing
-		// keeps their parts in missing.
+		// The key in Unchecked is a prefix that selects existing conditions to keep. "unread/" selects none,
+		// and none is needed: TrackMissing keeps the missing parts of an unread kind, so the loop above
+		// has reported them again.
 		r.Unchecked = map[string]string{"unread/": "the inventory lists no " + strings.Join(unread, ", ")}
 	}
 	return r

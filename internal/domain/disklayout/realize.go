@@ -13,8 +13,9 @@ import (
 var btrfsCompressions = []string{"on", "off", "gzip", "zstd"}
 
 // Realize returns the exact pool that a setup request produces on a machine with these
-// disks. It leaves out the disks in reserved, which belong to other machines. The caller
-// sets the plan's digest and image. Errors are *api.Problem: invalid if the request cannot
+// disks. It does not use the disks in the list reserved, which belong to other machines.
+//
+// The caller sets the plan's digest and image. Errors are *api.Problem: invalid if the request cannot
 // be met, and conflict if a disk holds a pool that must not be replaced.
 func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, reserved ...api.UnusedDisk) (api.SetupPlan, error) {
 	if err := checkRequest(&q); err != nil {
@@ -60,7 +61,7 @@ func sortUnused(unused []api.UnusedDisk) []api.UnusedDisk {
 	return unused
 }
 
-// planPool applies the layout rules to the candidates.
+// planPool arranges the candidate disks into the pool that the setup request q asks for.
 func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
 	r := Request{Layout: q.Layout, Spares: q.Spares, Width: q.Width, devices: physicalDevices(candidates)}
 	if q.NoCache {
@@ -71,7 +72,8 @@ func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
 	}
 
 	// The usual rules make the smaller disks logs or caches, but an operator who selects disks most likely
-	// wants them all to store data. ZFS keeps the usual roles if they still give a redundant pool.
+	// wants them all to store data. For ZFS, the usual rules are tried first all the same, and their result is
+	// used if it is a redundant pool.
 	storeOnAll := len(q.Disks) > 0 && q.Layout != "single"
 	if q.Pool == api.Btrfs {
 		r.allStorage = storeOnAll
@@ -119,7 +121,9 @@ func describe(d api.Disk) string {
 // checkRequest fills in defaults and rejects requests that no disks could satisfy.
 func checkRequest(q *api.SetupRequest) error {
 	if q.Pool == "" {
-		q.Pool = api.ZFS // the layout rules are ZFS's; the control plane passes api.DefaultPool
+		// This package's rules are written for ZFS. The control plane does not rely on this default, but
+		// fills in api.DefaultPool itself.
+		q.Pool = api.ZFS
 	}
 	if q.Compression == "" {
 		q.Compression = api.Compressions[0]
@@ -149,8 +153,8 @@ func checkRequest(q *api.SetupRequest) error {
 }
 
 // checkPools returns an error if any disk, used or not, holds a pool with muster's pool
-// name, unless it is this machine's own and rebuild is set. A machine cannot have two
-// pools with the same name.
+// name, because a machine cannot have two pools with the same name. The exception is a pool that
+// belongs to this machine, if the argument rebuild allows replacing it.
 func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []api.UnusedDisk) error {
 	for _, d := range disks {
 		for _, c := range d.Contents {
@@ -179,7 +183,7 @@ func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []
 	return nil
 }
 
-// checkForeign returns an error if a candidate disk holds a pool with another name.
+// checkForeign returns an error if a candidate disk holds a pool whose name is not api.PoolName.
 // Setup never destroys a pool that it does not recognize, so an operator must exclude
 // or erase the disk.
 func checkForeign(d api.Disk) error {
@@ -209,8 +213,8 @@ func planBtrfs(q Request) (Result, error) {
 		r.Unused[d.Name] = "btrfs does not support log or cache disks"
 	}
 
-	// btrfs may put the two copies of a block on any two disks. Use only one disk of each physical device,
-	// so that both copies never fail together.
+	// One physical device can appear as several disks, and btrfs may put the two copies of a block on any
+	// two disks. Use only one disk of each physical device, so that both copies never fail together.
 	devices := groupByDevice(byRole.storage, q.devices)
 	storage := devices.largestDisks()
 	devices.leaveOutOtherDisks(&r)

@@ -14,8 +14,9 @@ func Condition(c api.Condition) Label {
 	return State(c.Severity)
 }
 
-// ConditionCheck returns the label for the result of one source's check. all lists the machine's
-// conditions from all sources.
+// ConditionCheck returns the label for the result of one check of a machine's hardware: how many
+// conditions it found, and what it could not check. The argument all lists the machine's conditions
+// from all checks.
 func ConditionCheck(check api.ConditionCheck, all []api.Condition) Label {
 	found := 0
 	for _, c := range all {

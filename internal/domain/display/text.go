@@ -76,8 +76,9 @@ func ImageArgument(i api.Image) string {
 	return i.Name
 }
 
-// ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. Operators also confirm a
-// review of setups with these digits, so they must be too many for a hostile machine to forge a match.
+// ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. An operator who has reviewed
+// the planned setups of machines confirms them by giving such a short digest. There must therefore be
+// enough digits that a hostile machine cannot produce a different plan with the same short digest.
 func ShortDigest(digest string) string {
 	digest = strings.TrimPrefix(digest, "sha256:")
 	return digest[:min(len(digest), 16)]

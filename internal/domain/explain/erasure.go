@@ -14,7 +14,7 @@ type ErasureInput struct {
 	Node          api.Node
 	Erasure       *api.MachineErasure // including the erasure of each disk
 	Power         api.MachinePower
-	BootersBehind []string // booters that do not know that the erasure is due
+	BootersBehind []string // booters that have not yet learned that the machine must boot to erase its disks
 	Now           time.Time
 }
 
@@ -27,8 +27,8 @@ func ErasureSteps(in ErasureInput) []api.ExpungeStep {
 	return []api.ExpungeStep{in.leaveStep(), in.bootStep(), in.eraseStep(), in.shutDownStep()}
 }
 
-// step returns a step without details. A step that is not done is waiting while the erasure is open, and
-// skipped once the erasure has ended.
+// step returns a step of the checklist, with only its name and state. A step that is not done is waiting
+// while the erasure is in progress, and skipped once the erasure has ended.
 func (in *ErasureInput) step(name api.ExpungeStepName, done bool) api.ExpungeStep {
 	switch {
 	case done:

@@ -25,9 +25,9 @@ type Machine struct {
 	Links       []resource.Link // the interfaces of the planned network
 }
 
-// CheckImage records in all the state of the requirements that depend on the contents of an image. name
-// is the image's name, for messages. It returns a CodeInvalid problem if the image would not boot on the
-// machine and connect to the control plane.
+// CheckImage checks the requirements for an installation that depend on the contents of a cloud image, and
+// records the results in the argument all. name is the image's name, for messages. It returns a CodeInvalid
+// problem if the image would fail to boot on the machine, or to connect to the control plane.
 func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine) error {
 	if len(v.Disk.Contents) == 0 {
 		all.Get(api.RequireOtherDisks).AddUnchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
@@ -135,7 +135,8 @@ func (k kernel) checkNICs(r *api.Requirement, m Machine) (faults []string) {
 	return faults
 }
 
-// needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
+// needsNetplan reports whether l has routing settings that cloud-init applies only if the image has
+// netplan.
 func needsNetplan(l resource.Link) bool {
 	// The route metric is the only DHCP override that works without netplan, so ignore it.
 	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
@@ -165,7 +166,7 @@ func nicModules(m Machine, n api.NIC) []string {
 	return []string{ModuleName(n.Driver)}
 }
 
-// linkModules returns the kernel modules that the bonds, VLANs and bridges among links need.
+// linkModules returns the kernel modules that the bonds, VLANs and bridges among the given links need.
 func linkModules(links []resource.Link) (all []string) {
 	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q",
 		resource.LinkBridge: "bridge"}
@@ -182,7 +183,7 @@ type kernel struct{ api.ImageKernel }
 // listed reports whether word is in a space-separated list.
 func listed(list, word string) bool { return strings.Contains(" "+list+" ", " "+word+" ") }
 
-// fault says why one of the modules cannot be used, or returns "".
+// fault says why the image's kernel cannot use one of the given kernel modules, or returns "".
 func (k kernel) fault(modules []string) string {
 	for _, module := range modules {
 		switch {
@@ -239,6 +240,8 @@ func (k kernel) driverOf(device string) string {
 // vendor:device, and is empty if unknown. Whatever cannot be checked is recorded in r.
 func (k kernel) checkDevice(r *api.Requirement, driver, device string) string {
 	vendor, _, _ := strings.Cut(device, ":")
+	// lists reports whether the driver's list of IDs covers the device, exactly or by a wildcard. An entry
+	// counts only if it ends with the given suffix.
 	lists := func(suffix string) bool {
 		ids := []string{device, vendor + ":*", "*"}
 		return slices.ContainsFunc(ids, func(id string) bool { return listed(k.Devices[driver], id+suffix) })

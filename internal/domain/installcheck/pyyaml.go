@@ -18,7 +18,8 @@ import (
 // cloud-init reads YAML with PyYAML's safe loader. The Go library has nearly the same grammar, so this file
 // rewrites the few places in which they differ, and then applies the loader's rules for values.
 
-// A yamlError is a reason why PyYAML rejects a document. It quotes nothing, because user data holds secrets.
+// A yamlError is a reason why PyYAML rejects a document. It never quotes the document, because cloud-init's
+// user data can hold secrets.
 type yamlError struct {
 	line   int
 	reason string
@@ -34,7 +35,8 @@ const (
 	// tabMark replaces each tab. PyYAML never treats a tab as white space, and allows tabs only in comments,
 	// quotes and block scalars.
 	tabMark = "\U0010FFF0"
-	// fillMark makes an escape or a block scalar's header invalid, and has no effect anywhere else.
+	// fillMark is inserted into escapes and block scalar headers that only PyYAML rejects, to make the Go
+	// library reject them too. Anywhere else it is ordinary text, and is removed after parsing.
 	fillMark = "\U0010FFF1"
 )
 
@@ -43,13 +45,15 @@ var grammarDifferences = []struct {
 	pattern     *regexp.Regexp
 	replacement string
 }{
-	// Only PyYAML accepts these.
+	// Only PyYAML accepts these, so rewrite them to something that the Go library accepts: an escaped tab or
+	// slash, an escaped surrogate, any YAML 1.x directive, and a byte order mark after the start.
 	{regexp.MustCompile(`\\\t`), `\t` + tabMark},
 	{regexp.MustCompile(`\\/`), `\x2f`},
 	{regexp.MustCompile(`\\(u|U0000)[dD][89a-fA-F]`), `\${1}e0`},
 	{regexp.MustCompile(`(?m)^%YAML +1\.\d+`), "%YAML 1.1"},
 	{regexp.MustCompile(`(?s)(.)\x{FEFF}`), "$1" + fillMark},
-	// Only the Go library accepts these.
+	// Only the Go library accepts these, so mark them to be rejected: a tab as white space, an escaped
+	// single quote, and a comment directly after a block scalar's header.
 	{regexp.MustCompile(`\t`), tabMark},
 	{regexp.MustCompile(`\\'`), `\` + fillMark + `'`},
 	{regexp.MustCompile(`([|>][-+\d]{0,2})#`), "$1" + fillMark + "#"},
@@ -104,9 +108,9 @@ func decodeYAML(text string) (*yaml.Node, error) {
 // of an unknown anchor, because that is text from the user data, which may be secret.
 var libraryMessage = regexp.MustCompile(`^yaml: (?:line \d+: )?(unknown anchor|.*)`)
 
-// locateSyntaxError turns cause, the Go library's error for text, into a *yamlError with an exact line.
-// The library often names the line of the enclosing block, or none. So this function searches for the
-// shortest prefix of text that fails with the same error.
+// locateSyntaxError turns the error with which the Go library rejected text into a *yamlError with an
+// exact line. The library often names the line of the enclosing block, or none. So this function
+// searches for the fewest leading lines of the text that fail with the same error.
 func locateSyntaxError(text string, cause error) error {
 	m := libraryMessage.FindStringSubmatch(cause.Error())
 	if m == nil {
@@ -117,7 +121,7 @@ func locateSyntaxError(text string, cause error) error {
 		_, err := decodeYAML(strings.Join(lines[:i+1], ""))
 		return err != nil && err.Error() == cause.Error()
 	})
-	// An earlier mistake, such as a tab after a colon, may be the cause.
+	// The lines before the failing line may hold the real mistake, such as a tab after a colon.
 	if root, err := decodeYAML(strings.Join(lines[:before], "")); err == nil {
 		if fault := checkValues(root, text); fault != nil {
 			return fault

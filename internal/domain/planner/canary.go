@@ -37,25 +37,25 @@ func (n *node) isFailing(name string) bool {
 	return s.OwnFailed
 }
 
-// markAlreadyFailing records that the node of pl was already failing when pl was started. pl must be
-// writable and unverified.
+// markAlreadyFailing records that the node of pl was already failing when pl was started. pl.Unverified
+// must not be nil, and pl must not be shared with an earlier blueprint.
 func markAlreadyFailing(pl *api.BlueprintPlacement) {
-	pl.Unverified = new(*pl.Unverified)
+	pl.Unverified = new(*pl.Unverified) // copy it, because it is shared between blueprints
 	pl.Unverified.AlreadyFailing = true
 }
 
-// noteFailingNode calls markAlreadyFailing on pl, which has just been started, if the node is
-// failing. It does not if pl worked on that node until this restart, because a failure then does
-// point to the new revision.
+// noteFailingNode marks pl, which has just been started, as AlreadyFailing if something else on the node
+// is failing. The exception is a placement that worked on this node until it was restarted just now. If
+// such a placement fails, its new revision is the likely cause.
 func (n *node) noteFailingNode(pl *api.BlueprintPlacement) {
 	if pl.Unverified != nil && !pl.Unverified.Restarted && n.isFailing(pl.Module) {
 		markAlreadyFailing(pl)
 	}
 }
 
-// clearAlreadyFailing undoes markAlreadyFailing once the node has recovered, so that a later failure
-// of the placement counts against its rollout. If the placement has itself failed, before or after
-// its start, it must be up first.
+// clearAlreadyFailing clears the mark AlreadyFailing of the node's placement at the given index, once the
+// node has recovered. A later failure of the placement then counts against its rollout again. If the
+// placement was restarted or has failed its verification, the mark stays until the placement itself is up.
 func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	pl := &n.planned.Placements[at]
 	v := *pl.Unverified
@@ -65,7 +65,8 @@ func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	if !n.up[at] && (v.Restarted || p.verificationFailure(m, n, at) != "") {
 		return
 	}
-	// isFailing ignores a failed placement once it is restarted, so also wait for the others to be up.
+	// isFailing ignores a failed placement once it is restarted, although it may not work yet. So also wait
+	// until the placements of all other modules on the node are available.
 	for i := range n.planned.Placements {
 		if other := &n.planned.Placements[i]; other.Module != m.Name && other.Declared() && !n.isAvailable(other, i) {
 			return
@@ -108,9 +109,10 @@ func (p *plan) hasWorkingNode(mod *moduleState) bool {
 	return false
 }
 
-// mayLackSpare reports whether a module's outdated placements are all serving, and its minimum or
-// its ok_to_stop command may forbid restarting any of them until it has more placements. A new
-// placement must then be the canary.
+// mayLackSpare reports whether the module may be unable to spare any of its outdated placements for a
+// restart, so that a new placement must be the canary. That is so if all the outdated placements are
+// serving, and the module either has no more available placements than its minimum, or has an ok_to_stop
+// command, which could refuse the restart.
 func (mod *moduleState) mayLackSpare() bool {
 	if mod.progress.serving < mod.progress.outdated {
 		return false
@@ -120,9 +122,9 @@ func (mod *moduleState) mayLackSpare() bool {
 	return isAtMinimum || mod.desired.Commands().OKToStop != nil
 }
 
-// awaitsWorkingCanary reports whether a failing node must not become the canary now. That is so while
-// a working node could still become the canary and only waits for a probe, and once a canary has
-// already failed on a failing node.
+// awaitsWorkingCanary reports whether the module's rollout must wait for a working node as its canary,
+// instead of trying a node that is already failing. It must wait if a working node could become the canary
+// as soon as it answers a health probe, or if a canary has already failed on a failing node.
 func (mod *moduleState) awaitsWorkingCanary() bool {
 	if mod.canaryPassed() {
 		return false

@@ -20,12 +20,12 @@ type Observed struct {
 	CurrentGeneration int64               // the declaration generation that the agent has received
 	Report            *resource.Report    // nil if none has arrived
 	Owned             []Owned             // resources that the agent manages; may be older than Report
-	Own               []resource.Resource // the node's own resources, which outlast any placement
+	Own               []resource.Resource // the resources declared directly on the node, not by a module
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []string // IDs of the attached disks
 	// Mounted lists the IDs of the disks that are being removed and that the agent still has mounted. It
-	// includes a disk whose file system has another ID than the disk's record.
+	// includes such a disk even if the ID in its file system differs from the control plane's ID for it.
 	Mounted []string
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// resources that remove it from the pool.
@@ -96,7 +96,7 @@ func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Ob
 	s.Age, s.HealthAt = observed.Age, observed.HealthAt
 	s.Profile, s.Capacity = observed.Profile, observed.Capacity
 	s.Unknown, s.RestartedAt = observed.Unknown, observed.RestartedAt
-	if s.Unknown != "" {
+	if s.Unknown != "" { // the node's current health is unknown, so its last results cannot be relied on
 		s.Placements = slices.Clone(s.Placements)
 		for i := range s.Placements {
 			s.Placements[i].Outdated = true
@@ -107,7 +107,8 @@ func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Ob
 
 // isValid reports whether everything that compareReports reads is the same as for the cached result.
 func (c *ObserveCache) isValid(planned *api.BlueprintNode, observed *Observed) bool {
-	// The node's generation also changes with anything else that its placements are rendered from.
+	// Rendering a placement also reads other parts of the blueprint, such as its module. Those need no
+	// comparison, because the node's generation changes whenever they affect its declaration.
 	if c.seen == nil || c.planned.Generation != planned.Generation || !isSameSlice(c.planned.Placements, planned.Placements) {
 		return false
 	}
@@ -182,7 +183,8 @@ func compareReports(r *blueprint.Renderer, nodeID string, observed Observed) *Se
 	return s
 }
 
-// poolReason returns the agent's reason that a disk is still in the pool.
+// poolReason returns the agent's reason why a disk is still in the node's storage pool. refs lists the
+// resources that remove the disk from the pool.
 func (o *observer) poolReason(refs []resource.Ref) string {
 	for _, ref := range refs {
 		if l := o.lines[ref]; l != nil && l.Reason != "" {
@@ -219,7 +221,7 @@ func (o *observer) reconciledGeneration(r *resource.Report) int64 {
 
 // mayExist reports whether a resource may still exist on the node. It consults both the
 // agent's list of owned resources and its last report, since either may be older.
-// Locally created resources do not count.
+// A resource that was applied from a file on the machine, not by the control plane, does not count.
 func (o *observer) mayExist(ref resource.Ref) bool {
 	if owned := o.owned[keyOf(ref)]; owned != nil {
 		return !owned.Local
@@ -229,7 +231,7 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 }
 
 // observePlacements returns the observed state of those placements of node n that exist there, at
-// least in part. own holds the node's own resources.
+// least in part. The argument own holds the resources declared directly on the node, not by a module.
 func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
 	var stops []*api.BlueprintPlacement
 	for i := range n.Placements {
@@ -248,8 +250,8 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 		if !found {
 			continue
 		}
-		// Without a health check, the agent reports the state of the placement's services and containers. If
-		// it has none of those either, there is no health to apply.
+		// If the module has no health check, the agent reports the state of the placement's services and
+		// containers as its health. If the placement has none of those either, no health report is expected.
 		health := o.health[p.ID]
 		if health != nil || r.HasHealthCheck(p) {
 			o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
@@ -273,8 +275,9 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 }
 
 // observeDeclared returns the state of a declared placement's resources, and whether any of them
-// exists. current and anyPhase are the results of Renderer.Refs. The agent's report may omit a
-// resource that is ok, provided that the agent lists it as owned.
+// exists. The argument current lists the resources that p declares now, and anyPhase those of all
+// phases of a live move. A resource that is missing from the agent's last report counts as ok, provided
+// that the agent lists it among the resources that it manages.
 func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase []resource.Ref) (seen SeenPlacement, found bool) {
 	seen = SeenPlacement{ID: p.ID}
 	for _, ref := range anyPhase {
@@ -304,6 +307,7 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 			reason = fmt.Sprintf("%s differs from its declaration and the conflict is unresolved", ref)
 		}
 		if seen.Reason == "" && reason != "" {
+			// The first problem becomes the placement's reason. Kept says that it waits for a person's decision.
 			seen.Reason = reason
 			if line != nil {
 				seen.Kept = line.Outcome == resource.OutcomeKept && !line.Released()
@@ -317,8 +321,9 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 	return seen, found
 }
 
-// applyDoubt sets Doubtful and Answers for a placement that is not healthy, from the result of its
-// probe.
+// applyDoubt records whether a placement that does not count as healthy may nevertheless still be serving.
+// It sets seen.Doubtful if no health probe has found the placement down, and also seen.Answers if the
+// placement has passed a probe of its current revision, or has nothing to probe.
 func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api.BlueprintPlacement) {
 	passed := !r.HasHealthCheck(p)
 	health := o.health[p.ID]
@@ -330,8 +335,9 @@ func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api
 	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 
-// applyHealth adds the result of its probe to a placement whose resources are all as declared. since
-// is the placement's Since. hasCommand means that its module has a health command.
+// applyHealth updates seen with the result of the placement's health probe. It does nothing unless the
+// placement's resources are all as declared. The argument since is the first generation that declared the
+// placement in its current form. hasCommand says whether the placement's module has a health command.
 func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool) {
 	if !seen.Healthy {
 		return

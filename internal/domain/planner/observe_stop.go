@@ -11,12 +11,12 @@ import (
 )
 
 // observeStops checks the placements in stops, which should be stopped or removed on node n. It
-// returns those for which the agent's reports do not confirm that, each with the reason. own holds
-// the node's own resources.
+// returns those for which the agent's reports do not confirm that, each with the reason. The argument
+// own holds the resources declared directly on the node, not by a module.
 func (o *observer) observeStops(
 	r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, own []resource.Resource,
 ) (all []SeenPlacement) {
-	// running maps each resource that must keep running to its module, or to "" if it is the node's own.
+	// running maps each resource that must keep running to its module, or to "" if no module declares it.
 	running := make(map[resource.Ref]string, len(own))
 	paused := map[resource.Ref]bool{} // the resources of placements that are declared as stopped
 	for i := range n.Placements {
@@ -51,9 +51,10 @@ func (o *observer) observeStops(
 	return all
 }
 
-// findLeftover describes one of refs that is still there although it should not be, or returns "". A
-// resource in paused only has to be stopped, any other has to be removed, and a resource in running
-// is ignored. canGiveUp is the described resource, if an operator can tell the agent to give it up.
+// findLeftover describes one of the resources in refs that the agent has not yet stopped or removed, or
+// returns "". A resource in the map running is ignored, because something else still declares it. A
+// resource in the set paused only has to be stopped, and any other has to be removed. The result canGiveUp
+// is the described resource if an operator can tell the agent to stop trying, and otherwise "".
 func (o *observer) findLeftover(
 	refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool,
 ) (first string, canGiveUp resource.Ref) {
@@ -90,9 +91,11 @@ func (o *observer) mayRun(ref resource.Ref) bool {
 	return owned != nil && !owned.Stopped
 }
 
-// sharedWorkload returns why placement p does not count as stopped, if other modules or the node's
-// own declaration keep all its workloads running. Otherwise it returns "". Sharing only some
-// workloads, such as a container runtime, is harmless. running is as in observeStops.
+// sharedWorkload returns why placement p does not count as stopped, if all the workloads among its
+// resources (refs) keep running because another module, or the node itself, also declares them. Otherwise
+// it returns "". Sharing only some workloads, such as a container runtime, is harmless. The argument
+// running maps each resource that must keep running to its module, or to "" if it is declared directly on
+// the node.
 func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, running map[resource.Ref]string) (reason string) {
 	for _, ref := range refs {
 		switch owner, stays := running[ref]; {

@@ -20,8 +20,8 @@ type ChangePreview struct {
 }
 
 // PreviewChange previews the hypothetical change w. For most changes, it learns what moves, stops or
-// ends by running the planner on a changed copy of before. It returns an *api.Problem if the change
-// is invalid.
+// ends by running the planner on a changed copy of the given input. It returns an *api.Problem if the
+// change is invalid.
 func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 	if w.Window != nil {
 		before.Window = *w.Window
@@ -38,6 +38,7 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 	if w.Event == WhatIfReboot && !w.Force {
 		c.findFirstTurn()
 	}
+	// Apply the change to c.after.
 	if err := c.assumeRequests(); err != nil {
 		return d, err
 	}
@@ -91,9 +92,9 @@ type placed struct {
 	*api.BlueprintPlacement
 }
 
-// restartsReaders reports whether the change may restart placements of m on any node. It may if they
-// restart on the secret that changes, or on a member list, which may contain the node that is
-// renamed.
+// restartsReaders reports whether a change of a secret or of a hostname may restart placements of m on
+// any node. That is so if m restarts when that secret changes. For a hostname, it is so if m restarts when
+// a list of placements, such as peers.addresses, changes, because the list may include the renamed node.
 func (c *change) restartsReaders(m *module.Module) bool {
 	if c.Secret == "" && c.Hostname == "" {
 		return false
@@ -106,7 +107,7 @@ func (c *change) restartsReaders(m *module.Module) bool {
 	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, isMemberList)
 }
 
-// unpacedReaders returns the modules that get the secret's new value on all nodes at once, without a
+// unpacedReaders returns the modules that get the new value of c.Secret on all nodes at once, without a
 // rollout. muster does not restart them, but their programs may react to the new value by
 // themselves.
 func (c *change) unpacedReaders() (names []string) {
@@ -121,9 +122,9 @@ func (c *change) unpacedReaders() (names []string) {
 	return names
 }
 
-// ownReaders returns the nodes whose own resources get the secret's new value. Each entry lists
-// those resources, and the resources that restart or reload with them. The disruption budget does
-// not apply to them.
+// ownReaders returns the nodes that use c.Secret in resources declared directly on the node, not by a
+// module. Each entry lists those resources, and the resources that restart or reload when they change.
+// The disruption budget does not limit such restarts.
 func (c *change) ownReaders() (all []api.NodeImpact) {
 	if c.Secret == "" {
 		return nil
@@ -148,7 +149,7 @@ func (c *change) ownReaders() (all []api.NodeImpact) {
 	return all
 }
 
-// stopAll returns the impact of stopping everything that still runs on the nodes.
+// stopAll returns the impact of stopping everything that still runs on the nodes that the change names.
 func (c *change) stopAll() []api.Impact {
 	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, _ *module.Module) effect {
 		e := stopsAtOnce(c.nodes[n.planned.ID])
@@ -180,8 +181,8 @@ func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
 	return onTarget || c.modules[pl.Module] || c.placements[pl.ID]
 }
 
-// assumeAbandoned records in c.after the decisions to abandon data that the operator would make by
-// confirming the change.
+// assumeAbandoned marks in c.after the placements' data that the operator would agree to lose by
+// confirming the change, so that the simulated planner may remove those placements.
 func (c *change) assumeAbandoned() {
 	all := Abandonments(&c.before, &c.after)
 	for _, d := range c.dataOnTargets() {
@@ -203,7 +204,7 @@ func (c *change) assumeAbandoned() {
 	}
 }
 
-// dataOnTargets returns the data on the nodes and disks that the change names.
+// dataOnTargets returns the data that placements keep on the nodes and disks that the change names.
 func (c *change) dataOnTargets() (all []api.PlacementData) {
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
@@ -312,8 +313,8 @@ func (c *change) addRebootOutlook(p *api.ImpactPreview, impacts []api.Impact) (s
 }
 
 // checkTurns returns why the first node of a reboot cannot begin its turn now, or "". leftOut has a
-// note for each later node that the rollout would skip. The simulation cannot tell either, because
-// it assumes that the first turn has begun.
+// note for each later node that the rollout would skip. Neither result can be taken from the simulation,
+// because that assumes that the first turn has already begun.
 func (c *change) checkTurns() (wait string, leftOut []string) {
 	in := c.before
 	rr := &rebootRollout{plan: loadPlan(&in, newInvalidDeclarations()), rollout: new(api.Rollout)}
@@ -338,9 +339,9 @@ func (c *change) checkTurns() (wait string, leftOut []string) {
 	return wait, leftOut
 }
 
-// pairRepinned makes a module that is pinned to other nodes appear as moving. It pairs each
-// placement that ends with a new one. It skips modules with data, whose new placements do not
-// continue the old ones.
+// pairRepinned handles a module that names its nodes (Place.Pinned), and whose new version names other
+// nodes. It records each new placement as the replacement of one that ends, so that the preview shows a
+// move. It skips modules with data, because their new placements start without the old ones' data.
 func (c *change) pairRepinned() {
 	for _, m := range c.AddModules {
 		if len(m.Place.Pinned) == 0 || m.HoldsData() {
@@ -406,7 +407,8 @@ func (c *change) plannedEffects() effectFunc {
 		case !remains:
 			e.fate = fateEnds
 		case c.awaitsTurn(n.planned.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]:
-			// Only the first turn is simulated. Assume that replicas move in later turns if they did in that one.
+			// Only the first node's turn is simulated. Assume that a module's replicas move off the later
+			// nodes too, unless they could not move off the first.
 			e.fate = fateMoves
 		case c.Reboots(), c.Event == WhatIfReboot && !m.RunsWhileDrained(): // a patch without a reboot only drains
 			e.fate, e.inTurn = fateStops, true
@@ -422,7 +424,8 @@ func (c *change) plannedEffects() effectFunc {
 			// The change asks for something that has not happened by the end.
 			e.fate = fateWaits
 		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0:
-			// It keeps running, but stops counting toward a minimum that the forced drain ignores.
+			// The placement keeps running on the drained node, but no longer counts toward its module's
+			// minimum of available placements. A forced drain goes ahead even if that minimum is then missed.
 			return effect{fate: fateKept}
 		}
 		if c.Event == WhatIfReboot && len(c.nodes) > 1 {

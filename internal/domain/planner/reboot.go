@@ -35,11 +35,11 @@ type Boot struct {
 	Running           api.ImageRef // the image that it runs; zero if the agent does not report it
 	Assigned          api.ImageRef // the image for its next boot; zero if the machine boots an installed system
 	OnDisk            api.ImageRef // the image that it boots when no booter answers; zero if there is none
-	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
+	Unserved          bool         // it runs one of muster's images, but no boot record assigns it an image for its next boot
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Networks          []string     // names of the networks of its boot records
 	Queued, Delivered bool         // whether its command to reboot after a drain is queued, and has reached the agent
-	Completed         int64        // how many such reboots it has completed
+	Completed         int64        // how many reboots after a drain it has completed
 	ApplyFailed       bool         // the agent's last apply failed
 	RestartedAt       time.Time    // when it last completed a forced reboot, or its power was cut
 	OtherWork         string       // describes other work, such as an erasure, that its turn has to wait for, or is ""
@@ -66,9 +66,10 @@ func (p *plan) findNode(id string) *node {
 	return &p.nodes[i]
 }
 
-// markRebooting advances the nodes whose turn in a reboot rollout has begun, and marks those that
-// still use the disruption budget as rebooting. It also starts the rollback of each reboot rollout
-// that was undone.
+// markRebooting advances the nodes whose turn in a reboot rollout has begun. It marks the nodes whose turn
+// is still in progress as rebooting, so that they count against the disruption budget.
+//
+// It also starts the rollback of each reboot rollout that was undone.
 func (p *plan) markRebooting() {
 	if n := p.findNode(p.input.assumeRebooting); n != nil {
 		n.rebooting = true
@@ -146,14 +147,14 @@ type rebootRollout struct {
 	probes   int    // waiting nodes that have yet to answer a probe
 }
 
-// A turn holds what differs between a node's turn that only reboots it and a turn that installs its
-// updates.
+// A turn describes one of the two kinds of turn that a node can have in a rollout: one that only reboots
+// the node, or one that installs its updates.
 type turn struct {
 	verb             string         // as in "cannot reboot yet"
 	change           string         // as in "healthy after its reboot"
 	mayReboot        bool           // the turn can include a reboot
 	unprepared       bool           // the node has yet to select and download its updates
-	firstInstruction api.PatchStage // given when the turn begins, or ""
+	firstInstruction api.PatchStage // the patch stage that the agent is told to run when the turn begins, or ""
 	follow           func(*rebootRollout, *api.RolloutNode, *node)
 }
 
@@ -206,8 +207,8 @@ func (rr *rebootRollout) wait(entry *api.RolloutNode, format string, args ...any
 // fail marks a node's turn as failed, and halts the rollout unless it is forced.
 func (rr *rebootRollout) fail(entry *api.RolloutNode, format string, args ...any) {
 	rr.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	// The node's next turn is a repair, which needs no maintenance window, unless only its download has
-	// failed.
+	// The failure may have left the node broken, so its next turn is a repair, which needs no maintenance
+	// window. That does not apply if the node has only failed to download its updates.
 	entry.Repair = !rr.turnOf(entry).unprepared
 	if rr.rollout.Forced {
 		return
@@ -262,10 +263,11 @@ func (rr *rebootRollout) recordProgress() {
 			}
 		}
 	}
-	// Deferred nodes keep the rollout open only if it has reached no node at all. A rollback never waits
-	// for them, because it has already restored their boot images.
+	// Deferred nodes, which the rollout skips for now, keep it from completing only as long as no node has
+	// been verified. A rollback never waits for them, because it has already restored their boot images.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
-	// A node at one of these steps fails by its own deadline, so the rollout need not stall for it.
+	// A node that is preparing, or is in its turn and past its drain, has a deadline of its own, after which
+	// it fails. While there is such a node, the rollout need not be marked as stalled.
 	hasDeadline := rr.count(func(s api.RebootStep) bool {
 		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
 	}) > 0
@@ -274,7 +276,8 @@ func (rr *rebootRollout) recordProgress() {
 	case left == 0 && !untried:
 		rr.transition(r, lifecycle.CompleteRollout, "")
 	case left == 0 && r.State.Running() && rr.stallReason(timeout) != "":
-		// Give up, because nobody would expect a reboot when a node returns much later.
+		// Only deferred nodes are left, and the timeout has passed. End the rollout, because nobody would
+		// expect a node to be rebooted when it returns much later.
 		rr.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+rr.obstacle)
 	case r.State == api.RolloutProgressing && !hasDeadline && rr.stallReason(timeout) != "":
 		rr.transition(r, lifecycle.StallRollout, rr.stallReason(timeout)+": "+rr.obstacle)
@@ -329,7 +332,8 @@ func (rr *rebootRollout) stallReason(timeout time.Duration) string {
 	return fmt.Sprintf("no progress for %v", timeout)
 }
 
-// rebootWaits returns what the next plan waits for on the unfinished nodes of a rollout.
+// rebootWaits runs the planner, and returns the lines of its report that say what the unfinished nodes of
+// the rollout r are waiting for.
 func rebootWaits(in Input, r api.Rollout) []api.PlanLine {
 	if r.State.Ended() {
 		return nil

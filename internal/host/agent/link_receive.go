@@ -24,8 +24,8 @@ func (n *node) handleDeclaration(d resource.Declaration) {
 		return
 	}
 	if sameContent {
-		// An updated agent has fetched the declaration again, and found nothing that the previous
-		// version had missed.
+		// After its own upgrade, the agent fetches the declaration again, in case the older agent did not
+		// understand all of it. The content has turned out to be the same, so there is nothing to apply.
 		return
 	}
 	n.lastRejection = ""
@@ -48,7 +48,7 @@ func (n *node) reportRejection(generation int64, reason error) {
 	n.lastRejection = reason.Error()
 	n.link.Log(n.lastRejection)
 	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration}, n.lastRejection)
-	n.state.annotate(&r)
+	n.state.annotate(&r) // adds the reverted changes and the withheld access
 	n.report = &r
 }
 
@@ -71,7 +71,7 @@ func (n *node) handleCommand(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
 		n.trigger = resource.TriggerRequested
-		n.saveBestEffort(n.state.retryingAll())
+		n.saveBestEffort(n.state.retryingAll()) // a request for a report also retries the reverted changes
 	case api.CommandGiveUp:
 		n.trigger = cmp.Or(n.trigger, triggerGiveUp)
 	case api.CommandRekey:

@@ -14,7 +14,8 @@ func readBMCAddress(sys fs.FS) string {
 	if devices, _ := fs.ReadDir(sys, "class/ipmi"); len(devices) == 0 {
 		return ""
 	}
-	// The error is ignored, because ipmitool also fails if the BMC lacks a parameter that follows the address.
+	// The error is ignored, because ipmitool can print the address and then fail on a later setting that
+	// the BMC does not support.
 	out, _ := tool.Run([]string{"ipmitool", "lan", "print"}, 10*time.Second, nil)
 	return parseBMCAddress(out)
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// MappingPrefix and a disk's ID form the device-mapper name of its open volume.
+// MappingPrefix, followed by the disk's ID, is the device-mapper name of an unlocked encrypted disk.
 const MappingPrefix = "muster-"
 
 // A Mapping is the device-mapper device of an encrypted disk that has been unlocked.
@@ -16,7 +16,8 @@ type Mapping struct {
 	Number string // major:minor
 }
 
-// ReadMapping returns the block device with this name, if it is one of muster's volumes.
+// ReadMapping describes the block device with the given name, such as dm-0. The second result reports
+// whether the device is one of muster's unlocked encrypted disks.
 func ReadMapping(sys fs.FS, device string) (Mapping, bool) {
 	dir := path.Join("block", device)
 	id, hasPrefix := strings.CutPrefix(ReadAttribute(sys, dir+"/dm/name"), MappingPrefix)

@@ -15,8 +15,10 @@ import (
 // ScanDisks reads every disk and its contents without opening any pool.
 func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
 
-// RelistDisks returns the disks that are attached now. For a disk that is also in known, it returns that
-// entry, with the contents found earlier. It opens no disk, so it is safe during a setup.
+// RelistDisks returns the disks that are attached now. The argument known is the result of an earlier scan.
+// For a disk that is in that list, it returns the earlier entry, with the contents found then.
+//
+// It opens no disk, so it is safe during a setup.
 func (m *System) RelistDisks(known []api.Disk) []api.Disk {
 	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -74,7 +76,8 @@ type cachedContents struct {
 
 // read returns the contents of d, from the cache if the kernel has counted no write since they were read.
 func (c ContentCache) read(sys fs.FS, d api.Disk) ([]api.Content, error) {
-	// An SSD need not spin up, and other machines can write to a remote disk.
+	// Bypass the cache for an SSD, which has no motor to wake, and for a remote disk, to which other
+	// machines can write without this kernel counting it.
 	if d.SSD || d.Remote {
 		return ondisk.ReadContents(d.Path, d.Size)
 	}

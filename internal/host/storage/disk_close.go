@@ -16,7 +16,7 @@ func (m *DataDisks) IsVolumeOpen(id string) bool {
 }
 
 // CloseEncryptedDisks unmounts and closes the encrypted disks among the agent's resources. A disk
-// that is in use is detached now, and closed when its last user is gone.
+// that is in use is unmounted lazily (MNT_DETACH), and closed once no process uses it any more.
 func (m *DataDisks) CloseEncryptedDisks(all []resource.Owned) (err error) {
 	driver := &DiskDriver{m: m}
 	for _, o := range all {

@@ -20,8 +20,9 @@ func callerOf(c net.Conn) string {
 	return host
 }
 
-// add admits c. At the limit, it closes the oldest connection of the address that has the most,
-// so a caller that floods the port displaces only itself.
+// add counts c as a pending handshake. If there are then more than maxHandshakes, it closes the oldest
+// connection of the remote address with the most pending connections. A caller that floods the port
+// thus displaces only its own connections.
 func (h *handshakes) add(c net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

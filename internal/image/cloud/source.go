@@ -48,15 +48,15 @@ func defaultName(source string) string {
 // parseChecksum returns the hash function that a checksum needs, and its hex digits. The prefix "sha256:"
 // or "sha512:" is optional.
 func parseChecksum(checksum string) (hash.Hash, string, error) {
-	name, digits, named := strings.Cut(strings.ToLower(checksum), ":")
-	if !named {
+	name, digits, hasPrefix := strings.Cut(strings.ToLower(checksum), ":")
+	if !hasPrefix {
 		digits = name
 	}
 	if sum, err := hex.DecodeString(digits); err == nil {
 		switch {
-		case len(sum) == sha256.Size && (!named || name == "sha256"):
+		case len(sum) == sha256.Size && (!hasPrefix || name == "sha256"):
 			return sha256.New(), digits, nil
-		case len(sum) == sha512.Size && (!named || name == "sha512"):
+		case len(sum) == sha512.Size && (!hasPrefix || name == "sha512"):
 			return sha512.New(), digits, nil
 		}
 	}
@@ -93,7 +93,7 @@ func (s Source) open(ctx context.Context) (f *os.File, size int64, release func(
 		size, err = s.download(ctx, io.MultiWriter(f, h))
 	default:
 		if f, err = os.Open(s.From); err != nil {
-			return nil, 0, nil, errors.Unwrap(err) // the caller names the file
+			return nil, 0, nil, errors.Unwrap(err) // drop the path from the error, because the caller adds it
 		}
 		release = func() { f.Close() }
 		size, err = s.measureFile(ctx, f, h)

@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// keptImages is the number of unused images that stay, so that a rollback needs no registry.
+// keptImages is the number of unused container images that the agent keeps, so that a rollback need not
+// pull its image from a registry again.
 const keptImages = 5
 
 // pulledImages is the path of a file that lists the images that the agent has pulled, least recently
@@ -66,6 +67,7 @@ func (p pulledImages) deleteUnused(e *engine) {
 			unused = append(unused, i)
 		}
 	}
+	// The list is ordered by last use, so its last keptImages entries are the ones to keep.
 	for n, i := range unused {
 		if n >= len(unused)-keptImages {
 			left = append(left, i)

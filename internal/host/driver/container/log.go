@@ -40,7 +40,7 @@ func (c *containerLog) Tail(ctx context.Context, n int, emit func(api.LogLine)) 
 	began := time.Now()
 	err := c.read(ctx, client.ContainerLogsOptions{Tail: strconv.Itoa(n)}, emit)
 	if c.last.IsZero() {
-		c.last = began.Truncate(time.Second)
+		c.last = began.Truncate(time.Second) // no line was read, so let Follow start at the time of this call
 	}
 	return err
 }
@@ -50,6 +50,7 @@ func (c *containerLog) Tail(ctx context.Context, n int, emit func(api.LogLine)) 
 func (c *containerLog) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	reported := ""
 	for {
+		// Start a second before the newest line that was read. read skips the lines that this repeats.
 		since := strconv.FormatInt(c.last.Unix()-1, 10)
 		err := c.read(ctx, client.ContainerLogsOptions{Follow: true, Since: since}, emit)
 		if err != nil && ctx.Err() == nil && err.Error() != reported {
@@ -98,8 +99,9 @@ func (c *containerLog) read(ctx context.Context, query client.ContainerLogsOptio
 // emitNew emits the records of a log stream, and skips those that an earlier stream has delivered.
 // tty says whether the container has a terminal.
 func (c *containerLog) emitNew(in *bufio.Reader, tty bool, emit func(api.LogLine)) error {
-	// Earlier streams delivered all lines before the time known, and the first lines of that very time.
-	known, toSkip := c.last, c.atLast
+	// Earlier streams delivered all lines older than resumeAt, and the first toSkip lines with exactly
+	// that timestamp.
+	resumeAt, toSkip := c.last, c.atLast
 	for {
 		record, err := readContainerRecord(in, tty)
 		if err == io.EOF {
@@ -113,9 +115,9 @@ func (c *containerLog) emitNew(in *bufio.Reader, tty bool, emit func(api.LogLine
 		switch {
 		case err != nil: // a record without a timestamp is an error message from the runtime
 			return fmt.Errorf("%.200s", record)
-		case at.Before(known):
+		case at.Before(resumeAt):
 			continue
-		case at.Equal(known) && toSkip > 0:
+		case at.Equal(resumeAt) && toSkip > 0:
 			toSkip--
 			continue
 		case at.Equal(c.last):

@@ -5,8 +5,9 @@ import (
 	"muster.internal/internal/host/safepath"
 )
 
-// InterruptUpgradeForTest upgrades an unpacked archive to a, and stops as a crash would after
-// the step with the index last, from 0 to 3. The comment of archiveDir describes the steps.
+// InterruptUpgradeForTest begins to replace the unpacked archive at a.Path with the given archive, and
+// stops partway, as a crash would. The argument last is the index of the final step to run, from 0 to 3.
+// The comment of archiveDir describes the steps.
 func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, last int) error {
 	d, err := p.openArchiveDir(a.Path, safepath.OpenParent)
 	if err != nil {

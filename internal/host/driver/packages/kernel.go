@@ -32,7 +32,7 @@ func (p *Driver) installedKernels() (releases []string) {
 func (p *Driver) newerKernel(running string) (newer string) {
 	installed := p.installedKernels()
 	if slices.Contains(installed, running) {
-		newer = p.rebuiltKernel(running)
+		newer = p.rebuiltKernel(running) // a newer package may have the same release as the running kernel
 	}
 	newest := running
 	for _, release := range installed {
@@ -62,6 +62,7 @@ func (p *Driver) rebuiltKernel(running string) string {
 
 // kernelFlavor returns the words of a kernel's release that name its variant, such as cloud, rt or 64k.
 func kernelFlavor(release string) string {
+	// A variant is a word without digits, or a page size. "bpo" only marks a Debian backport.
 	const variant pattern = `^(\D+|\d+k)$`
 	words := strings.FieldsFunc(release, func(r rune) bool { return strings.ContainsRune("-+.", r) })
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "bpo" || !variant.matches(w) }), " ")
