@@ -7,13 +7,13 @@ import (
 
 // ConditionService lists the faults in machines' hardware.
 //
-// A node with an unacknowledged critical condition gets no new placements, up to the limit
-// Budget.MaxFaulty. To approve a new machine that has such a condition, an operator must also give
-// its serial number.
+// Each fault is a Condition. A node with an unacknowledged critical condition gets no new
+// placements, but the planner avoids at most Budget.MaxFaulty nodes for this reason. To approve a
+// new machine that has such a condition, an operator must also give the machine's serial number.
 type ConditionService interface {
 	// Conditions returns one page of the conditions of all machines, except those that have left the fleet.
 	Conditions(ctx context.Context, f ConditionFilter) (Page[MachineCondition], error)
-	// MachineConditions returns a machine's conditions, and what was not checked.
+	// MachineConditions returns a machine's conditions, and says which hardware checks could not be made.
 	MachineConditions(ctx context.Context, serverUUID string) (MachineConditions, error)
 	// AcknowledgeConditions records that the caller accepts conditions of a machine, together with
 	// the reason from WithReason, if any. A condition that is already acknowledged stays unchanged.
@@ -48,7 +48,7 @@ const (
 	SourceBMC        ConditionSource = "bmc"        // the BMC's health, sensors and event log
 	SourceComparison ConditionSource = "comparison" // parts that have disappeared from the inventory
 	SourceBurnIn     ConditionSource = "burn-in"
-	SourceInstall    ConditionSource = "install" // the first boot of a cloud image; other machines have no such check
+	SourceInstall    ConditionSource = "install" // the first boot; checked only on machines installed from a cloud image
 )
 
 // ConditionSources lists every source.
@@ -69,7 +69,8 @@ type Condition struct {
 	// condition ends when it is acknowledged. Any other condition ends when its source no longer
 	// finds the fault, or up to four hours later if the fault keeps returning.
 	OneTime bool `json:"one_time,omitempty"`
-	// Held marks a condition that the last check did not find, and that is listed because it is likely to return.
+	// Held marks a condition that the last check did not find. The condition stays listed for a while,
+	// because the fault is likely to return.
 	Held    bool   `json:"held,omitempty"`
 	Message string `json:"message"`
 	Remedy  string `json:"remedy"`
@@ -95,7 +96,8 @@ type Acknowledgement struct {
 // A ConditionCheck says when a source last checked a machine, and what it could not check.
 type ConditionCheck struct {
 	Source ConditionSource `json:"source"`
-	// CheckedAt is when the source last reported, to within an hour. It is zero if it never has.
+	// CheckedAt is when the source last reported on the machine, to within an hour. It is zero if the
+	// source has never reported.
 	CheckedAt time.Time `json:"checked_at,omitzero"`
 	// Unchecked says what was not checked, and why. If it is set, the machine may have faults for
 	// which no condition is listed.
@@ -136,7 +138,7 @@ func (m MachineConditions) Unacknowledged() (names []string) {
 
 // An AcknowledgeRequest acknowledges conditions of one machine.
 type AcknowledgeRequest struct {
-	Conditions []string `json:"conditions"` // see Condition.Name
+	Conditions []string `json:"conditions"` // the names of the conditions, as Condition.Name returns them
 }
 
 // MemoryErrors holds the memory errors that a machine's kernel has counted since it booted.

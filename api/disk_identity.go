@@ -33,7 +33,7 @@ func (d Disk) PreciseIdentity() string {
 	return d.reportedIdentity()
 }
 
-// reportedIdentity returns the Identity that follows from what the disk reports, ignoring KnownAs.
+// reportedIdentity returns the Identity that the disk's WWN or serial number gives it, ignoring KnownAs.
 func (d Disk) reportedIdentity() string {
 	d.KnownAs = ""
 	return d.Identity()
@@ -76,8 +76,8 @@ func (d Disk) IsNamedBy(identity string) bool {
 	return false
 }
 
-// WithIdentity returns a copy of d whose Identity is the given one. It sets KnownAs only if what
-// the disk reports would give a different identity.
+// WithIdentity returns a copy of d whose Identity method returns the given identity. It sets KnownAs
+// only if the disk's WWN and serial number alone would give a different identity.
 func (d Disk) WithIdentity(identity string) Disk {
 	d.KnownAs = ""
 	if identity != d.Identity() {
@@ -86,9 +86,9 @@ func (d Disk) WithIdentity(identity string) Disk {
 	return d
 }
 
-// Matches reports whether found, an attached disk, can be the planned or adopted disk d. That
-// requires d's identity to be one of found's Identities, and the serial numbers to be equal if both
-// disks have one.
+// Matches reports whether a disk that is attached to a machine now (the argument found) can be the
+// disk that was recorded earlier as d. For a match, the Identity of d must be among the attached
+// disk's Identities, and the serial numbers must be equal if both disks have one.
 func (d Disk) Matches(found Disk) bool {
 	wantedSerial, foundSerial := normalizeField(d.Serial), normalizeField(found.Serial)
 	if wantedSerial != "" && foundSerial != "" && wantedSerial != foundSerial {
@@ -138,11 +138,12 @@ func (d Disk) RealWWN() string {
 		return ""
 	}
 	if len(wwn) < 16 {
-		return wwn // the placeholders below all have at least 64 bits
+		return wwn // the checks below are for placeholders of at least 16 hex digits
 	}
-	hasOnlyFormat := isFiller(wwn[1:]) // the first digit names the NAA format
-	hasOneDigit := len(strings.Trim(wwn, "0")) < 2
-	if hasOnlyFormat || hasOneDigit || hasAnyPrefix(wwn, placeholderWWNPrefixes) {
+	// The first digit only names the WWN's format (NAA), so 5000000000000000 identifies nothing.
+	hasOnlyFormat := isFiller(wwn[1:])
+	hasOneNonzeroDigit := len(strings.Trim(wwn, "0")) < 2
+	if hasOnlyFormat || hasOneNonzeroDigit || hasAnyPrefix(wwn, placeholderWWNPrefixes) {
 		return ""
 	}
 	return wwn
@@ -165,6 +166,7 @@ func (d Disk) RealSerial() string {
 	if isFiller(bare) {
 		return ""
 	}
+	// Consecutive characters, such as 123456 or abcdef, are a placeholder.
 	countsUp := len(bare) >= 6 &&
 		(strings.Contains("0123456789abcdefghij", bare) || strings.Contains("01234567890123456789", bare))
 	hasOneDigit := len(bare) >= 12 && len(strings.Trim(bare, "0")) < 2 // such as 000000000001

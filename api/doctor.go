@@ -12,7 +12,7 @@ type DoctorService interface {
 	Diagnose(ctx context.Context) (Diagnosis, error)
 }
 
-// The operations of DoctorService, and the metrics.
+// The operations of DoctorService, and the operation that serves Prometheus metrics.
 var (
 	OpDiagnose = &Operation{
 		Route: "GET /v1/diagnosis", Actions: []Action{ActMetricsRead},
@@ -25,8 +25,9 @@ var (
 	}
 )
 
-// A Diagnosis holds the results of the checks. It is safe to share with others: it contains no
-// secret, and apart from names no text that a machine or an operator supplied.
+// A Diagnosis holds the results of the control plane's checks of itself. It is safe to share with
+// others: it contains no secret, and names are the only text in it that a machine or an operator
+// supplied.
 type Diagnosis struct {
 	Checks   []DoctorCheck   `json:"checks" nullable:"false"`
 	Settings ReplicaSettings `json:"settings,omitzero"`
@@ -40,7 +41,7 @@ type DoctorCheck struct {
 	Next    string      `json:"next,omitempty"` // what to do; empty if the status is ok
 }
 
-// CheckStatus is the verdict of a check.
+// CheckStatus is the outcome of a DoctorCheck.
 type CheckStatus string
 
 const (

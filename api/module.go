@@ -7,11 +7,12 @@ import (
 	"muster.internal/api/module"
 )
 
-// ModuleService manages modules and their versions. A change that has an Impact is refused
-// unless confirm names the module.
+// ModuleService manages modules and their versions. A change that is dangerous to a module, for
+// example because it would end most of the module's placements (see Impact), is refused unless the
+// caller lists the module's name in the argument confirm.
 type ModuleService interface {
 	// AddModule stores a module version and, unless n.StoreOnly is set, makes it the desired
-	// version.
+	// version, which is the one that the planner deploys.
 	AddModule(ctx context.Context, n AddModuleRequest) (ModuleVersion, error)
 	// Modules returns one page of modules, ordered by name: the desired version of each,
 	// or the newest if none is desired.
@@ -19,15 +20,16 @@ type ModuleService interface {
 	// ModuleVersions returns one page of a module's versions with their documents, newest
 	// first. It returns CodeNotFound if the module has none.
 	ModuleVersions(ctx context.Context, f ModuleVersionFilter) (Page[ModuleVersion], error)
-	// SetDesiredVersion selects the stored version that the planner deploys. After a rollback, the
-	// call also acknowledges that rollback, even if the version is already the desired one.
+	// SetDesiredVersion selects the stored version that the planner deploys. If the module has been
+	// rolled back, the call also records that an operator has seen the rollback, even if the version
+	// is already the desired one.
 	SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (ModuleVersion, error)
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
 	// versions stay stored.
 	RemoveModule(ctx context.Context, name string, confirm ...string) error
-	// ReleaseData gives up data of a module. Placements that must leave their node then do so
-	// although their data has no copy, and the data that ended placements left behind is no longer
-	// listed or protected. Nothing is erased.
+	// ReleaseData accepts the loss of the module's data that r selects. A placement that must leave
+	// its node then leaves even if no copy of its data exists. Data that remains on a node from a
+	// placement that has ended is no longer listed or protected. Nothing is erased.
 	ReleaseData(ctx context.Context, name string, r ReleaseDataRequest) (ReleasedData, error)
 }
 
@@ -73,7 +75,7 @@ const confirmParam = `query:"confirm" doc:"Modules whose impact is accepted"`
 // number, unless its content equals that of the newest version.
 type AddModuleRequest struct {
 	Module    module.Module
-	StoreOnly bool     // do not make it the desired version
+	StoreOnly bool     // store the version without making it the desired one
 	Confirm   []string // modules whose Impact is accepted
 }
 
@@ -82,13 +84,13 @@ type ModuleVersion struct {
 	Name    string    `json:"module"`
 	Version int64     `json:"version"`
 	Desired bool      `json:"desired,omitempty"` // set on at most one version of each module
-	Place   string    `json:"place"`             // human-readable placement rule
+	Place   string    `json:"place"`             // where the module runs, in words for display
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
-	// Notes is set in the response to a call that made this version the desired one. It says what
-	// to expect, such as whether a module that was removed earlier gets its data back.
+	// Notes is set in the response to a call that made this version the desired one. It tells the
+	// operator what to expect, such as whether a module that was removed earlier gets its data back.
 	Notes []string `json:"notes,omitempty"`
-	// Document is the full module. Lists omit it.
+	// Document is the full module. ModuleService.Modules omits it.
 	Document *module.Module `json:"document,omitempty"`
 }
 

@@ -31,7 +31,7 @@ type OperatorService interface {
 
 // The operations of OperatorService.
 var (
-	// OpLogin can be repeated, because a token whose response was lost is never used.
+	// OpLogin is safe to retry. If a response is lost, the token in it is simply never used.
 	OpLogin = &Operation{
 		Route: "POST /v1/login", Actions: []Action{ActLogin},
 		ID: "login", Summary: "Exchange a password for a token",
@@ -98,12 +98,12 @@ type Token struct {
 type Operator struct {
 	Name      string     `json:"name"`
 	Role      Role       `json:"role"`
-	Selector  string     `json:"selector,omitempty"` // a NodeLimit; empty for the whole fleet
+	Selector  string     `json:"selector,omitempty"` // the nodes that the operator may access (a NodeLimit); empty for all
 	CreatedAt time.Time  `json:"created_at"`
 	LastLogin *time.Time `json:"last_login,omitempty"`
 }
 
-// Caller returns the operator as the sender of requests.
+// Caller returns the identity with which the operator's requests are authorized.
 func (o Operator) Caller() Caller {
 	return Caller{Operator: o.Name, Role: o.Role, Selector: o.Selector}
 }
@@ -111,8 +111,8 @@ func (o Operator) Caller() Caller {
 // An OperatorChange updates an operator. Empty fields are left unchanged.
 type OperatorChange struct {
 	Role Role `json:"role,omitempty"`
-	// Selector replaces the operator's NodeLimit unless it is nil. An empty string removes the
-	// limit.
+	// Selector, if not nil, sets which nodes the operator may access, in the syntax of a NodeLimit.
+	// An empty string gives access to all nodes.
 	Selector *string `json:"selector,omitempty" maxLength:"1024"`
 	Password string  `json:"password,omitempty"`
 }
@@ -127,6 +127,6 @@ type PasswordChange struct {
 type CreateOperatorRequest struct {
 	Name     string `json:"name"`
 	Role     Role   `json:"role"`
-	Selector string `json:"selector,omitempty" maxLength:"1024"` // a NodeLimit; not for an admin
+	Selector string `json:"selector,omitempty" maxLength:"1024"` // the accessible nodes (a NodeLimit); an admin cannot be limited
 	Password string `json:"password"`
 }

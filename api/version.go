@@ -44,12 +44,12 @@ type Version struct {
 	// certificate.
 	URL string `json:"url,omitempty"`
 	CA  string `json:"ca,omitempty"`
-	// Time is the control plane's clock, which determines the validity of its
-	// certificates.
+	// Time is the current time on the control plane's clock. The validity periods of the certificates
+	// that the control plane issues are based on that clock.
 	Time *time.Time `json:"time,omitempty"`
 }
 
-// Build is the version of these programs, set by the linker.
+// Build is the version of muster's programs, set by the linker.
 var Build = "unknown"
 
 // Capability is a program's feature level. Peers compare it instead of version strings. Raise it

@@ -8,17 +8,19 @@ import (
 	"time"
 )
 
-// A Warning is a problem of an application, as the health.warnings command of its module reports
-// it. It comes from a node, and is only displayed: muster bases no decision on it.
+// A Warning is a problem in an application that a module runs. The command in the module's
+// health.warnings field prints it on a node. It is only displayed: muster bases no decision on it.
 type Warning struct {
 	Level WarningLevel `json:"level"`
 	Code  string       `json:"code"` // unique within a placement
 	Text  string       `json:"text"`
-	// Since is when the control plane first received the code for the placement. Agents omit it.
+	// Since is when the control plane first received a warning with this Code from the placement.
+	// Agents leave it unset.
 	Since time.Time `json:"since,omitzero"`
 }
 
-// WarningLevel is the first word of a line that a warnings command prints.
+// WarningLevel is the severity of a Warning. A module's health.warnings command prints it as the
+// first word of each line.
 type WarningLevel string
 
 const (
@@ -26,7 +28,7 @@ const (
 	LevelError   WarningLevel = "error" // the application is failing its users, or data is at risk
 )
 
-// WarningUnchecked is the code that the agent reports if a warnings command fails.
+// WarningUnchecked is the Warning.Code that the agent reports if a module's health.warnings command fails.
 const WarningUnchecked = "UNCHECKED"
 
 // The limits on the warnings of one placement and of one node.
@@ -49,18 +51,18 @@ func (w Warning) Compare(o Warning) int {
 	return cmp.Or(cmp.Compare(w.Level, o.Level), cmp.Compare(w.Code, o.Code))
 }
 
-// String formats a stored warning for messages.
+// String formats the warning for messages. The control plane must have set w.Since.
 func (w Warning) String() string { return w.format("") }
 
-// format formats the warning for messages. source follows the code, and is empty or a phrase with a
-// leading space, such as " from db1".
+// format formats the warning for messages. The argument source is printed after w.Code. It is empty
+// or a phrase with a leading space, such as " from db1".
 func (w Warning) format(source string) string {
 	return fmt.Sprintf("%s %s%s since %s UTC: %s", w.Level, w.Code, source, w.Since.UTC().Format(time.DateTime), w.Text)
 }
 
 // BoundWarnings sorts the warnings of each placement in a node's health report. It removes the
 // warnings that are invalid, that repeat a code, or that exceed MaxPlacementWarnings or
-// MaxNodeWarnings. It modifies all in place.
+// MaxNodeWarnings. It modifies the given slice in place.
 func BoundWarnings(all []PlacementHealth) {
 	remaining := MaxNodeWarnings
 	for i := range all {
@@ -75,7 +77,7 @@ func BoundWarnings(all []PlacementHealth) {
 	}
 }
 
-// FindWarning returns the warning in all that has the given code, or nil.
+// FindWarning returns the first of the given warnings that has the given code, or nil.
 func FindWarning(all []Warning, code string) *Warning {
 	if i := slices.IndexFunc(all, func(w Warning) bool { return w.Code == code }); i >= 0 {
 		return &all[i]
@@ -89,7 +91,7 @@ type ModuleWarning struct {
 	Warning
 	Module     string `json:"module"`
 	Placement  string `json:"placement"`  // ID
-	Name       string `json:"name"`       // of that placement
+	Name       string `json:"name"`       // the name of the placement whose ID is in Placement
 	Placements int    `json:"placements"` // how many placements report the code
 }
 

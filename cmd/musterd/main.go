@@ -41,6 +41,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if os.Getenv("GOGC") == "" {
+		// Adapt the garbage collector to the size of the heap from now on, starting at Go's default of 100%.
 		tuneGC(100)
 	}
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
@@ -79,6 +80,7 @@ func hideConnectionString(err error, args []string) error {
 		if !connectionString.MatchString(arg) {
 			continue
 		}
+		// An error that was formatted with %q contains the argument in its escaped form.
 		escaped := strings.Trim(strconv.Quote(arg), `"`)
 		if strings.Contains(err.Error(), arg) || strings.Contains(err.Error(), escaped) {
 			return errStrayConnectionString
@@ -140,7 +142,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"),
 		"PostgreSQL connection string (postgres://… or 'host=… dbname=…') or the path of a SQLite file "+
 			"(default DIR/muster.db; environment MUSTER_STORE)")
-	all.Lookup("store").DefValue = "" // --help would print the password
+	all.Lookup("store").DefValue = "" // otherwise --help would print MUSTER_STORE, with any password in it
 	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"),
 		"s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables "+
 			"(default: in DIR; environment MUSTER_BLOBS)")
@@ -219,7 +221,7 @@ const day = 24 * time.Hour
 func setDays(d *time.Duration) func(string) error {
 	invalid := errors.New("want a number of days from 1 to 32767")
 	return func(text string) error {
-		days, err := strconv.ParseInt(text, 10, 16)
+		days, err := strconv.ParseInt(text, 10, 16) // 16 bits limit the number to 32767
 		if err != nil {
 			return invalid
 		}

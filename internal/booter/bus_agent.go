@@ -18,8 +18,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Routing key prefixes of the boot bus. A key consists of a prefix, a machine and an
-// optional request ID, separated by dots.
+// Routing key prefixes of the boot bus, the AMQP service through which new machines talk to their
+// booter. A key consists of a prefix, a machine's UUID and an optional request ID, separated by dots.
 const (
 	startupKey   = "ur.startup."
 	sysinfoKey   = "ur.sysinfo."
@@ -32,12 +32,12 @@ const (
 
 const (
 	surveyTimeout = 5 * time.Minute
-	// identifyTimeout is how long a boot bus connection may hold a machine's queue name
-	// without sending its sysinfo.
+	// identifyTimeout is how long a machine that has connected and declared its AMQP queue may take
+	// to send its sysinfo, the JSON document that describes the machine.
 	identifyTimeout = 90 * time.Second
-	maxEarlyReplies = 4 // limits the replies that are buffered until their sender has identified itself
+	maxEarlyReplies = 4 // how many script replies a connection buffers until the machine has sent its sysinfo
 
-	maxReceived = 16 << 10 // size limit of a list of received requests, in bytes
+	maxReceived = 16 << 10 // size limit in bytes of a ur.received message, which lists the requests that reached a machine
 )
 
 // An execRequest is the body of a ur.execute message, which asks a machine to run a
@@ -89,8 +89,9 @@ func parseObject(body []byte, into any, onRepeat func(field string)) error {
 	return nil
 }
 
-// parseSysinfo validates a machine's sysinfo against the UUID it was published under.
-// It returns the public key of the current boot, or "" if there is none.
+// parseSysinfo validates a sysinfo, the JSON document in which a machine describes itself, and checks
+// that it contains the given UUID. It returns the public key that the machine uses during its
+// current boot, or "" if the sysinfo has none.
 func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	if len(body) > maxSysinfo {
 		return "", fmt.Errorf("sysinfo is too large: %d bytes", len(body))
@@ -123,13 +124,16 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	return agent.PublicKey, nil
 }
 
-// handleEvent processes one AMQP session event. Only the reader goroutine calls it.
+// handleEvent processes one AMQP session event. Only the goroutine that reads from c calls it.
 func (c *busConn) handleEvent(ctx context.Context, e amqp.Event, work *sync.WaitGroup) {
 	switch e := e.(type) {
 	case amqp.Declared:
 		if strings.HasPrefix(e.Queue, requestQueue) {
+			// The machine has declared the queue on which it receives scripts. Close any older connection
+			// with that queue, and start to announce the machine to the control plane.
 			c.bus.claimQueueName(c)
 			work.Go(func() { c.announceLoop(ctx) })
+			// Handle a sysinfo message that the machine sent before it declared the queue.
 			c.mu.Lock()
 			early := c.early
 			c.early = nil
@@ -232,7 +236,7 @@ func (c *busConn) sysinfoRequestID() string {
 // handleSysinfo stores a validated sysinfo, which identifies the machine. It then processes the
 // replies that arrived before the machine was identified.
 func (c *busConn) handleSysinfo(body []byte) {
-	key, _ := parseSysinfo(c.uuid, body)
+	key, _ := parseSysinfo(c.uuid, body) // classifyMessage has already rejected an invalid sysinfo
 	c.mu.Lock()
 	first := c.sysinfo == nil
 	c.publicKey, c.sysinfo = key, bytes.Clone(inventory.EscapeControls(body))
@@ -248,8 +252,9 @@ func (c *busConn) handleSysinfo(body []byte) {
 	}
 }
 
-// handleReply passes a reply to the caller of runScript or Expect that is waiting for it. An
-// expectation may need the machine's public key, so such a reply is kept until the sysinfo arrives.
+// handleReply passes a reply to the caller of runScript or Expect that is waiting for it.
+// Checking a reply for a caller of Expect may take the machine's public key, which is in the sysinfo
+// message. So a reply that runScript is not waiting for is buffered until the sysinfo arrives.
 func (c *busConn) handleReply(r busReply) {
 	c.mu.Lock()
 	wait := c.waiting[r.id]
@@ -292,8 +297,8 @@ func (c *busConn) runScript(ctx context.Context, script string, env map[string]s
 	}
 }
 
-// An expectation is a pending reply to a script. It may also arrive on a later
-// connection from the same boot of the same machine.
+// An expectation records that a caller of Expect is waiting for the reply to a script. The reply may
+// also arrive on a later connection of the same machine, provided the machine has not rebooted.
 type expectation struct {
 	uuid, mac, session, publicKey string
 	answer                        chan busReply
@@ -303,12 +308,13 @@ type expectation struct {
 // accepts reports whether connection c, with the given public key, may send the
 // expected reply.
 func (e *expectation) accepts(c *busConn, key string) bool {
+	// A machine keeps its public key only until it reboots.
 	sameBoot := e.session == c.session || e.publicKey != "" && e.publicKey == key
 	return api.SameUUID(e.uuid, c.uuid) && e.mac == c.mac && sameBoot
 }
 
-// Follow registers f to receive the progress reports of request id, which must have
-// been passed to Expect. f must not block.
+// Follow registers f to receive the progress reports of the script request with the given ID. The ID
+// must have been passed to Expect. f must not block.
 func (b *Bus) Follow(id string, f func(setup.Progress)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -339,9 +345,9 @@ func (c *busConn) handleProgress(id string, body []byte) {
 }
 
 // handleReceived processes the list of script requests that reached the machine.
-// muster-host sends it on every reconnect within a boot; SmartOS's stock agent never
-// does. A request that was sent on an earlier connection of this boot and is not listed
-// is lost, because that connection is closed.
+// muster-host sends the list whenever it reconnects without having rebooted; SmartOS's stock agent
+// never sends one. A request that was sent on an earlier connection since the machine booted, and
+// that is not listed, can no longer arrive. Whoever waits for its reply is told that it was lost.
 func (c *busConn) handleReceived(body []byte) {
 	var got struct {
 		Requests []string `json:"requests"`
@@ -364,9 +370,10 @@ func (c *busConn) handleReceived(body []byte) {
 	}
 }
 
-// Expect registers interest in the reply to request id. The reply is accepted from the
-// session it was sent to, or from a later connection of the same machine with the same
-// public key. Call forget when the reply is no longer needed.
+// Expect returns a channel that receives the reply to the script request with the given ID. The reply
+// is accepted from the connection with the given session ID, on which the request is sent, or from a
+// later connection with the same machine UUID, MAC address and public key. Call forget when the
+// reply is no longer needed.
 func (b *Bus) Expect(id, uuid, mac, session, publicKey string) (answer <-chan busReply, forget func()) {
 	e := &expectation{uuid: uuid, mac: mac, session: session, publicKey: publicKey, answer: make(chan busReply, 1)}
 	b.mu.Lock()
@@ -401,8 +408,8 @@ func (b *Bus) deliverExpected(c *busConn, r busReply) bool {
 	return true
 }
 
-// Send sends a script and its environment to one live boot bus session. Use Expect to
-// receive the reply.
+// Send sends a script and its environment to a machine, over the open connection with the given
+// session ID. id is the ID of the request. Use Expect to receive the reply.
 func (b *Bus) Send(session, id, script string, env map[string]string) error {
 	c := b.findSession(session)
 	if c == nil {

@@ -49,8 +49,8 @@ func readLinks() ([]link, error) {
 	return links, nil
 }
 
-// watchLinks calls changed once it is subscribed, and then whenever an interface or an
-// IPv4 address changes, until ctx is canceled.
+// watchLinks subscribes to the kernel's netlink notifications. It calls the function changed once at
+// the start, and then whenever an interface or an IPv4 address changes, until ctx is canceled.
 func watchLinks(ctx context.Context, changed func()) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {

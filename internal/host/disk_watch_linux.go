@@ -23,8 +23,8 @@ const (
 // A diskWatcher notices changes in the machine's disks, their health and its pool between the periodic
 // inventories.
 type diskWatcher struct {
-	// changed is set when the disks or the pool have changed, and newVerdict when there is a new result
-	// of a disk's health check. The main loop clears both.
+	// The flag changed is set when the disks or the pool have changed. The flag newVerdict is set when a
+	// disk's health check has a new result. The agent's main loop clears both.
 	changed, newVerdict atomic.Bool
 
 	checker  *hardware.DiskChecker
@@ -35,8 +35,9 @@ type diskWatcher struct {
 	fileSystems []*inventory.Pool
 }
 
-// pollIfDue makes the watcher look for changes, unless it did so recently. up is the time since boot. The
-// main loop calls it before each long poll, because a timer of its own would wake an idle agent more often.
+// pollIfDue makes the watcher look for changes, unless it did so recently. The argument up is the time since
+// boot. The agent's main loop calls pollIfDue before each long poll of the control plane, because a separate
+// timer would wake an idle agent more often.
 func (w *diskWatcher) pollIfDue(up time.Duration) {
 	if up-w.polledAt >= minStoragePollInterval {
 		w.polledAt = up
@@ -131,9 +132,9 @@ func (l *link) describeScrubs(profile *inventory.Profile) {
 	}
 }
 
-// verdicts returns the latest health verdict on each disk, and a digest of the verdicts that ignores their
-// ages. canExpire reports whether any drive has given a definite answer. The control plane needs such an
-// answer again periodically, even if it is unchanged.
+// verdicts returns the latest result of each disk's health check, and a digest of the results that ignores
+// their ages. canExpire reports whether any result is other than unknown or pending. Such a result expires
+// in the control plane, so the agent must send it again periodically, even if it is unchanged.
 func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict, d digest, canExpire bool) {
 	var withoutAges []api.DiskVerdict
 	for _, disk := range disks {

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// Wipe erases the partition tables, superblocks and labels of a disk and its
-// partitions. It does not erase the data in between. verify checks the opened device
-// first, since the path may now refer to another disk.
+// Wipe erases the partition tables, superblocks and labels of a disk and its partitions. It does not
+// erase the data in between. The callback verify checks the opened device first, since the path may
+// now refer to another disk.
 func Wipe(name string, size int64, verify func(*os.File) error) error {
 	f, err := os.OpenFile(name, os.O_RDWR|unix.O_EXCL|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, unix.EBUSY) {
@@ -51,8 +51,8 @@ func Wipe(name string, size int64, verify func(*os.File) error) error {
 }
 
 // ZeroSuperblocks zeroes every place where a disk or partition may have a superblock. The disk or
-// partition begins at byte from of f, and is size bytes long.
-func ZeroSuperblocks(f *os.File, from, size int64) error {
+// partition begins at the byte offset start in f, and is size bytes long.
+func ZeroSuperblocks(f *os.File, start, size int64) error {
 	const piece = 1 << 20
 	zeros := make([]byte, piece)
 	for _, off := range []int64{
@@ -62,7 +62,7 @@ func ZeroSuperblocks(f *os.File, from, size int64) error {
 	} {
 		off = max(off, 0)
 		if n := min(piece, size-off); n > 0 {
-			if _, err := f.WriteAt(zeros[:n], from+off); err != nil {
+			if _, err := f.WriteAt(zeros[:n], start+off); err != nil {
 				return err
 			}
 		}

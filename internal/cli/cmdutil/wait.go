@@ -31,8 +31,8 @@ type Condition func(ctx context.Context) (pending string, err error)
 const temporaryErrorTimeout = 2 * time.Minute
 
 // MayPass marks a Condition's error as temporary: its cause can go away by itself, for example when an
-// agent reconnects. WaitUntil keeps waiting and prints pending in place of err, until such errors have
-// lasted for two minutes.
+// agent reconnects. WaitUntil keeps waiting, and prints the text in the argument pending instead of
+// the error. It returns the error only once temporary errors have lasted for two minutes.
 func MayPass(pending string, err error) error { return &temporaryError{err, pending} }
 
 type temporaryError struct {
@@ -85,8 +85,9 @@ func WaitForAll(conditions []Condition) Condition {
 	}
 }
 
-// PrintResultAndWait prints the result of an asynchronous change and, with --wait, waits for
-// done. JSON and YAML are printed after the wait, so done may update *result.
+// PrintResultAndWait prints the result of an asynchronous change and, with --wait, waits until
+// the condition done is met. JSON and YAML are printed after the wait, so the condition may update the
+// value that result points to.
 func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition, printText func(io.Writer)) error {
 	if !a.Flags.Wait {
 		return a.PrintResult(result, printText)
@@ -122,8 +123,9 @@ func (a *App) Await(ctx context.Context, done Condition) error {
 	}
 }
 
-// WaitUntil implements --wait. Like Await it polls done, but it also prints each change of what it is
-// waiting for, gives up after --timeout, and keeps waiting while the control plane is unreachable.
+// WaitUntil implements --wait. Like Await it polls the given condition, but it also prints each change
+// of what it is waiting for, gives up after --timeout, and keeps waiting while the control plane is
+// unreachable.
 func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 	w := &waiter{app: a, done: done, began: a.Now()}
 	limited := context.WithValue(ctx, notesKey{}, &w.notes)
@@ -187,8 +189,9 @@ func (w *waiter) poll(ctx context.Context) (string, error) {
 	return cmp.Or(w.stage, pending), nil
 }
 
-// printChanges prints pending and the noted stage if they differ from the previous poll's. After a
-// long wait it also prints the command that would end the wait.
+// printChanges prints what the condition is waiting for (the argument pending) and the detail that it
+// passed to NoteStage, each only if it has changed since the previous poll. After a long wait it also
+// prints the command that would end the wait.
 func (w *waiter) printChanges(pending string) {
 	a := w.app
 	if pending != w.pending && !a.Structured() {
@@ -207,8 +210,8 @@ func (w *waiter) printChanges(pending string) {
 	}
 }
 
-// WithBlocker appends to pending the planner's reason why a node or disk is not making
-// progress, if there is one.
+// WithBlocker takes a text that says what a command is waiting for (the argument pending), and appends
+// the planner's reason why the node or disk with the given ID is not making progress, if there is one.
 func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string) (string, error) {
 	return withBlocker(ctx, f, kind, id, pending, func(api.PlanLine) bool { return false })
 }
@@ -231,6 +234,7 @@ func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 	if err != nil {
 		return "", err
 	}
+	// The planner has steps to take next, but takes none while planning is paused.
 	if len(x.Next) > 0 {
 		target, err := f.Target(ctx)
 		if err != nil {

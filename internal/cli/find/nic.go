@@ -9,14 +9,15 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// NIC resolves ref to a MAC address. ref is a MAC address, which is not looked up,
-// a reserved IP address, or a machine with one admin NIC.
+// NIC resolves ref to a MAC address. ref is a MAC address (which is not looked up), a reserved IP
+// address, or the name of a machine that has exactly one admin NIC, meaning a NIC with a boot record.
 func NIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return ResolveNIC(ctx, f, ref, false)
 }
 
-// ResolveNIC implements NIC. If ref names a machine with several admin NICs, it normally fails. With
-// anyBound, it instead returns the first enabled NIC whose boot record is bound to that machine.
+// ResolveNIC implements NIC. It normally fails if ref names a machine with several NICs that have boot
+// records. If anyBound is true, it instead returns the first NIC whose boot record has that machine's
+// UUID and is not decommissioned.
 func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil

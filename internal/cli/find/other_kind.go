@@ -37,6 +37,7 @@ const (
 // never drain its machine, nor a machine's name remove its disk.
 func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound error) (id string, err error) {
 	o := identify(ctx, f, ref)
+	// A module's name is also the name of its rollout, so it is not a name of the wrong kind.
 	isRolloutName := o.kind == KindModule && want == KindRollout
 	if o.kind == "" || o.kind == want || isRolloutName {
 		return "", notFound
@@ -61,7 +62,8 @@ func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound
 // commandOf maps a kind to the group of commands that has its "explain" command.
 var commandOf = map[Kind]string{KindModule: "module", KindPlacement: "module", KindMachine: "machine", KindDisk: "disk"}
 
-// An otherKindError says what a name stands for, so a caller must not replace it with its own "not found".
+// An otherKindError tells the user that a name belongs to another kind of object than the command needs.
+// A caller must not replace it with a plain "not found" error, which would be less helpful.
 type otherKindError struct{ error }
 
 func (e otherKindError) Unwrap() error { return e.error }
@@ -111,8 +113,8 @@ func identify(ctx context.Context, f api.Fleet, ref string) object {
 	return object{}
 }
 
-// placementsOn returns the placements on a node, except for muster's own base placement. It returns no
-// placements if they cannot be read.
+// placementsOn returns the placements on a node, except for the base placement, which muster itself
+// adds to nodes. It returns no placements if they cannot be read.
 func placementsOn(ctx context.Context, f api.Fleet, nodeID string) []api.PlacementRecord {
 	if nodeID == "" {
 		return nil
@@ -121,7 +123,7 @@ func placementsOn(ctx context.Context, f api.Fleet, nodeID string) []api.Placeme
 	return slices.DeleteFunc(all, func(p api.PlacementRecord) bool { return p.Kind == api.PlacementBase })
 }
 
-// related returns the objects of the kind want that belong to o.
+// related returns the objects of the wanted kind that belong to o, such as a machine's disks.
 func (o object) related(ctx context.Context, f api.Fleet, want Kind) (all []choice, err error) {
 	if o.node.id != "" && want == KindMachine {
 		return []choice{o.node}, nil

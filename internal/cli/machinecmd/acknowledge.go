@@ -16,7 +16,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// allNames is the value of --difference and --foreign that stands for everything of that kind.
+// allNames is the value of --difference and --foreign that stands for every difference, or for every
+// workload that muster does not manage.
 const allNames = "all"
 
 func machineAcknowledge(a *cmdutil.App) *cobra.Command {
@@ -79,7 +80,7 @@ type acknowledgment struct {
 	machine api.Registration
 }
 
-// argument returns how a suggested command names the machine.
+// argument returns the machine's name for use in a command line that is suggested to the operator.
 func (ack acknowledgment) argument() string {
 	return find.Argument(ack.c.Context(), ack.f, ack.machine)
 }
@@ -150,7 +151,9 @@ func (ack acknowledgment) differences(properties []string, cancel bool) error {
 	if err != nil {
 		return err
 	}
-	verdictOfAll := api.ComparedDiffers // "all" stands for the properties with this verdict
+	// "all" selects the properties with this result of the comparison: those that differ or, with
+	// --cancel, those whose difference has been accepted.
+	verdictOfAll := api.ComparedDiffers
 	action, result := "acknowledge ", "acknowledged"
 	if cancel {
 		verdictOfAll = api.ComparedAccepted

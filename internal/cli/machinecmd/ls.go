@@ -67,7 +67,7 @@ registration, the node's policy and state, and boot.`,
 	return c
 }
 
-// statusLabel returns a machine's status with its detail.
+// statusLabel returns a machine's STATUS cell: the status text, with the severity that selects its color.
 func statusLabel(v api.MachineView) display.Label {
 	return display.Label{Text: v.StatusText(), Severity: display.MachineStatus(v.Status).Severity}
 }
@@ -81,6 +81,7 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 			if len(v.Boots) > 0 {
 				boot = api.BootRecord{State: v.Boots[0].State, Mode: v.Boots[0].Mode, RescueUntil: v.Boots[0].RescueUntil}
 			}
+			// Build just enough of a Node for formatLink and formatNodePolicy.
 			node := api.Node{Held: v.NodeHeld, Policy: v.NodePolicy, State: v.NodeState}
 			if !v.LastLinked.IsZero() {
 				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
@@ -162,7 +163,8 @@ func formatLink(a *cmdutil.App, n api.Node) cmdutil.Styled {
 }
 
 // formatNodePolicy returns a node's policy for display. "machine forget" and a factory reset also set the
-// policy "expunged", so it shows that policy only if the machine has the tombstone of a real expunge.
+// policy "expunged", which would mislead. So for a decommissioned node that policy is shown only if
+// hasTombstone is true, which means that an operator really did expunge the machine.
 func formatNodePolicy(n api.Node, hasTombstone bool) string {
 	if n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged && !hasTombstone {
 		return "-"

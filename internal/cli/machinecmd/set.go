@@ -119,7 +119,8 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 		return api.Problemf(api.CodeConflict, "machine %s has not registered, so it has no such setting yet", m.Name)
 	}
 
-	// Only a new name can restart placements, and only setOwnership can call for a prompt.
+	// Only renaming the node can restart placements. The change needs no confirmation prompt, unless
+	// setOwnership clears Harmless below.
 	change := cmdutil.Change{Harmless: true, DisturbsNothing: o.name == ""}
 	r := settingsRequest{MachineChange: api.MachineChange{IDs: []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}}}
 	if o.name != "" {
@@ -195,8 +196,9 @@ func (o *settingFlags) reservoirChange(c *cobra.Command) (r api.ReservoirChange)
 	return r
 }
 
-// setOwnership adds a change of ownership to the request. was has the machine's present ownership and BMC.
-// If the machine stops belonging to the fleet, setOwnership makes change ask for confirmation.
+// setOwnership adds a change of ownership to the request. The argument was holds the machine's present
+// ownership and BMC. If the machine stops belonging to the fleet, setOwnership also edits *change so
+// that the operator is warned and asked to confirm.
 func (r *settingsRequest) setOwnership(m api.MachineDetail, was api.MachinePower, to api.Ownership, change *cmdutil.Change) {
 	word := string(to)
 	if to == api.FleetOwned {

@@ -29,17 +29,18 @@ const (
 	cacheRetryDelay = time.Second
 )
 
-// An authCache caches valid secrets so that a heartbeat needs no SQL. It follows the
-// change feed and returns a hit only after it has processed all committed changes.
+// An authCache remembers the caller that each valid secret belongs to, so that authenticating an
+// agent's heartbeat needs no SQL. To learn of revoked secrets, it reads the new entries of the audit
+// log (the change feed) before it returns a hit; see CatchUp.
 type authCache struct {
 	store        *store.Store
 	ReadsStarted atomic.Int64 // number of feed reads started
 
 	mu       sync.Mutex
 	Entries  map[[32]byte]cacheEntry
-	seq      int64           // last feed entry processed
+	seq      int64           // sequence number of the last feed entry processed
 	readAt   time.Time       // time of the last successful feed read
-	lastRead int64           // number of the last successful feed read
+	lastRead int64           // value of ReadsStarted when the last successful feed read began
 	changed  <-chan struct{} // closed when this process next adds to the feed
 	flushes  int64           // number of flushes so far
 	current  context.Context // canceled by the next flush
@@ -127,9 +128,9 @@ func (a *authCache) refresh(ctx context.Context, now time.Time) {
 }
 
 // CatchUp processes the changes that were committed before the caller arrived, and reports
-// whether it succeeded. Changes by other replicas may be up to history.MaxLag late. readsAtArrival
-// is the number of feed reads that had started when the caller arrived, which lets callers that
-// arrive together share one read. The caller holds a.mu.
+// whether it succeeded. It may miss what other replicas committed in the last history.MaxLag.
+// readsAtArrival is the value of a.ReadsStarted before the caller began to wait for a.mu. It lets
+// callers that wait together share one read of the change feed. The caller holds a.mu.
 func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival int64) bool {
 	if a.lastRead > readsAtArrival {
 		return true // a read that started after the caller arrived has succeeded
@@ -147,7 +148,7 @@ func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival i
 	}
 	ok := a.readFeed(ctx, now)
 	if !ok && ctx.Err() == nil {
-		a.failedAt = time.Now() // the argument now was taken before the wait for the lock
+		a.failedAt = time.Now() // not the argument now, which dates from before the wait for the lock
 	}
 	return ok
 }
@@ -155,7 +156,7 @@ func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival i
 // readFeed reads the new audit entries, and drops the cached callers that they may have revoked.
 // It reports whether it succeeded. The caller holds a.mu.
 func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
-	ctx = db.WithPriority(ctx) // every key check waits for this read
+	ctx = db.WithPriority(ctx) // the authentication of every request waits for this read
 	number := a.ReadsStarted.Add(1)
 	changed := a.store.Committed()
 	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
@@ -193,9 +194,10 @@ func (a *authCache) invalidate() {
 	a.flush()
 }
 
-// flushFor flushes the cache after an audit entry about subject, such as "node/ID". Where it can,
-// it keeps the certificates of unaffected nodes. Otherwise each logout and each new machine would
-// cost a signature check and two queries for every node.
+// flushFor flushes the cache after an audit entry with the given subject, such as "node/ID". If the
+// subject is one registration, node, key or operator, it keeps the cache entries of unaffected nodes.
+// Otherwise every node's certificate would be verified again after each logout and each new machine,
+// at the cost of a signature check and two queries per node.
 func (a *authCache) flushFor(subject string) {
 	switch kind, id, _ := strings.Cut(subject, "/"); kind {
 	case "registration", "node", "key", "operator":

@@ -13,7 +13,7 @@ import (
 type firstStep struct {
 	title  string
 	done   bool
-	advice item // shown only while this is the next step
+	advice item // how to do the step; shown only for the first step that is not done
 }
 
 // maxFirstNodes is the largest number of nodes for which the overview still offers the first steps.

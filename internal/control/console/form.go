@@ -14,7 +14,8 @@ import (
 
 // A field is one input of a dialog or filter form.
 type field struct {
-	// Name should be the API's name for the field, so that the API's errors are shown at it.
+	// Name should be the API's name for the field, so that an API error about the field is shown next
+	// to this input.
 	Name        string
 	Label       string
 	Help        string
@@ -24,13 +25,13 @@ type field struct {
 	Advanced    bool // shown under "More options"
 	Options     []choice
 
-	Kind     string // selects the markup; set by the dialog's methods
+	Kind     string // the type of input, such as "text" or "select"; set by addField
 	Selected []string
 	Error    string
 	invalid  string // why the input is invalid; it is shown as Error on submission
-	// Initial is a digest of the value that the field had when the dialog opened. current is a digest
-	// of the value that it would have if the dialog opened now. They differ if someone else has
-	// changed the value in the meantime.
+	// Initial and current are digests of the field's prefilled value: Initial as of when the dialog
+	// opened, and current as of now. They differ if someone else has changed the stored value since
+	// the dialog opened.
 	Initial, current string
 }
 
@@ -62,11 +63,15 @@ func (f *field) IsSelected(v string) bool { return slices.Contains(f.Selected, v
 // initial one when the dialog opens, and afterwards the operator's input. Invalid input
 // yields the zero value and prevents submission.
 
+// addField adds f to the dialog as an input of the given kind, and returns the added field. When the
+// form has been posted, the operator's input replaces the prefilled f.Value.
 func (d *dialog) addField(kind string, f field) *field {
 	f.Kind, f.current = kind, shortDigest(f.Value)
 	f.Initial = f.current
 	if form := d.request.PostForm; d.request.Method == http.MethodPost {
-		// Input that equals the current value overwrites nothing, so it never counts as a conflict.
+		// The form sends back the digest of the value with which it opened, so that a concurrent edit by
+		// someone else can be detected. Ignore that digest if the input equals the value that is stored
+		// now, because such input overwrites nothing.
 		if form.Get(f.Name) != f.Value {
 			f.Initial = cmp.Or(form.Get("initial-"+f.Name), f.current)
 		}
@@ -183,8 +188,8 @@ func (d *dialog) duration(f field) (seconds int) {
 	return int(v / time.Second)
 }
 
-// confirmation adds a field into which the operator must type want, and returns what was
-// typed. what describes the wanted text, for example as "serial number".
+// confirmation adds a field into which the operator must type the text in the argument want, and
+// returns what was typed. The argument what names that text in the label, such as "serial number".
 func (d *dialog) confirmation(what, want string) string {
 	return d.namedConfirmation("confirm", what, want)
 }
@@ -239,7 +244,8 @@ func (d *dialog) auditReason(required bool) reasonInput {
 }
 
 // offerReason adds a field for an optional reason to a dialog that is otherwise complete. It appends
-// the reason to each line of the equivalent command, and passes it to the API in the context of Run.
+// the reason to each line of d.Command, the CLI command that does the same as the dialog, and wraps
+// d.Run so that its context carries the reason to the API.
 func (d *dialog) offerReason() {
 	reason := d.auditReason(false)
 	if d.Command != "" && reason.text != "" {
@@ -263,7 +269,7 @@ func (in reasonInput) value(ctx context.Context) string {
 	return in.text
 }
 
-// option returns the command's --reason argument.
+// option returns the --reason argument of the CLI command that the dialog shows.
 func (in reasonInput) option() string {
 	if in.required {
 		return option("reason", orPlaceholder(in.text, "REASON"))

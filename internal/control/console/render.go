@@ -21,7 +21,8 @@ import (
 var files embed.FS
 
 // templatesFor returns templates that link only to the pages that o can open. That depends only on
-// the operator's role and on whether they have a selector, so the templates are cached by those two.
+// the operator's role and on whether they have a selector, so the templates are cached under a
+// Caller that holds only those two facts.
 func (c *Console) templatesFor(o api.Operator) *template.Template {
 	caller := api.Caller{Operator: "any", Role: o.Role}
 	if o.Selector != "" {
@@ -35,7 +36,8 @@ func (c *Console) templatesFor(o api.Operator) *template.Template {
 	return t.(*template.Template)
 }
 
-// parseTemplates returns the templates, which show times relative to now.
+// parseTemplates returns the console's HTML templates. They show times relative to the clock now, and
+// omit the links for which canOpen returns false.
 func parseTemplates(now func() time.Time, canOpen func(href string) bool) *template.Template {
 	t := template.New("")
 	t.Funcs(template.FuncMap{
@@ -82,7 +84,8 @@ func (c *Console) writeHTML(w http.ResponseWriter, to api.Operator, status int, 
 	w.Write(b.Bytes())
 }
 
-// assetVersion returns a digest of the static files, so that browsers can cache them.
+// assetVersion returns a digest of the static files. It is part of each file's URL, so browsers can
+// cache the files until their content changes.
 var assetVersion = sync.OnceValue(func() string {
 	h := sha256.New()
 	fs.WalkDir(files, "static", func(name string, _ fs.DirEntry, _ error) error {

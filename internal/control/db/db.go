@@ -3,10 +3,10 @@
 // same SQL text serves both.
 //
 // All writes of a process go through one writer, which commits concurrent
-// transactions together. A change, its audit entry and its position in the change
-// feed are one transaction. The audit sequence is the feed's sequence: it has no
-// gaps and follows commit order. On PostgreSQL, the writers of all replicas take turns
-// on one lock, so that none loses a race for the audit chain.
+// transactions together. A change and its audit entry are written in one transaction. The audit
+// log is also the change feed, which other components follow: its sequence numbers have no gaps and
+// follow commit order. On PostgreSQL, the writers of all replicas take turns on one lock, so that two
+// of them never try to append the next audit entry at once.
 package db
 
 import (
@@ -48,13 +48,13 @@ type DB struct {
 
 // Open opens the database at url, creating and migrating it as needed. It refuses a schema that
 // this program does not know. See ParseLocation for the forms of url.
-// log receives the causes that errors do not reveal to callers; it may be nil.
+// The logger receives the details of failures that the returned errors omit. It may be nil.
 func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 	return open(ctx, url, log, openMigrating)
 }
 
 // OpenCurrent is like Open, but returns an *OlderSchemaError instead of migrating an existing
-// database. A migration would stop the older replicas that use it.
+// database. A migration would stop the replicas of older versions that still use the database.
 func OpenCurrent(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 	return open(ctx, url, log, openCurrent)
 }
@@ -144,8 +144,8 @@ func (d *DB) closePools() error {
 	return errors.Join(err, d.engine.close())
 }
 
-// Ping checks that the database responds, that its schema is still known and, if the last write
-// failed, that it is writable again.
+// Ping checks that the database responds, and that no newer replica has migrated it to a schema that
+// this program does not know. If the last write failed, Ping also checks that writing works again.
 func (d *DB) Ping(ctx context.Context) error {
 	err := d.Read(ctx, "ping", func(r *ReadTx) error {
 		if err := d.checkSchema(r); err != nil {

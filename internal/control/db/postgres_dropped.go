@@ -16,30 +16,31 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// A firewall or relay can drop one connection while the monitor's own connection still works, and may
-// even go on acknowledging TCP segments. A time limit would detect that, but would also end slow
-// statements. Instead, the monitor looks for connections on which this process and the server both
-// wait for each other.
+// The monitor polls PostgreSQL over a connection of its own. While that connection still works, a
+// firewall or relay can silently drop another one, and may even go on acknowledging its TCP segments.
+// A time limit would detect the dropped connection, but would also end slow statements. Instead, the
+// monitor looks for connections on which this process and the server both wait for each other.
 
-// droppedAfterPolls is the number of consecutive polls that must find both ends waiting.
+// droppedAfterPolls is the number of consecutive polls by the monitor that must find this process and
+// PostgreSQL waiting for each other before their connection counts as dropped.
 const droppedAfterPolls = 6
 
 // A trackedConn lets the monitor see whether this process waits for the server.
 type trackedConn struct {
 	net.Conn
 	untrack  func()
-	backend  atomic.Int64 // ID of the server process; 0 while connecting, when connect_timeout applies
+	backend  atomic.Int64 // ID of the server process; 0 while connecting, which connect_timeout already limits
 	waiting  atomic.Int32 // writes in progress, and reads whose result a caller awaits
 	finished atomic.Int64 // reads and writes that have returned
 
 	// Only the monitor's goroutine uses the following fields.
-	lastFinished int64 // finished, at the previous poll
+	lastFinished int64 // the value of the field finished at the previous poll
 	stuckPolls   int   // consecutive polls that found both ends waiting
 }
 
-// Read counts as progress when it returns, but not as waiting while it blocks: after a slow write, pgx
-// can leave a background read pending on an idle connection. An awaitedReader counts the reads that a
-// caller really waits for.
+// Read increments c.finished when it returns. Unlike Write, it does not increment c.waiting, because
+// after a slow write pgx can leave a background read pending on an idle connection. An awaitedReader
+// counts the reads that a caller really waits for.
 func (c *trackedConn) Read(p []byte) (int, error) {
 	defer c.finished.Add(1)
 	return c.Conn.Read(p)
@@ -65,7 +66,8 @@ func (r awaitedReader) Read(p []byte) (int, error) {
 	return r.Reader.Read(p)
 }
 
-// trackReads installs an awaitedReader in the connections of config, which must be tracked.
+// trackReads installs an awaitedReader in each connection that is made with config. The dial function
+// of config must return a *trackedConn.
 func trackReads(config *pgconn.Config) {
 	build := config.BuildFrontend
 	config.BuildFrontend = func(r io.Reader, conn io.Writer) *pgproto3.Frontend {
@@ -85,7 +87,7 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// track wraps c so that the monitor watches it until it is closed. Canceling conns closes c.
+// track wraps c so that the monitor watches it until it is closed. Canceling the context conns closes c.
 func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
 	t := &trackedConn{Conn: c}
 	stop := safego.OnDone(conns, func() { c.Close() })
@@ -112,7 +114,7 @@ func identifyBackend(ctx context.Context, c *pgconn.PgConn) error {
 	return err
 }
 
-// workingBackendsSQL selects this user's server processes that are not waiting for their client.
+// workingBackendsSQL selects the server processes of the current database user that are not waiting for their client.
 const workingBackendsSQL = `
 SELECT pid::bigint FROM pg_stat_activity WHERE usename = session_user AND coalesce(wait_event, '') NOT IN ('ClientRead', 'ClientWrite')`
 

@@ -27,20 +27,21 @@ const (
 
 type priorityKey struct{}
 
-// WithPriority returns a context whose reads may also use the reserved reader. It is for logins, key
-// checks and readiness, which must work while all other readers are busy. Such reads must be short.
+// WithPriority returns a context whose reads may also use a connection that is reserved for them. It is
+// for logins, checks of API keys and readiness probes, which must work while all other read
+// connections are busy. Such reads must be short.
 func WithPriority(ctx context.Context) context.Context {
 	return context.WithValue(ctx, priorityKey{}, true)
 }
 
-// acquireReader waits for the right to use a read connection. It fails when ctx ends or the time until
-// is reached.
-func (d *DB) acquireReader(ctx context.Context, until time.Time) (release func(), err error) {
-	var reserved chan struct{}
+// acquireReader waits for the right to use a read connection. It fails when ctx ends or the deadline
+// passes.
+func (d *DB) acquireReader(ctx context.Context, deadline time.Time) (release func(), err error) {
+	var reserved chan struct{} // stays nil without WithPriority, which disables its case below
 	if ctx.Value(priorityKey{}) != nil {
 		reserved = d.reservedReaders
 	}
-	late := time.NewTimer(time.Until(until))
+	late := time.NewTimer(time.Until(deadline))
 	defer late.Stop()
 	select {
 	case d.readers <- struct{}{}:
@@ -54,11 +55,11 @@ func (d *DB) acquireReader(ctx context.Context, until time.Time) (release func()
 	}
 }
 
-// withReader reserves a read connection and calls use. Every read passes through it.
+// withReader reserves a read connection and calls the callback use. Every read goes through withReader.
 //
-// The context of use ends with the caller's context, or after limit unless that is 0. At that moment
-// the reservation ends, even if use is still computing, so use must give up its connection then.
-// respondBy is the time by which the database should have responded.
+// The callback's context ends with the caller's context or, if limit is not 0, after that duration. At
+// that moment the reservation ends, even if the callback is still running, so the callback must give
+// up its connection then. respondBy is the time by which the database should have responded.
 func (d *DB) withReader(caller context.Context, name string, limit time.Duration, use func(ctx context.Context, respondBy time.Time) error) error {
 	respondBy := time.Now().Add(readTimeout)
 	release, err := d.acquireReader(caller, respondBy)
@@ -81,8 +82,8 @@ func (d *DB) withReader(caller context.Context, name string, limit time.Duration
 
 var errHeldTooLong = errors.New("the read has held its reader for too long")
 
-// runOnceAtEnd calls f once: when ctx ends or when end is called, whichever is first. end returns only
-// after f has returned.
+// runOnceAtEnd calls f once: when ctx ends or when the returned function is called, whichever is first.
+// The returned function blocks until f has returned.
 func runOnceAtEnd(ctx context.Context, f func()) (end func()) {
 	once := sync.OnceFunc(f)
 	stop := safego.OnDone(ctx, once)
@@ -93,7 +94,8 @@ func runOnceAtEnd(ctx context.Context, f func()) (end func()) {
 }
 
 // Read runs f without a transaction. It is meant for a single statement, because a commit can fall
-// between two statements; use Snapshot for more. f should only copy rows; see Snapshot.
+// between two statements; use Snapshot for more. There are few read connections, so f should only
+// copy rows, and leave computing to its caller.
 func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
 	err := d.withReader(caller, name, d.maxReadTime, func(ctx context.Context, respondBy time.Time) error {
 		// Only PostgreSQL gets a deadline. SQLite runs in this process, so a slow read is making
@@ -146,6 +148,7 @@ func (d *DB) snapshot(caller context.Context, name string, limit time.Duration, 
 func (d *DB) runSnapshot(ctx context.Context, respondBy time.Time, f func(*ReadTx) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	// Cancel ctx if BeginTx has not returned by respondBy. Stop returns false if this timer has fired.
 	silence := safego.After(time.Until(respondBy), cancel)
 	tx, err := d.readPool.BeginTx(statementContext(ctx, d.engine), &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
 	if err == nil {

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Log lines always pass through the database, one encrypted batch at a time, so the reader and the agent may
-// be connected to different replicas. The agent cannot store a batch until the reader has taken the previous
-// one, so a slow reader slows the agent down.
+// Log lines always pass through the database, one encrypted batch at a time, so the agent and the
+// reader (the client that asked for the log) may be connected to different replicas. The agent cannot store a
+// batch until the reader has taken the previous one, so a slow reader slows the agent down.
 const (
 	// logStartTimeout is how long a reader waits for the first batch. It is long enough for an agent that is
 	// busy applying a declaration, and so polls less often.
@@ -33,7 +33,7 @@ var (
 	tailLimits   = logLimits{5 * time.Minute, 8 << 20} // more than an agent sends for a request without Follow
 )
 
-// logSubject is the key under which a stream's reader is woken.
+// logSubject returns the Watcher subject that signals a new batch in the log stream with the given ID.
 func logSubject(id string) string { return "log-stream/" + id }
 
 func (op Operations) NodeLogs(ctx context.Context, nodeID string, q api.LogQuery, f func(api.LogBatch) error) error {
@@ -80,8 +80,8 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 		cmp.Or(p.Name, p.ID), reason, n.Ref())
 }
 
-// streamLogs asks a node's agent for the logs of sources, and passes each batch to f. placementID is only
-// for the audit entry, and may be empty.
+// streamLogs asks a node's agent for the logs of the given services, containers or virtual machines, and
+// passes each batch to f. placementID is only for the audit entry, and may be empty.
 func (op Operations) streamLogs(
 	ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error,
 ) error {
@@ -173,7 +173,7 @@ func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits l
 	}
 }
 
-// logLineOverhead approximates the encoded size of an empty line.
+// logLineOverhead approximates the bytes that an encoded log line takes besides its source and message.
 const logLineOverhead = 64
 
 // awaitLogBatch returns a stream's next batch, or nil after timeout.
@@ -217,8 +217,8 @@ func (op Operations) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogRe
 	return r, err
 }
 
-// logRequests returns the log requests for the poll's agent. They are repeated in every
-// response until the agent answers, in case a response is lost.
+// logRequests returns the requests for logs that the polling agent has not answered yet. They are
+// repeated in every response to a poll until the agent answers, in case a response is lost.
 func (q *Poll) logRequests(ctx context.Context) ([]api.LogRequest, error) {
 	return q.service.PendingLogRequests(ctx, q.service.Now(), q.by.NodeID)
 }

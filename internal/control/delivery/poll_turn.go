@@ -9,25 +9,27 @@ import (
 )
 
 const (
-	// maxTurnOvertime is how long past its planned end a poll may wait in the fleet's queue. An agent waits
-	// longer than that for the response.
+	// maxTurnOvertime is how long an agent's long poll may go on waiting in FleetQueue after the time at
+	// which the poll should have returned. It is short enough that the agent does not time out.
 	maxTurnOvertime = 10 * time.Second
-	// missedTurnPause is how long a poll that got no turn stays out of the queue.
+	// missedTurnPause is how long a poll that timed out in FleetQueue waits before it tries to queue again.
 	missedTurnPause = 10 * time.Second
 )
 
-// checkInTurn waits for a turn in the queue that all nodes share, and then calls Check. The queue keeps the
-// many polls that one change wakes from crowding out operators and the planner. ends is when the poll
-// should return.
+// checkInTurn waits for a turn in the queue that all nodes share, and then calls Check. One change can wake
+// the long polls of many agents, and without the queue their database queries would crowd out operators and
+// the planner. The argument ends is the time at which the poll should return.
 //
 // A poll that gets no turn receives only updates of the DNS zone and the overlay's peers, which need no query,
-// and its node stays connected. A poll that must request a health probe skips the queue, because the probe's
-// result is valid only for seconds from the planner's request.
+// and its node stays connected. A poll that must ask its agent for a health probe skips the queue, because the
+// planner can use the probe's result only within seconds of having asked for it.
 func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
 	if err := q.saveProbeAnswer(ctx); err != nil {
 		return a, false, err
 	}
-	q.saveZoneVersionIfAwaited() // before queuing, so that the queue does not delay the withdrawal of a DNS record
+	// To finish withdrawing a DNS record, the planner needs to know which version of the zone this node has
+	// loaded. Pass that on before queuing, so that the queue does not delay the withdrawal.
+	q.saveZoneVersionIfAwaited()
 	q.missedTurn = false
 	if !q.handle.IsProbeWanted() {
 		queue, node := q.service.FleetQueue, q.by.NodeID
@@ -42,7 +44,8 @@ func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkRespo
 }
 
 // saveProbeAnswer saves the node's connection state at once if the poll says that the agent has made a
-// requested health probe. It does so only once for each poll.
+// requested health probe, because the planner on any replica may be waiting for that. It saves the state only
+// once for each poll.
 func (q *Poll) saveProbeAnswer(ctx context.Context) error {
 	if !q.handle.AnswersProbe {
 		return nil

@@ -49,6 +49,8 @@ WHERE name = $1`)
 	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
+	// In the next two queries, $1 is the current time. A retry_at after $2 is further ahead than any retry
+	// delay, which means that the clock has gone back, so such a grant is due as well.
 	grantsDueQuery = db.Define("grants/due", grantColumns+`
 WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
 	grantsToRecheckQuery = db.Define("grants/to-recheck", grantColumns+`
@@ -81,11 +83,13 @@ type grantRow struct {
 	secret       []byte // the account's encrypted password; empty once the grant is revoked
 	providerURL  []byte // encrypted
 	creations    int    // the number of attempts to create the account that have begun
-	recheckUntil *int64 // until when a revocation is repeated, in Unix microseconds, or nil; see recheckPeriod
+	recheckUntil *int64 // until when (Unix microseconds) the account is revoked repeatedly, or nil; see recheckPeriod
 }
 
+// providerOwner returns the label with which a provider's URL is encrypted and decrypted.
 func providerOwner(name string) string { return "provider " + name }
 
+// grantOwner returns the label with which a grant's password is encrypted and decrypted.
 func grantOwner(name string) string { return "grant " + name }
 
 // providerAfter validates the request n, and returns the provider as it would be after the request.
@@ -194,7 +198,8 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 	if err != nil {
 		return err
 	}
-	// The grants were read before the update, so they have the old URL. If that is unreadable, assume a change.
+	// The grants were read before the update, so they have the old URL. Compare the values that nodes get from
+	// the old and the new URL, using an empty account for both. If the old URL is unreadable, assume a change.
 	old, err := s.locationOf(&live[0])
 	if err == nil && maps.Equal(old.Values(provider.Role{}), at.Values(provider.Role{})) {
 		return nil
@@ -207,7 +212,8 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 	return nil
 }
 
-// providerWithURL returns a provider and its decrypted URL, which contains muster's credential.
+// providerWithURL returns a provider and its decrypted URL. The URL contains the credential with which muster
+// creates accounts at the provider.
 func (s *Service) providerWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
 	var sealed []byte
 	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
@@ -316,7 +322,7 @@ func encodeRoles(roles []string) string {
 	return string(text)
 }
 
-// checkRoleOffered returns a problem unless nodes may be granted role at p.
+// checkRoleOffered returns an error unless the provider p offers the given role to nodes.
 func checkRoleOffered(p api.Provider, role string) error {
 	if slices.Contains(p.Roles, role) {
 		return nil
@@ -482,6 +488,7 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 		if _, err := r.Get(keyOfNodeQuery, []any{nodeID}, &key); err != nil {
 			return err
 		}
+		// The two built-in grants are not stored. They are derived from the node and its agent key.
 		implicit := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
 		if key == "" || n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
 			implicit.State = api.GrantRevoked
@@ -503,6 +510,7 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 // RevokeGrant starts revoking a node's credential. It is idempotent. The caller must confirm the impact
 // on placements only if the credential is live, because placements cannot be using one in another state.
 func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
+	// Describe the revocation, so that a dry run can preview its impact on placements.
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfRevoke, Nodes: []string{nodeID}, Provider: provider})
 	in, _, err := op.planning.ReadInput(ctx, false)
 	if err != nil {
@@ -592,7 +600,7 @@ func (s *Service) AddGrants(from db.Querier, nodeID string, d *resource.Declarat
 const (
 	// providerCheckTimeout limits the check of a provider's credential.
 	providerCheckTimeout = 20 * time.Second
-	// maxSampledGrants is how many live grants are looked for at a provider's new URL.
+	// maxSampledGrants is how many of a provider's existing accounts checkProvider looks for at a new URL.
 	maxSampledGrants = 10
 )
 
@@ -603,9 +611,11 @@ func (s *Service) openProvider(kind api.ProviderKind, url string) (provider.Prov
 	return provider.New(kind, url, s.sender)
 }
 
-// checkProvider returns an error unless the credential in url can grant roles. accounts names the provider's
-// live grants. If there are any, at least one must exist at url. Otherwise url probably leads to another
-// server, where every revocation would seem to succeed while the real accounts remain.
+// checkProvider returns an error unless the credential in the given URL can grant the given roles.
+//
+// The argument accounts lists the account names of the provider's live grants. If there are any, at least one
+// must exist on the server at the URL. Otherwise the URL probably leads to the wrong server, where every
+// revocation would seem to succeed while the real accounts remain.
 func (s *Service) checkProvider(ctx context.Context, kind api.ProviderKind, url string, roles, accounts []string) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()

@@ -13,9 +13,10 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// isPatchCommand is the SQL condition that selects a node's patch instruction, of which there is at most
-// one. The instruction is a row of node_commands, so like any command it is withheld after a restore of the
-// database and canceled by an expunge. The row keeps the agent's result until the planner has acted on it.
+// isPatchCommand is the SQL condition that selects a node's patch instruction, which tells the agent to
+// carry out one stage of a package update. A node has at most one. The instruction is a row of node_commands,
+// so like any command it is withheld after a restore of the database and canceled by an expunge. The row
+// keeps the agent's result until the planner has acted on it.
 const isPatchCommand = `kind IN ('patch', 'patch_drained')`
 
 var (
@@ -35,8 +36,8 @@ UPDATE node_commands SET result = $2 WHERE node_id = $1 AND `+isPatchCommand)
 // actionPatched is the audit action for the updates that a node has installed.
 const actionPatched = "patched"
 
-// maxFixedVersions limits how many package versions one rollout fixes for all its nodes. For packages
-// beyond the limit, each node installs the version that it has downloaded.
+// maxFixedVersions limits the number of packages for which a rollout records one version that all its nodes
+// must install. For packages beyond the limit, each node installs the version that it has downloaded.
 const maxFixedVersions = 4 * api.MaxPatchUpdates
 
 // StartPatch starts a patch rollout. It returns a conflict if one of the nodes is still part of another
@@ -126,8 +127,9 @@ func findPatchCommand(from db.Querier, nodeID string) (c patchCommand, err error
 	return c, err
 }
 
-// applyPatchStep changes a node's commands and drain to match its progress in a patch rollout. old and r
-// are the rollout in the previous and the new target, and was and n are the node's entries in them.
+// applyPatchStep changes a node's commands and drain to match its progress in a patch rollout. The
+// arguments old and r are the rollout in the previous and in the new target blueprint. The arguments was and
+// n are the node's entries in those two versions of the rollout.
 func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) error {
 	if old.State.Ended() {
 		return nil
@@ -168,8 +170,8 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 		return err
 	}
 
-	// Begin or end the drain. One drain lasts through all attempts and the reboot, so the policy from
-	// before the drain is passed from each command to the next.
+	// Begin or end the drain. One drain lasts through all attempts to install and the reboot. Each command
+	// hands the node's policy from before the drain on to the next command, so that it can be restored.
 	before := m.Node.Policy
 	if last.kind == api.CommandPatchDrained && before == api.PolicyQuiesce {
 		before = last.policy
@@ -253,7 +255,7 @@ func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 			return err
 		}
 		if r.Error != "" {
-			return nil // a failed instruction fixes no versions and is not audited as a patch
+			return nil // after a failure, record neither package versions nor an audit entry
 		}
 		if err := fixVersions(t, c.Rollout, r); err != nil {
 			return err
@@ -288,7 +290,7 @@ func fixVersions(t *store.Tx, rolloutID string, r api.PatchResult) error {
 		return nil
 	}
 	merged := maps.Clone(r.Versions)
-	maps.Copy(merged, fixed[r.Sources])
+	maps.Copy(merged, fixed[r.Sources]) // versions that are already recorded override the reported ones
 	total := 0
 	for _, versions := range fixed {
 		total += len(versions)

@@ -17,7 +17,8 @@ import (
 )
 
 var (
-	// The update applies only if the row still has the values that were read.
+	// setPolicyQuery stores the policy $1 to $4. It updates an existing row only if that row still has the
+	// values $5 to $8, which the caller read earlier.
 	setPolicyQuery = db.Define("quorum-policy/set", `
 INSERT INTO quorum_policy (id, enabled, recovery_key, label, allow_standalone) VALUES (1, $1, $2, $3, $4)
 ON CONFLICT (id) DO UPDATE SET enabled = $1, recovery_key = $2, label = $3, allow_standalone = $4
@@ -75,8 +76,9 @@ func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
 	return nil
 }
 
-// SetQuorumPolicy applies c to the policy. A quorum whose recovery key or threshold no longer
-// matches gets a new epoch.
+// SetQuorumPolicy applies the change c to the policy for trust quorums, the groups of nodes that unlock each
+// other's disks. A quorum whose recovery key or threshold no longer matches the policy gets a new epoch, that
+// is, a new secret that is split among its members.
 func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChange) (p api.QuorumPolicy, err error) {
 	err = op.Write(ctx, "setting the quorum policy", op.Now(), op.by, func(t *store.Tx) error {
 		prev, err := store.FindQuorumPolicy(t)
@@ -119,8 +121,9 @@ func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChan
 	return p, err
 }
 
-// followPolicy marks a quorum as due after the policy has changed from prev to p. If the quorum's newest epoch
-// no longer has the right recovery key or threshold, it also requests a new epoch.
+// followPolicy marks the named quorum as due for processing after the policy has changed from prev to p. If
+// the recovery key or threshold of the quorum's newest epoch no longer fits the policy, followPolicy also
+// requests a new epoch, by setting Rotate to the recovery key for that epoch.
 func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
 	q, err := findQuorumRecord(t, name)
 	if err != nil {
@@ -136,7 +139,8 @@ func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
 		newest = &g.Committed.Proposal
 	}
 	if newest != nil {
-		// A pending epoch may still be aborted, and a requested rotation may have another key.
+		// The quorum is sure to keep the policy's recovery key only if no change is under way: a pending epoch
+		// may still be aborted, and a requested rotation may name another key.
 		keepsPolicyKey := newest.Recipient == p.RecoveryKey && q.Rotate == "" && q.Group.Pending == nil
 		switch {
 		case p.RecoveryKey != prev.RecoveryKey && !keepsPolicyKey:

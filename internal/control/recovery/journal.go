@@ -29,17 +29,18 @@ const (
 	// HistoryDir is the subdirectory of the state directory that holds the files below.
 	HistoryDir = "history"
 
-	checkpointFile = "checkpoint"      // the signed position of the audit log, at most a tick old
+	checkpointFile = "checkpoint"      // the signed position of the audit log's newest entry, saved every task.Tick
 	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
 	oldJournalFile = "changes.1.jsonl" // the previous journalFile, after that became full
-	startFile      = "start"           // the number of the entry from which the journal has no gap
+	startFile      = "start"           // the number of the audit entry from which journalFile misses nothing
 
 	maxJournalBytes = 8 << 20 // about 20,000 entries
 )
 
-// localHistory is this replica's record, outside the database, of the audit log's position
-// and of its notable entries. It detects a database that went back while musterd was
-// stopped, and supplies the revocations to repeat.
+// localHistory is this replica's record of the audit log, kept in files outside the database. It consists
+// of a checkpoint, which identifies the newest audit entry, and a journal of the entries that isNotable
+// selects. It reveals a database that was reverted to an older state while musterd was stopped, and
+// supplies the revocations of access that the database has lost, so that they can be repeated.
 type localHistory struct {
 	dir    string
 	saving sync.Mutex // serializes SaveCheckpoint
@@ -47,14 +48,14 @@ type localHistory struct {
 	mu        sync.Mutex
 	saved     checkpoint.Checkpoint // the content of checkpointFile
 	lost      bool                  // the files hold changes that the database lacks; they are not written until an admin resumes
-	journaled int64                 // the journal is complete up to this entry
+	journaled int64                 // the journal is complete up to the audit entry with this number
 	journal   *os.File              // nil until the first entry
 	size      int64                 // of journal, in bytes
 	unsynced  bool                  // journal has been written since its last fsync
 }
 
-// isNotable reports whether an admin would want to know that e was lost: it may have taken
-// access away, or a person or their automation made it.
+// isNotable reports whether an admin would want to know if the database lost the audit entry e. That is so
+// if the recorded change may have taken access away, or was made by a person or their automation.
 func isNotable(e api.AuditEntry) bool {
 	kind, _, _ := strings.Cut(e.Subject, "/")
 	switch {
@@ -63,7 +64,7 @@ func isNotable(e api.AuditEntry) bool {
 	case audit.EffectOf(e.Action) != audit.KeepsAccess:
 		return true
 	case e.Action == registration.ActionAddBooter:
-		return true // the actor is a key, but only because an admin issued it as a booter token
+		return true // although the actor is a key, an admin caused this by issuing that key as a booter token
 	case strings.HasPrefix(e.Actor, "key:"):
 		// Booters and agents have keys too. Leave out the kinds of subject that they change routinely.
 		return kind != "boot-record" && kind != "registration" && kind != "booter"
@@ -71,8 +72,8 @@ func isNotable(e api.AuditEntry) bool {
 	return strings.HasPrefix(e.Actor, "operator:") && e.Action != "login"
 }
 
-// OpenLocalHistory compares the state directory's record with the database, and enters recovery
-// mode if the database lacks part of it.
+// OpenLocalHistory loads the checkpoint and the journal of audit entries from the state directory. It
+// enters recovery mode if the database lacks the newest audit entry that these files record.
 func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	l := &localHistory{dir: filepath.Join(s.Dir, HistoryDir)}
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
@@ -117,7 +118,8 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 		s.Log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster admin recovery show")
 	}
 
-	// Choose where the journal continues. If that skips entries, record that it is complete only from there.
+	// Choose the audit entry after which the journal continues: that of the checkpoint, unless the entries
+	// since then are too many or have been archived. If entries are skipped, record where the gap ends.
 	archived, err := s.NewestArchive(ctx)
 	if err != nil {
 		return err
@@ -158,7 +160,8 @@ func (l *localHistory) setStart(seq int64) error {
 	return atomicfile.Replace(filepath.Join(l.dir, startFile), strconv.AppendInt(nil, seq, 10), 0o600)
 }
 
-// maxJournalCatchUp is the number of audit entries that a replica reads back when it starts.
+// maxJournalCatchUp is the largest number of past audit entries that a starting replica reads in order to
+// bring its journal up to date.
 const maxJournalCatchUp = 10_000
 
 // lostChanges returns those of the journal's entries that the database lacks. entries must be sorted.
@@ -230,7 +233,8 @@ func (l *localHistory) record(entries []api.AuditEntry) error {
 	if err := l.append(text); err != nil {
 		return err
 	}
-	// If other processes committed entries in between, the position stays until catchUpJournal adds them.
+	// If other processes have committed entries between l.journaled and this batch, leave l.journaled
+	// unchanged, so that catchUpJournal still adds those entries.
 	if entries[0].Seq <= l.journaled+1 {
 		l.journaled = max(l.journaled, entries[len(entries)-1].Seq)
 	}
@@ -288,7 +292,7 @@ func (s *Service) saveLocalHistory(ctx context.Context) error {
 	return errors.Join(err, s.SaveCheckpoint())
 }
 
-// catchUpJournal reads the audit entries up to head that the journal has not seen, and records them.
+// catchUpJournal reads the audit entries up to the number head that the journal has not seen, and records them.
 func (s *Service) catchUpJournal(ctx context.Context, head int64) error {
 	pos, lost := s.local.position()
 	if lost {
@@ -339,8 +343,8 @@ func (l *localHistory) discardLost(restoredSeq int64) error {
 	return nil
 }
 
-// SaveCheckpoint makes the journal durable and saves the newest position that this process has
-// seen. It needs no database.
+// SaveCheckpoint syncs the journal to disk, and writes the newest position in the audit log that this
+// process has seen to the checkpoint file. It needs no database.
 func (s *Service) SaveCheckpoint() error {
 	l := s.local
 	l.saving.Lock()
@@ -353,7 +357,7 @@ func (s *Service) SaveCheckpoint() error {
 	l.unsynced = false
 	l.mu.Unlock() // commits must not wait for the disk
 	if unsynced {
-		// The error is ignored. Either the journal was closed meanwhile, which also syncs it, or the disk
+		// The error is ignored. Either the journal was closed after the unlock, which also syncs it, or the disk
 		// has failed, which writing a checkpoint reports.
 		_ = journal.Sync()
 	}

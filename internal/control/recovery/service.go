@@ -1,5 +1,6 @@
 // Package recovery stores recovery mode, which the control plane enters when its database has
-// gone back in time, and repeats the revocations that the database lost.
+// been reverted to an older state, as by restoring a backup. The package also repeats the revocations of
+// access that the database lost.
 package recovery
 
 import (
@@ -42,7 +43,7 @@ func New(c *core.Core, replicas *replicas.Service, keys *keys.Service, planning 
 	if !c.Clock.Simulated() {
 		s.Tasks.Add(task.Task{
 			Name: "clock", Interval: clockCheckInterval, Run: s.CheckClock, AtStart: true,
-			DuringRecovery: true, // otherwise the time in recovery mode would count as downtime, and put the clock in doubt
+			DuringRecovery: true, // otherwise the time in recovery mode would count as downtime, and make the clock seem wrong
 			Failure:        "cannot check the clock against the database; will retry",
 		})
 	}

@@ -57,15 +57,15 @@ FROM machines m JOIN evidence e ON e.machine_id = m.machine_id JOIN expected_evi
 WHERE w.expected_id IN %s AND m.anomaly = '`+string(inventory.ImportDiffers)+`' AND m.anomaly <> '' ORDER BY m.machine_id`)
 )
 
-// Audit actions for expected machines.
+// Audit actions for expected machines, which are the machines that an operator has imported from a list.
 const (
 	actionAddExpected    = "expect"
 	actionChangeExpected = "change_expected"
 	actionRemoveExpected = "remove_expected"
 )
 
-// ExpectedMachines returns one page of imported machines and what has been observed of
-// each since.
+// ExpectedMachines returns one page of the machines that operators have imported, and what has been
+// observed of each since its import.
 func (s *Service) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFilter) (page api.Page[api.ExpectedMachine], err error) {
 	q := expectedList.Page(f.Paging)
 	q.WhereIf(f.Unmatched, "server_uuid = ''")
@@ -132,6 +132,7 @@ func (op Operations) ImportMachines(ctx context.Context, i api.MachineImport) (o
 	err = op.Write(ctx, "importing machines", op.Now(), op.by, func(t *store.Tx) error {
 		out = api.ImportedMachines{DryRun: i.DryRun}
 		var steps []inventory.ImportStep
+		// Imported labels can change which nodes a module selects, so review the effect on placements.
 		review, err := planning.ReviewChange(t, func() (err error) {
 			steps, err = importMachines(t, i.Rows)
 			return err
@@ -188,6 +189,7 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	if err != nil {
 		return nil, err
 	}
+	// Serial numbers and MAC addresses that many machines share cannot identify an imported machine.
 	shared, err := t.SharedEvidence()
 	if err != nil {
 		return nil, err
@@ -199,7 +201,8 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	changing := func(step *inventory.ImportStep) bool {
 		return step.Line.Outcome == api.ImportAdds || step.Line.Outcome == api.ImportChanges
 	}
-	// Delete the old identifiers of all rows first, because two rows may swap a NIC.
+	// Delete the stored serial numbers and MAC addresses of all changed rows before saving any row, because
+	// two rows may swap their MAC addresses.
 	for i := range steps {
 		if step := &steps[i]; step.Old != nil && changing(step) {
 			if _, err := t.Exec(dropExpectedEvidenceQuery, step.Old.ID); err != nil {
@@ -217,8 +220,8 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	return steps, nil
 }
 
-// rejectDuplicateHostnames rejects rows whose hostname belongs to a different node or
-// running setup.
+// rejectDuplicateHostnames rejects rows whose hostname is already in use by a different machine,
+// which is either a node or being set up.
 func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
 	byHostname := map[string]holder{}
@@ -257,7 +260,7 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 func saveExpected(t *store.Tx, step *inventory.ImportStep, shared *inventory.Shared) error {
 	r := step.Row
 	r.Line = 0
-	// A new BMC address needs its own permission, because muster machine bmc confirm sends a password to it.
+	// A new BMC address needs its own permission, because "muster machine bmc confirm" sends a password there.
 	if r.BMC != "" && (step.Old == nil || step.Old.BMC != r.BMC) {
 		if err := t.Caller.Require(api.ActBMCManage, "import the BMC address of "+inventory.ExpectedName(r)); err != nil {
 			return err
@@ -311,7 +314,7 @@ func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 	return nil
 }
 
-// RemoveExpected deletes an expected machine. It succeeds if the row does not exist.
+// RemoveExpected deletes the imported row with the given ID. It also succeeds if the row does not exist.
 func (op Operations) RemoveExpected(ctx context.Context, id string) error {
 	return op.Write(ctx, "removing an expected machine", op.Now(), op.by, func(t *store.Tx) error {
 		rows, err := store.FindExpected(t, expectedByIDQuery, id)

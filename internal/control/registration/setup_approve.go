@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Session identifies one boot bus session of a machine.
+// Session identifies one connection of a new machine to its booter.
 type Session struct {
 	ID        string // empty if the machine is not connected
 	PublicKey string
@@ -29,9 +29,9 @@ type Session struct {
 // SetupInputs is a consistent snapshot of the inputs for planning one machine's setup.
 type SetupInputs struct {
 	Registration api.Registration
-	Session      Session       // the boot bus session that an approval would be bound to
-	MAC          string        // the NIC of that session
-	Image        *api.ImageRef // the image that an approval would pin
+	Session      Session       // the machine's connection to its booter; an approval is valid only for it
+	MAC          string        // the NIC from which the machine connected
+	Image        *api.ImageRef // the image that an approval would assign to the machine
 	// ZFS is the implementation of ZFS that the machine announced, or nil.
 	ZFS *api.ZFSImplementation
 	// SecureBoot is the state of UEFI Secure Boot that the machine announced.
@@ -42,7 +42,8 @@ type SetupInputs struct {
 	// Drivers lists the machine's NICs and the drivers of its NICs and disks, as the machine announced them.
 	Drivers inventory.Revisions
 	Policy  api.BootPolicy
-	// BootRecord is the boot record of MAC if the machine is using that record's address, and otherwise nil.
+	// BootRecord is the boot record of the NIC in the field MAC, if the machine is using that record's IP
+	// address. Otherwise it is nil.
 	BootRecord *api.BootRecord
 	// Site describes the boot network; see findSite.
 	Site installcheck.Site
@@ -53,7 +54,7 @@ type SetupInputs struct {
 	// Kept holds the name and labels of the machine's former node. Note is an operator's note on the machine.
 	Kept api.Kept
 	Note string
-	// Reserved lists the surveyed disks that belong to other nodes.
+	// Reserved lists the disks that were found in the machine but belong to other nodes.
 	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
@@ -75,7 +76,8 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if m.StoredState == lifecycle.NoRegistration {
 			return store.RegistrationNotFound(serverUUID)
 		}
-		// Check only the machine's state, by assuming the other preconditions. The approval checks those.
+		// Check only that the machine's state allows an approval, by pretending that all other preconditions
+		// are met. approveSetup checks them for real.
 		assumed := lifecycle.Facts{SessionAlive: true, Surveyed: true, Layout: true, PlanSeen: true, Confirmed: true}
 		if _, _, err := m.Transition(lifecycle.ApproveSetup, assumed); err != nil {
 			return err
@@ -134,8 +136,8 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 	return in, nil
 }
 
-// loadImportAndWarnings adds the machine's imported row, its kept name and labels, its note, and the
-// warnings about its identity, drivers and firmware.
+// loadImportAndWarnings adds the machine's imported row, the name and labels of its former node, its note,
+// and the warnings about its identity, drivers and firmware.
 func (in *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	uuid := in.Registration.ServerUUID
 	rows, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
@@ -164,8 +166,8 @@ func (in *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 		return err
 	}
 	in.MissingDrivers = inventory.MissingDrivers(h.WithoutDriver)
-	below, err := store.FirmwareWarnings(r, uuid)
-	in.Warnings = append(in.Warnings, below...)
+	firmwareWarnings, err := store.FirmwareWarnings(r, uuid)
+	in.Warnings = append(in.Warnings, firmwareWarnings...)
 	return err
 }
 
@@ -179,12 +181,12 @@ func (in *SetupInputs) OfferedLabels() map[string]string {
 }
 
 // Approval is an operator's approval of a setup plan, computed and validated by the caller. SaveApproval
-// binds it to the boot bus session that it was computed for.
+// accepts it only while the machine still has the connection to its booter that is recorded in Session.
 type Approval struct {
 	Plan           api.SetupPlan
 	ReviewedDigest string       // digest of the plan that the operator saw
-	Session        Session      // boot bus session of the disk survey that the plan is based on
-	SurveyedAt     time.Time    // time of that survey
+	Session        Session      // the connection over which the machine reported the disks that the plan uses
+	SurveyedAt     time.Time    // when the machine reported its disks (the disk survey)
 	LayoutValid    bool         // the layout can be built from the surveyed disks
 	Confirmed      bool         // the operator confirmed the machine's identity; see isConfirmed
 	Review         string       // digest of the review, if several machines were approved together
@@ -209,8 +211,8 @@ func (s *Service) SaveApproval(ctx context.Context, now time.Time, by api.Caller
 	return grant, err
 }
 
-// approveSetup moves a machine into setting_up, if the approval a still matches its session, its survey and
-// the image.
+// approveSetup moves a machine into setting_up, provided that the machine's connection to its booter, its
+// disk survey and the image to be assigned are still those for which the approval was computed.
 func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGrant, err error) {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
@@ -240,7 +242,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err := store.CheckWork(t, m, work.Setup, "approve the setup of machine "+m.UUID); err != nil {
 		return grant, err
 	}
-	// The work begins with the approval, because the machine is connected and starts its setup at once.
+	// Record the setup as begun right away, because the machine is connected and starts it at once.
 	if err := t.BeginWork(m, work.Setup, "the machine's setup was approved"); err != nil {
 		return grant, err
 	}
@@ -304,11 +306,13 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	// A machine with a hold needs its own confirmation, so a batch review cannot approve it.
+	// Hold is a warning about the machine's hardware. A machine that has one cannot be approved as part of a
+	// batch; the operator must confirm it individually.
 	if hold := p.plan.Hold; hold != "" && strings.TrimSpace(a.Confirm) == "" {
 		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s", uuid, hold)
 	}
-	// A connected machine without a public key has to be SmartOS, and its plan must suit SmartOS's script.
+	// A connected machine without a public key would receive its secrets unencrypted, which is allowed only
+	// for SmartOS. Check that, and check that the plan can be passed to SmartOS's setup script.
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		if err := op.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {
 			return api.SetupGrant{}, err
@@ -340,7 +344,7 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 func checkSendable(plan api.SetupPlan, now time.Time) error {
 	order := setup.Order{
 		ServerUUID: plan.ServerUUID, Attempt: 1, Time: now, Hostname: plan.Hostname, Plan: plan,
-		Bundle: make([]byte, 8<<10), // stands in for the sealed bundle, which does not exist yet
+		Bundle: make([]byte, 8<<10), // stands in for the encrypted credentials, which do not exist yet
 	}
 	if _, err := order.Env(); err != nil {
 		return api.Invalid("exclude", "%v", err)
@@ -375,8 +379,8 @@ func findReservedDisks(r *db.ReadTx, m *store.Machine) (reserved []api.UnusedDis
 			continue
 		}
 		// An equal identity is not enough, because virtual disks of different machines can have the same
-		// serial number. The other node must miss its disk. A node that is down cannot report that, so
-		// contents that fit the disk's role on that node count too.
+		// serial number. So the other node must also have reported its disk as missing. A node that is down
+		// cannot report that, so it is also enough that the disk holds what that node would have put on it.
 		contentsFit := len(d.Contents) > 0
 		if record.Member {
 			contentsFit = disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)

@@ -14,15 +14,15 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// mayBeDatabase reports whether m declares a database on the port to which this replica connects. If the
-// replica connects through a UNIX socket, any port matches.
+// mayBeDatabase reports whether module m declares a database on the port to which this musterd connects. If
+// musterd connects through a UNIX socket, any port matches.
 func (p *layout) mayBeDatabase(m *module.Module) bool {
 	return m.Database != nil && (!p.servers.Primary.IsValid() || int(p.servers.Primary.Port()) == m.Database.Port)
 }
 
 // findDatabaseModule returns the name of the module that declares a database and is placed on one
 // of the servers of musterd's database, or "". It is enough that one version of the module in the target
-// blueprint declares the database, so a module is protected as soon as the rollout of that version begins.
+// blueprint declares the database, so the module is recognized as soon as the rollout of that version begins.
 func (p *layout) findDatabaseModule() (name string) {
 	declaring := map[string]bool{}
 	for i := range p.target.Modules {
@@ -39,7 +39,8 @@ func (p *layout) findDatabaseModule() (name string) {
 	return name
 }
 
-// isServer reports whether n is the database's primary, or another host that this replica connects to.
+// isServer reports whether n is the database's primary, or another database server that this musterd
+// connects to.
 func (p *layout) isServer(n *api.BlueprintNode) bool {
 	return p.isPrimary(n.ID, n.Address) || slices.Contains(p.servers.Hosts, n.Address)
 }
@@ -94,7 +95,8 @@ func (p *layout) placementsNeeded(m *module.Module) int {
 	return max(m.Minimum(), m.Copies()/2+1)
 }
 
-// A Protection says whether Guard recognizes the database's module.
+// A Protection says whether muster has recognized the module that runs musterd's own database. Only then
+// can Guard refuse the changes to that module that would take the database down.
 type Protection struct {
 	Module string // the protected module, or ""
 	// Node is set if no module is protected, although the database runs on a node that has placements. It is
@@ -125,13 +127,15 @@ func (p *layout) protection() Protection {
 	return found
 }
 
-// databaseReason says why the database cannot do without m's node, or without one of its disks if
-// diskID is set. It returns "" if the database would survive. how says how the node or disk would leave.
+// databaseReason says why musterd's database cannot do without the node of machine m, or without one of the
+// node's disks if diskID is set. It returns "" if the database would survive. The argument how is the way in
+// which the node or disk would leave.
 func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how departure) (string, error) {
 	modules := p.databaseModules()
 	if diskID == "" && (len(modules) == 0 || modules[0].Place.Replicas < 2) {
-		// The database has no replicated module, so its primary cannot move. The address that the agent reports
-		// is ignored for disabling, so that a node cannot escape being disabled by claiming the primary's address.
+		// The database has no replicated module, so its primary cannot move. If the node is being disabled,
+		// ignore the address that its agent reports. Otherwise a node could avoid being disabled by falsely
+		// reporting the primary's address.
 		addresses, err := nodeAddresses(t, m, how != isDisabled)
 		if err != nil {
 			return "", err
@@ -159,7 +163,7 @@ func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how
 }
 
 // runsOn reports whether the named module runs on a node, and on the given disk unless diskID is empty. A
-// placement that is only reserved counts if its node is the database's primary.
+// placement that is still in the state PlacementReserved counts only if its node is the database's primary.
 func (p *layout) runsOn(moduleName, nodeID, diskID string) (runs bool) {
 	p.eachPlacement(moduleNamed(moduleName), func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
 		if n.ID != nodeID || diskID != "" && pl.Disk != diskID {
@@ -235,6 +239,7 @@ func nodeAddresses(t *store.Tx, m *store.Machine, includeReported bool) ([]strin
 	}
 	var document string
 	var profile api.Profile
+	// Read the stored copy of the profile in which the agent describes its machine.
 	found, err := t.Get(store.MirrorQuery, []any{m.Node.ID, store.ProfileMirror}, new(int64), new([]byte), &document)
 	if found {
 		_ = json.Unmarshal([]byte(document), &profile) // cannot fail, because musterd encoded the document

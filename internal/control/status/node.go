@@ -29,7 +29,7 @@ func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Nod
 	return page, err
 }
 
-// Node returns a node together with what the other features know about it.
+// Node returns a node together with details from other services, such as its erasure, quorum, load and health.
 func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	d, err := s.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
@@ -100,8 +100,8 @@ func placementNames(n *api.BlueprintNode) map[string]string {
 	return names
 }
 
-// sharedVersions returns, by name, the target's version of each shared set that a node receives, such as the
-// DNS zone. target may be nil.
+// sharedVersions returns the versions that the target blueprint has of the DNS zone and of the overlay's peer
+// list, keyed by their names. It omits either one if the node does not receive it. target may be nil.
 func sharedVersions(target *api.Blueprint, nodeID string) map[string]int64 {
 	if target == nil {
 		return nil

@@ -22,11 +22,13 @@ type Delta struct {
 	Rollouts []run[api.Rollout]       `json:"rollouts,omitempty"`
 	Guests   []run[api.Guest]         `json:"guests,omitempty"`
 	Records  []run[api.DNSRecord]     `json:"records,omitempty"`
-	// SameGroups lists the keys of Groups that are the same as in the parent. Rest.Groups omits them.
+	// SameGroups lists the keys of api.Blueprint.Groups whose values are the same as in the parent.
+	// Rest.Groups omits those keys.
 	SameGroups []string `json:"same_groups,omitempty"`
 }
 
-// A run is a part of a list: Count items of the parent's list, starting at From, and then New.
+// A run encodes a stretch of one of a blueprint's lists. The stretch consists of Count items copied from the
+// parent blueprint's list, starting at index From, followed by the items in New.
 type run[T any] struct {
 	From  int `json:"from,omitempty"`
 	Count int `json:"count,omitempty"`
@@ -95,7 +97,8 @@ func recordsOf(b *api.Blueprint) []api.DNSRecord {
 }
 
 // findRuns encodes list as runs of items copied from the parent's list, each followed by new items.
-// key only finds the parent's item to compare with, so it need not be unique.
+// The function key serves only to find the parent's item with which to compare an item, so keys need not
+// be unique.
 func findRuns[T any](parent, list []T, key func(*T) string) []run[T] {
 	if list == nil {
 		return nil

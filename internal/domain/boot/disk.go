@@ -23,9 +23,9 @@ func (w *script) writeIPXEDisk() {
 	w.writeLine("exit 1")
 }
 
-// writeGRUBDisk writes GRUB commands that start a loader from the EFI system partition whose serial
-// number is volume. Exiting is the last resort, because GRUB then reports success, and firmware may
-// open its menu.
+// writeGRUBDisk writes GRUB commands that start a loader from the EFI system partition with the given
+// volume serial number. Exiting is the last resort, because GRUB then reports success, after which the
+// firmware may open its menu instead of trying the disk.
 //
 // The shim in the distribution's directory is tried before the default path, BOOTX64.EFI. When shim
 // is started from the default path, it puts the disk first in the boot order, and restarts a machine

@@ -56,7 +56,7 @@ func (m *Machine) Reserves(a netip.Addr) bool {
 	return m != nil && a.IsValid() && a == m.address
 }
 
-// A Policy is a boot policy with its networks and quirks parsed.
+// A Policy is a boot policy with its networks and its quirks (workarounds for faulty firmware) parsed.
 type Policy struct {
 	*api.BootPolicy
 
@@ -75,7 +75,8 @@ func NewPolicy(p *api.BootPolicy) *Policy {
 	return out
 }
 
-// IsLoader reports whether name is a standard loader file or one that a quirk names.
+// IsLoader reports whether the given file name is that of a standard boot loader, or of a loader that one of
+// the policy's firmware workarounds (quirks) selects.
 func (p *Policy) IsLoader(name string) bool {
 	for i := range p.Quirks {
 		if name != "" && p.Quirks[i].Effect.Loader == name {
@@ -85,7 +86,7 @@ func (p *Policy) IsLoader(name string) bool {
 	return isStandardLoader(name)
 }
 
-// QuirkLoaders returns the loader files that only quirks name.
+// QuirkLoaders returns the file names of the nonstandard boot loaders that firmware workarounds select.
 func (p *Policy) QuirkLoaders() (names []string) {
 	for i := range p.quirks.rows {
 		if name := p.quirks.rows[i].Effect.Loader; name != "" && !isStandardLoader(name) && !slices.Contains(names, name) {
@@ -95,8 +96,8 @@ func (p *Policy) QuirkLoaders() (names []string) {
 	return names
 }
 
-// A network holds the settings that accompany an address. Values that fail to parse are
-// unset.
+// A network holds the settings that a machine is given along with its IP address. Values that fail
+// to parse are unset.
 type network struct {
 	bits    int // prefix length; negative if unset
 	gateway netip.Addr

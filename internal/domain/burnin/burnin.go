@@ -1,5 +1,5 @@
-// Package burnin holds the rules of a burn-in: what counts as a pass, when a part is slow, and which
-// conditions follow.
+// Package burnin holds the rules of a burn-in, a stress test of a machine's memory and disks: what counts
+// as a pass, when a part is slow, and which hardware faults (conditions) are recorded as a result.
 package burnin
 
 import (
@@ -29,7 +29,7 @@ const (
 	maxSpeed   = 1 << 50 // bytes per second
 )
 
-// Deadline returns when b expires unless its machine reports again, or nil if it has ended.
+// Deadline returns when b expires unless its machine reports again, or nil if b has ended.
 func Deadline(b *api.BurnIn, now time.Time) *time.Time {
 	if !b.State.IsOpen() {
 		return nil
@@ -45,7 +45,7 @@ type Parts struct {
 }
 
 // PartsOf returns the Parts of a machine. It takes the board, processors and DIMMs from h, and the disks
-// from disks instead of h.Disks.
+// from the second argument instead of h.Disks.
 func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
 	all := []string{h.Serial}
 	for _, c := range h.CPUs {
@@ -66,8 +66,8 @@ func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
 }
 
 // Observe copies a machine's report into b. If the report ends the burn-in, Observe returns the event to
-// pass to End and, unless the event is a pass, the reason. Otherwise end is empty. disks is the number
-// of disks that the machine is known to have, all of which must be tested for a pass.
+// pass to End and, unless the event is a pass, the reason. Otherwise both results are empty. The argument
+// disks is the number of disks that the machine is known to have, all of which must be tested for a pass.
 func Observe(b *api.BurnIn, r api.BurnInReport, disks int, now time.Time) (end api.Event, problem string) {
 	if len(r.Checks) > api.MaxBurnInChecks {
 		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine has more than %d disks", api.MaxBurnInChecks-1)
@@ -107,8 +107,9 @@ func Observe(b *api.BurnIn, r api.BurnInReport, disks int, now time.Time) (end a
 	return lifecycle.PassBurnIn, ""
 }
 
-// verify returns a reported check with its values limited. It marks a passed check as incomplete if the
-// check ran for less than duration, because the test tools also report success when a signal stops them.
+// verify returns a reported check with its texts cleaned and its numbers clamped. It marks a passed check as
+// incomplete if the check ran for less than the given duration, because the test tools also report success
+// when a signal stops them.
 func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
 	c.Part = condition.CleanText(c.Part, maxName)
 	c.Kind = condition.CleanText(c.Kind, maxName)
@@ -193,6 +194,7 @@ func Conditions(b *api.BurnIn) condition.Report {
 		add("incomplete", api.SeverityWarning, "the burn-in did not finish: "+b.Problem, "remove the cause")
 	}
 	if !finished {
+		// The key "" marks the whole machine as unchecked, which keeps the conditions of earlier burn-ins.
 		r.Unchecked = map[string]string{"": "the last burn-in did not finish"}
 	}
 	return r

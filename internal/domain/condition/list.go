@@ -9,13 +9,15 @@ import (
 	"muster.internal/api"
 )
 
-// CheckTTL is the age at which a periodic check no longer counts.
+// CheckTTL is the age at which the result of a periodic hardware check is too old to be trusted.
 const CheckTTL = 3 * time.Hour
 
-// IsPeriodic reports whether a source repeats its check at least hourly. The others report when something happens.
+// IsPeriodic reports whether the hardware check s is repeated at least hourly. The checks that are not
+// periodic report only on a burn-in or an installation.
 func IsPeriodic(s api.ConditionSource) bool { return s != api.SourceBurnIn && s != api.SourceInstall }
 
-// neverChecked says why a source may have no report on a machine.
+// neverChecked holds, for each hardware check that applies to every machine, the explanation to show if
+// that check has never reported on a machine.
 var neverChecked = map[api.ConditionSource]string{
 	api.SourceDisk:       "no agent has reported on its disks",
 	api.SourceMemory:     "no agent has reported its kernel's error counters",
@@ -44,7 +46,8 @@ func Checks(stored []api.ConditionCheck, now time.Time) []api.ConditionCheck {
 		func(c api.ConditionCheck) bool { return c.CheckedAt.IsZero() && !AppliesToAll(c.Source) })
 }
 
-// AppliesToAll reports whether a source should check every machine, so that its silence means unchecked.
+// AppliesToAll reports whether a source should check every machine. If such a source has not reported on
+// a machine, the missing check is shown to the operator.
 func AppliesToAll(source api.ConditionSource) bool { return neverChecked[source] != "" }
 
 // Current returns the conditions that have not ended, most urgent first.

@@ -13,8 +13,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// diagnose sets the verdict from the first case that applies. Each check method sets the verdict itself if
-// it recognizes the situation, and reports whether it did.
+// diagnose sets the verdict, which says how a NIC's network boot is going, from the first case that applies.
+// Each check method sets the verdict itself if it recognizes the situation, and reports whether it did.
+// c.last is the NIC's latest recorded request, and c.last.Serve says whether a booter served it.
 func (c *diagnosis) diagnose() {
 	switch {
 	case c.checkExpunged():
@@ -48,7 +49,7 @@ func (c *diagnosis) bootsRescueOrErase() bool {
 }
 
 // skipUnrelated reports whether the last messages are not part of a boot, such as a DHCP RELEASE, and
-// follow a request that was served. If so, it makes that request the last step.
+// follow a request that was served. If so, it points c.last at the served request.
 func (c *diagnosis) skipUnrelated() bool {
 	if c.last.Reason != boot.MessageType.String() && c.last.Reason != boot.NotPXE.String() {
 		return false
@@ -100,9 +101,9 @@ func (c *diagnosis) adviseOnSilence() {
 	c.advise("Analyze the capture.", "muster boot explain --pcap boot.pcap")
 }
 
-// checkExpunged diagnoses a machine that was expunged and still has a tombstone, and
-// reports whether it did. If the registration was deleted, it uses the UUID that the
-// firmware sent.
+// checkExpunged sets the verdict and returns true if the machine was expunged and still has a tombstone,
+// the record that keeps it from rejoining. If the machine's registration was deleted, the tombstone is
+// looked up by the UUID in the boot record, or else by the UUID that the firmware sent.
 func (c *diagnosis) checkExpunged() bool {
 	uuid := c.Record.ServerUUID
 	switch {
@@ -140,8 +141,8 @@ func (c *diagnosis) checkExpunged() bool {
 	return true
 }
 
-// checkRemoved diagnoses a machine whose boot record was decommissioned with its node, and reports
-// whether it did.
+// checkRemoved sets the verdict and returns true if the machine's node was removed from the fleet and its
+// boot record is decommissioned.
 func (c *diagnosis) checkRemoved() bool {
 	if !c.Removed || c.Record.State != api.BootDecommissioned || c.bootsRescueOrErase() {
 		return false
@@ -160,8 +161,8 @@ func (c *diagnosis) checkRemoved() bool {
 	return true
 }
 
-// checkConflict diagnoses a machine that is held in an identity conflict, and reports
-// whether it did.
+// checkConflict sets the verdict and returns true if the machine is waiting for an operator because its
+// identity conflicts with that of another machine.
 func (c *diagnosis) checkConflict() bool {
 	if len(c.Waiting) == 0 {
 		return false
@@ -190,8 +191,8 @@ var conflictAdvice = map[string]string{
 	"forget":   "If it should not be here, discard it. The conflict is recorded again if it reappears.",
 }
 
-// checkRegistration diagnoses from the registration if that is more informative than
-// the boot steps, and reports whether it did.
+// checkRegistration sets the verdict from the state of the machine's registration and returns true, if that
+// state says more than the recorded boot requests do.
 func (c *diagnosis) checkRegistration() bool {
 	m := c.result.Machine
 	if m == nil || c.Record.State == api.BootDecommissioned || c.Record.Mode == api.RescueMode {
@@ -274,6 +275,7 @@ func (c *diagnosis) diagnoseApproved(name string) {
 			c.adviseOnSilence()
 		}
 	}
+	// Override the verdict if the machine has not come back from the restart that ends its setup.
 	c.checkRestart(name)
 	c.result.Since = new(c.last.At)
 	for _, command := range c.Commands {
@@ -286,9 +288,9 @@ func (c *diagnosis) diagnoseApproved(name string) {
 	}
 }
 
-// checkRebootDuringSetup diagnoses a machine whose firmware or loader has asked to boot since its setup
-// began, and reports whether it did. Other requests do not count: a setup renews its lease, and
-// may download an image.
+// checkRebootDuringSetup sets the verdict and returns true if the machine's firmware or loader has asked to
+// boot since the setup began. Other requests do not show a reboot, because a machine that is being set up
+// renews its DHCP lease, and may download an image.
 func (c *diagnosis) checkRebootDuringSetup(name string) bool {
 	deadline := c.Machine.SetupDeadline
 	if deadline == nil {
@@ -344,8 +346,8 @@ func (c *diagnosis) bootedAfter(t time.Time) bool {
 // a server with a lot of memory.
 const RestartTimeout = 15 * time.Minute
 
-// checkRestart replaces the verdict if a network-booted machine has not reconnected since its setup. A setup
-// approves the machine before the final restart, which can still fail.
+// checkRestart replaces the verdict if a network-booted machine has not reconnected since its setup. The
+// registration already counts as approved before the restart that ends the setup, which can still fail.
 func (c *diagnosis) checkRestart(name string) {
 	r := c.Machine
 	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil {
@@ -382,14 +384,13 @@ func (c *diagnosis) isBooting() bool {
 	return c.result.Firmware != nil && c.result.Firmware.Stage != api.SenderSystem
 }
 
-// A stage that is served loopTimes times within loopTime is a boot loop.
+// A machine that is served the same boot stage loopTimes times within loopTime is in a boot loop.
 const (
 	loopTimes = 4
 	loopTime  = 10 * time.Minute
 )
 
-// checkLoop diagnoses a boot that repeats one stage without advancing, and reports
-// whether it did.
+// checkLoop sets the verdict and returns true if the boot repeats one stage without advancing.
 func (c *diagnosis) checkLoop() bool {
 	if c.last.Reason == boot.Looping.String() {
 		c.setVerdict(api.BootLoop, c.last.Reason, capitalize(c.last.Message)+".")
@@ -413,7 +414,8 @@ func (c *diagnosis) checkLoop() bool {
 		if c.last.At.Sub(s.First) > loopTime {
 			break
 		}
-		// A DHCP exchange counts only at its REQUEST, and a download not at its query for the file's size.
+		// Count each attempt once. Of a DHCP exchange, count only the REQUEST. Skip aborted transfers, which
+		// firmware uses to ask for a file's size before the real download.
 		isPreliminary := s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted"
 		if !s.Serve || isPreliminary || transferFailed(s) {
 			continue
@@ -484,6 +486,7 @@ func (c *diagnosis) diagnoseUnanswered() {
 			"the booter's reports are not reaching the control plane.", display.Duration(asked))
 		c.result.Cause = "unreported"
 	}
+	// c.result.Now is the decision that the same DHCP message would get if it arrived now.
 	if now := c.result.Now; now != nil && now.Reason != reason {
 		// The original cause is resolved, or a different one applies now.
 		c.result.Cause = now.Reason
@@ -627,8 +630,8 @@ func (c *diagnosis) diagnoseLoaded() {
 	}
 }
 
-// setStuck sets the verdict that the boot has been stuck since the last request. It advises hint, and then a
-// packet capture.
+// setStuck sets the verdict that the boot has been stuck since the last request. It adds two pieces of
+// advice: the given hint, and the suggestion to capture packets.
 func (c *diagnosis) setStuck(cause, summary, hint string) {
 	c.setVerdict(api.BootStuck, cause, summary)
 	at := c.last.At
@@ -656,6 +659,7 @@ func (c *diagnosis) addNotes() {
 			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster boot booter ls")
 		}
 	}
+	// Mention any request with this MAC address that disagreed with the boot record.
 	c.noteClaim()
 	if m := c.result.Machine; m != nil && m.Conflicts > 0 {
 		c.result.Summary += " Another running machine claims the same identity."

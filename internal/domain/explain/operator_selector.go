@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// UnmatchedLimit returns a warning if the selector that limits an operator matches no node, which suggests a
-// typo. It returns "" if the selector is empty or invalid, or if list cannot list the nodes.
+// UnmatchedLimit returns a warning if the selector of the nodes that an operator may access matches no node,
+// which suggests a typo. It returns "" if the selector is empty or invalid, or if the callback list fails.
 func UnmatchedLimit(selector string, list func(api.NodeFilter) (api.Page[api.Node], error)) string {
 	if _, err := api.ParseNodeLimit(selector); err != nil {
 		return ""

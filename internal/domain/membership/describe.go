@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/quorum"
 )
 
-// Describe returns a quorum's status. disks has the adopted disks by node ID; without it, disks
-// are named by their IDs, and none is listed as unencrypted.
+// Describe returns a quorum's status. The argument disks holds each node's adopted disks, by node ID. If
+// it is nil, the status names disks by their IDs, and lists none as unencrypted.
 func (q *Quorum) Describe(p api.QuorumPolicy, disks map[string][]api.NodeDisk) api.Quorum {
 	s := q.Group.Status(q.Reports())
 	out := api.Quorum{
@@ -39,7 +39,8 @@ func (q *Quorum) Describe(p api.QuorumPolicy, disks map[string][]api.NodeDisk) a
 		out.Retiring = append(out.Retiring, uint64(e.Epoch))
 	}
 
-	// List the members of the committed epoch, and the assigned nodes that are not in that epoch.
+	// List the members of the committed epoch, which is the current split of the quorum's secret. Then list
+	// the nodes that are assigned to the quorum but are not in that epoch.
 	for _, id := range q.Committed() {
 		out.Members = append(out.Members, q.describeMember(p, id, api.MemberState(s.Members[id])))
 	}
@@ -117,7 +118,7 @@ func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember
 }
 
 // addDisks lists in m the node's data disks that are unencrypted, locked, or still use the key of an
-// earlier epoch. adopted lists the node's adopted disks.
+// earlier epoch. The last argument lists the node's adopted disks.
 func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) {
 	titles := map[string]string{}
 	for _, d := range adopted {
@@ -142,7 +143,7 @@ func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) 
 }
 
 // nextStep returns the quorum's most urgent problem or wait, with advice for the operator, or "".
-// s is the quorum's status so far.
+// s is the status that Describe has built, complete except for Next.
 func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
 	var disconnected []string
 	for _, m := range s.Members {
@@ -177,7 +178,7 @@ func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
 	return ""
 }
 
-// WaitReason returns why a node's joining or leaving is not complete.
+// WaitReason returns why the given node has not finished joining or leaving the quorum.
 func (q *Quorum) WaitReason(p api.QuorumPolicy, nodeID string) string {
 	reason := q.Waiting
 	if n := q.Node(nodeID); n != nil && !hasNode(q.Committed(), nodeID) {
@@ -189,7 +190,8 @@ func (q *Quorum) WaitReason(p api.QuorumPolicy, nodeID string) string {
 // ExpungeStep returns the progress of an expunged node's removal from the quorum.
 func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
 	step := api.ExpungeStep{Name: api.StepQuorumLeft, State: api.StepWaiting, Command: "muster disk encryption status " + q.Name()}
-	// The node has a share of an earlier epoch that some members may still help to unlock.
+	// The node may have a share of an earlier epoch's secret, of which other members have not yet deleted
+	// their shares. Those members could still help the node to unlock its disks.
 	hasRetiringShare := slices.ContainsFunc(q.Group.Retiring, func(e quorum.Retiring) bool { return hasNode(e.Holders, nodeID) })
 	switch listed := hasNode(q.Committed(), nodeID); {
 	case !hasNode(q.Group.Removed, nodeID) && (listed || hasNode(q.proposed(), nodeID)):
@@ -211,15 +213,16 @@ func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
 	return step
 }
 
-// Members returns the committed and proposed members whose nodes match.
+// Members returns the members of the committed and the proposed epoch for whose node ID match returns true.
 func (q *Quorum) Members(match func(nodeID string) bool) []quorum.MemberID {
 	all := slices.Concat(q.Committed(), q.proposed())
 	return slices.DeleteFunc(all, func(id quorum.MemberID) bool { return !match(id.Node()) })
 }
 
 // Impacts returns the impact on the quorum of stopping these nodes at the same time. The result is empty
-// if enough members stay available to unlock. A drained member does not count as available, because it
-// may be switched off without another check. Neither does a locked member; see quorum.Group.CheckDisruption.
+// if enough members stay available for a restarted member to unlock its disks. A drained member does not
+// count as available, because it may be switched off without another check. A member that has not unlocked
+// its own disks does not count either; see quorum.Group.CheckDisruption.
 func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {

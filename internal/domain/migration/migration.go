@@ -1,10 +1,11 @@
 // Package migration decides which node may run a virtual machine during and after a live
 // migration.
 //
-// The guest arrives paused. The source then records that it has given the guest up, destroys its
-// copy, verifies that it is gone, and only then releases the guest. The destination resumes its copy
-// only after that release, which reaches it directly or through the control plane. Until the
-// source has given the guest up, it may fail the attempt and resume its own copy.
+// The virtual machine (the guest) arrives paused on the destination node. The source node then records
+// that it will never run the guest again ("gives it up"), destroys its own copy, and verifies that the
+// copy is gone. Only then does it permit the destination to resume the guest ("releases it"). The release
+// reaches the destination directly or through the control plane. Until the source has given the guest up,
+// it may declare the attempt failed and resume its own copy.
 //
 // The caller must save a changed Record durably before it acts on it or tells anyone.
 package migration
@@ -17,7 +18,8 @@ import (
 )
 
 // historyLength is how many attempts and placements a Record remembers, in order to ignore outdated
-// instructions. An agent reverts by at most one declaration, and a restored database by only a few.
+// instructions. A short history is enough: an agent goes back by at most one declaration, and a database
+// that is restored from a backup goes back by only a few.
 const historyLength = 32
 
 // A Record is what one node knows about one guest. The zero value knows nothing.
@@ -27,12 +29,13 @@ type Record struct {
 	// MustResume is set if a migration may have left this node's guest paused.
 	MustResume bool `json:"must_resume,omitempty"`
 
-	// The latest attempt, and the placement that it was declared for.
+	// These describe the latest attempt to migrate the guest: its instruction, the placement that it was
+	// declared for, how far it has come, and why it failed.
 	Migration resource.Migration     `json:"migration,omitzero"`
 	Placement string                 `json:"placement,omitempty"`
 	Step      resource.MigrationStep `json:"step,omitempty"`
 	Error     string                 `json:"error,omitempty"`
-	// Started is set once the source has begun to send.
+	// Started is set once the source node has begun to send the guest.
 	Started bool `json:"started,omitempty"`
 
 	// These are directories with copies of the guest's disks.
@@ -53,7 +56,8 @@ func (r *Record) isSource() bool { return r.Migration.Role == resource.Migration
 // IsActive reports whether an attempt is in progress.
 func (r *Record) IsActive() bool { return r.Step != "" && !r.Step.IsFinal() }
 
-// HasGivenUp reports whether the source has passed the point of no return in the latest attempt.
+// HasGivenUp reports whether this node is the source of the latest attempt and has called GiveUp, after
+// which it may no longer resume its copy of the guest.
 func (r *Record) HasGivenUp() bool {
 	return r.isSource() && r.Step != resource.MigrationCopying && r.Step != resource.MigrationFailed
 }
@@ -63,8 +67,8 @@ func (r *Record) IsNew(m *resource.Migration) bool {
 	return m != nil && m.Attempt != r.Migration.Attempt && !slices.Contains(r.Past, m.Attempt)
 }
 
-// Instruct applies v.Migration, the instruction in the guest that a placement declares. The instruction
-// may be nil, repeated or outdated.
+// Instruct updates r from the migration instruction v.Migration. v is the virtual machine as the given
+// placement declares it. The instruction may be nil, repeated or outdated.
 func (r *Record) Instruct(v *resource.VM, placement string) {
 	m := v.Migration
 	if r.IsNew(m) {
@@ -82,6 +86,7 @@ func (r *Record) Instruct(v *resource.VM, placement string) {
 	case resource.MigrationCancel:
 		r.Fail("it was canceled")
 	case resource.MigrationFinish:
+		// Accept acts only on the destination, and Acknowledge only on the source.
 		r.Accept()
 		r.Acknowledge()
 	case resource.MigrationRecover:
@@ -162,8 +167,8 @@ func (r *Record) Report(m *resource.Migration, placement string) resource.GuestS
 	return resource.GuestStatus{Attempt: m.Attempt, Role: m.Role, Peer: m.Peer, Step: step, Error: failure}
 }
 
-// LeftBehind returns the directories with copies of the disks that the earlier record before tracked, and
-// that r neither tracks nor has moved to Trash. They stay on the node's disk.
+// LeftBehind returns the directories with copies of the disks that an earlier version of the record (the
+// argument before) tracked, and that r neither tracks nor has moved to Trash. They stay on the node's disk.
 func (r *Record) LeftBehind(before *Record) []string {
 	tracked := append([]string{r.Disks, r.Incoming, r.Given}, r.Trash...)
 	return slices.DeleteFunc([]string{before.Incoming, before.Given}, func(d string) bool {
@@ -176,7 +181,8 @@ func (r *Record) unbar() {
 	r.Barred = slices.DeleteFunc(slices.Clone(r.Barred), func(p string) bool { return p == r.Placement })
 }
 
-// remember returns a copy of all with item moved or added to the end. It keeps the last historyLength items.
+// remember returns a copy of the given list with item moved or added to the end. It keeps only the last
+// historyLength items.
 func remember(all []string, item string) []string {
 	all = slices.DeleteFunc(slices.Clone(all), func(s string) bool { return s == item })
 	all = append(all, item)
@@ -200,24 +206,26 @@ func (r *Record) discard(directory *string) {
 }
 
 // Interrupt ends an attempt that depended on a connection between the agents, because the agent
-// has restarted or the connection has broken. An arrived guest still waits for its release.
+// has restarted or the connection has broken. If the guest has already arrived on the destination, the
+// attempt goes on, because the source's release can still come through the control plane.
 func (r *Record) Interrupt(reason string) {
 	if r.Step != resource.MigrationArrived {
 		r.Fail(reason)
 	}
 }
 
-// advance moves the attempt from the step from to the step to. It does nothing and returns false unless
-// this node has the given role and the attempt is at from.
-func (r *Record) advance(role resource.MigrationRole, from, to resource.MigrationStep) bool {
-	if r.Migration.Role != role || r.Step != from {
+// advance moves the attempt from fromStep to toStep. It does nothing and returns false unless this node
+// has the given role and the attempt is at fromStep.
+func (r *Record) advance(role resource.MigrationRole, fromStep, toStep resource.MigrationStep) bool {
+	if r.Migration.Role != role || r.Step != fromStep {
 		return false
 	}
-	r.Step = to
+	r.Step = toStep
 	return true
 }
 
-// Send reports whether the source may begin to copy. It may do so once in each attempt.
+// Send reports whether the source may begin to send the guest and, if so, records that it has begun. It
+// returns true at most once in each attempt.
 func (r *Record) Send() bool {
 	if !r.isSource() || r.Step != resource.MigrationCopying {
 		return false
@@ -229,7 +237,8 @@ func (r *Record) Send() bool {
 	return true
 }
 
-// Receive reports whether the destination may begin to copy. It may do so once in each attempt.
+// Receive reports whether the destination may begin to receive the guest and, if so, records that it has
+// begun. It returns true at most once in each attempt.
 func (r *Record) Receive() bool {
 	return r.advance(resource.MigrationDestination, resource.MigrationPrepared, resource.MigrationCopying)
 }
@@ -257,8 +266,8 @@ func (r *Record) Release() bool {
 	return r.advance(resource.MigrationSource, resource.MigrationGivenUp, resource.MigrationReleased)
 }
 
-// Accept records that the source's release has reached the destination. It reports whether the
-// destination has accepted the guest, now or earlier.
+// Accept records that the destination has received the source's permission to resume the guest. It
+// reports whether the destination has accepted the guest, now or earlier.
 func (r *Record) Accept() bool {
 	if r.advance(resource.MigrationDestination, resource.MigrationArrived, resource.MigrationDone) {
 		r.Holds, r.MustResume = true, true

@@ -25,7 +25,8 @@ func Decode(text []byte, read module.SourceReader) (module.Module, []resource.Fi
 	return module.Decode(merged, read)
 }
 
-// merge returns the JSON of the built-in module name with patch applied. It modifies patch.
+// merge returns the JSON of the named built-in module, with the given merge patch applied. It modifies
+// the patch.
 func merge(name string, patch map[string]any) ([]byte, error) {
 	source, found := Find(name)
 	if !found {

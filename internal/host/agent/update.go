@@ -21,7 +21,8 @@ type Candidate struct {
 	Digest   string `json:"digest"`
 	Since    Moment `json:"since"` // when this version first started during the current boot
 	Failures int    `json:"failures,omitempty"`
-	// Outage is set if the previous version could not connect either at the last check.
+	// Outage is set if, at the last check, the previous agent version could not reach the control plane
+	// either. The failure to connect then says nothing about this version.
 	Outage bool `json:"outage,omitempty"`
 }
 
@@ -36,8 +37,8 @@ type RolledBack struct {
 }
 
 // InEffect describes the rollback for a report. It returns nil if there was no rollback, or if an
-// operator has ended it by installing another version. running is the digest of the running agent,
-// and installedPackage is the version that the package manager reports.
+// operator has ended it by installing another version. The argument running is the digest of the running
+// agent's executable, and installedPackage is the version that the package manager reports.
 func (b RolledBack) InEffect(running, installedPackage string) *resource.AgentRollback {
 	packageReplaced := b.Package != "" && b.Package != installedPackage
 	if b.Digest == "" || b.Restored != running || packageReplaced {
@@ -48,8 +49,8 @@ func (b RolledBack) InEffect(running, installedPackage string) *resource.AgentRo
 
 // A RollbackReader is a Link that can tell whether an update of the agent was rolled back.
 type RollbackReader interface {
-	// Rollback returns the rollback that is in effect, or nil. ever reports whether any update was
-	// ever rolled back on this machine.
+	// Rollback returns the rollback that is in effect, or nil. The second result reports whether any
+	// update was ever rolled back on this machine.
 	Rollback() (current *resource.AgentRollback, ever bool)
 }
 
@@ -60,7 +61,7 @@ func (n *node) rollback() (current *resource.AgentRollback, ever bool) {
 	return nil, false
 }
 
-// A Verdict is the decision about the installed agent version.
+// A Verdict says whether the installed agent version may stay or must be rolled back.
 type Verdict int
 
 const (
@@ -70,11 +71,14 @@ const (
 	Rejected                 // roll back to the previous version
 )
 
-// Judge decides whether the installed agent version must be rolled back. installed is its digest,
-// proven is the digest of the last version that reached the control plane, and last is the most
-// recent rollback. failed means that the process has just exited abnormally, and timeout is how long
-// a new version has to connect. It returns the updated candidate, a verdict and the reason for a
-// rollback. Crashes count against a version; failing to reach a control plane that is down does not.
+// Judge decides whether the installed agent version must be rolled back. It returns the updated
+// candidate, a verdict and the reason for a rollback. Crashes count against a version; failing to reach
+// a control plane that is down does not. The arguments are:
+//   - installed: the digest of the installed version
+//   - proven: the digest of the last version that reached the control plane
+//   - last: the most recent rollback
+//   - failed: whether the agent's process has just exited abnormally
+//   - timeout: how long a new version may take to connect
 func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool, timeout time.Duration, now Moment) (Candidate, Verdict, string) {
 	switch {
 	case proven == "" || installed == proven:
@@ -98,16 +102,17 @@ func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool,
 	return c, Probation, ""
 }
 
-// IsAgentVersion reports whether installed, a version of the agent's package, is the declared
-// one. The release that rpm and pacman append is optional, so that one declaration suits
-// every distribution.
+// IsAgentVersion reports whether the installed version of the agent's package is the declared one.
+// The declaration may omit the release suffix "-1" that rpm and pacman append, so that one declaration
+// suits every distribution.
 func IsAgentVersion(installed, declared string) bool {
 	return installed == declared || installed == declared+"-1"
 }
 
 // blocksInstall reports whether r declares the version of the agent's package that was rolled back.
 // The agent never reinstalls that version, even if an operator has installed another since. A
-// declaration without a version is blocked while current shows that version as installed.
+// declaration without a version is blocked while the package's current state shows the rolled-back
+// version as installed.
 func (b RolledBack) blocksInstall(r *resource.Resource, current resource.State) bool {
 	if b.Package == "" || r.Ref() != resource.AgentPackage {
 		return false

@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// firstRunMark is the line that the seed's hook adds to the log before the first module runs.
+	// firstRunMark is the line that a hook in muster's cloud-init configuration adds to cloud-init's log
+	// before the first cloud-init module runs.
 	firstRunMark = "muster: the first run begins"
 
 	moduleName   = `[a-z][a-z0-9_-]{0,40}`
@@ -43,7 +44,7 @@ var failureWarnings = []struct{ start, meaning string }{
 // A history is what cloud-init's log says about all boots since the first run began.
 //
 // cloud-init marks a module as run before it starts it, and skips it in later boots whatever became of it. A power
-// cut can also lose the end of the log. A module therefore counts only if the log shows its success.
+// cut can also lose the end of the log. A cloud-init module therefore counts as successful only if the log says so.
 type history struct {
 	failures     []string
 	bootFailures []string        // the failures of the latest boot
@@ -94,7 +95,7 @@ func (h *history) addLine(line string) {
 
 func (h *history) addWarning(text string) {
 	if m := failedModule.FindStringSubmatch(text); m != nil {
-		h.addFailure(moduleFailure(m[1] + m[2]))
+		h.addFailure(moduleFailure(m[1] + m[2])) // only one of the two groups has matched
 	}
 	for _, w := range failureWarnings {
 		// Ignoring an empty #cloud-config part loses nothing. If the part is invalid rather than empty,
@@ -114,7 +115,7 @@ func (h *history) addFailure(text string) {
 	}
 }
 
-// problems returns why the first run does not count as a success.
+// problems returns the reasons why cloud-init's first run on the machine does not count as a success.
 func (h *history) problems(hasRestarted bool) []string {
 	all := h.failures
 	for _, name := range slices.Sorted(maps.Keys(h.succeeded)) {

@@ -36,7 +36,7 @@ var DefaultLimits = Limits{Bytes: MaxFileBytes, Idle: 30 * time.Second, Total: 1
 // hash. After an error the caller must discard what was written. Errors contain no credentials.
 func Verified(w io.Writer, address, hash string, limits Limits) error {
 	got, err := fetch(w, address, limits)
-	// A url.Error repeats the URL, which may contain credentials.
+	// Strip every url.Error wrapper, because it repeats the URL, which may contain credentials.
 	var withURL *url.Error
 	for errors.As(err, &withURL) {
 		err = withURL.Err

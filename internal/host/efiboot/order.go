@@ -9,9 +9,9 @@ import (
 	"slices"
 )
 
-// netbootVariable holds the device path of the network entry that SetEntries last put first. After a
-// boot from disk, that entry could not be identified otherwise, because some firmware gives its network
-// entries paths that only the vendor understands.
+// netbootVariable names the UEFI variable that holds the device path of the network boot entry that
+// SetEntries last put first. After a boot from disk, that entry could not be identified otherwise, because
+// some firmware gives its network entries paths that only the vendor understands.
 const netbootVariable = "MusterNetboot"
 
 // Netboot returns the device path of the entry that booted this machine from the network, or else that
@@ -51,13 +51,16 @@ func hasPath(p DevicePath) func(entry) bool {
 	return func(e entry) bool { return len(p) > 0 && bytes.Equal(e.path, p) }
 }
 
-// arrange returns a boot order with the network entries first, then those in next, then the rest of order.
-// Many servers list their disks first, and reach the network only while those are blank.
+// arrange returns a boot order with the network entries first, then the entries in the argument next, and
+// then the rest of the existing order. Many servers list their disks first, and so boot from the network
+// only while the disks are blank.
 //
 // The firmware waits a minute or more for each network entry that nothing answers. So only these
-// come first: netboot, the network entries that precede it, and those with its protocol, which
-// may be the other members of a bond. If no entry is netboot, all network entries come first.
+// come first: the entry whose device path is the argument netboot, the network entries that precede it, and
+// the network entries with the same protocol, which may be the other members of a bond. If no entry has
+// that device path, all network entries come first.
 func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, next ...uint16) []uint16 {
+	// Find the entry with the path netboot. If there are several, prefer the first in the boot order.
 	number, found := findEntry(all, hasPath(netboot))
 	if i := slices.IndexFunc(order, func(n uint16) bool { return hasPath(netboot)(all[n]) }); i >= 0 {
 		number = order[i]
@@ -118,7 +121,7 @@ func (v Variables) SetEntries(netboot DevicePath, loaders ...DevicePath) error {
 	return errors.Join(err, v.write(netbootVariable, netboot))
 }
 
-// freeEntryNumber returns the lowest number that belongs to no entry in all and is not in reserved.
+// freeEntryNumber returns the lowest number that is neither used by an existing entry nor listed as reserved.
 func freeEntryNumber(all map[uint16]entry, reserved []uint16) uint16 {
 	for n := uint16(0); ; n++ {
 		if _, used := all[n]; !used && !slices.Contains(reserved, n) {
@@ -127,7 +130,8 @@ func freeEntryNumber(all map[uint16]entry, reserved []uint16) uint16 {
 	}
 }
 
-// PutFirst moves netboot ahead of all disks. Shim and grub-install put their own entries first.
+// PutFirst moves the network boot entry with the given device path ahead of all disks in the boot order.
+// That is needed because shim and grub-install put their own entries first.
 func (v Variables) PutFirst(netboot DevicePath) error {
 	all, order, err := v.entries()
 	if err != nil {

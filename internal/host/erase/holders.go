@@ -97,6 +97,7 @@ func heldByKernel(name string) error {
 
 // deviceFile returns the path in /dev of the device with the sysfs directory dir.
 func (e *eraser) deviceFile(dir string) string {
+	// sysfs writes a slash in a device's name as "!", as in cciss!c0d0.
 	return path.Join(e.machine.Dev, strings.ReplaceAll(path.Base(dir), "!", "/"))
 }
 
@@ -108,7 +109,7 @@ func (e *eraser) describe(dir string) string {
 	return e.deviceFile(dir)
 }
 
-// deviceAt returns the element of s that the device file at the path name refers to, or "".
+// deviceAt returns the sysfs directory in s of the device that the named device file refers to, or "".
 func (e *eraser) deviceAt(s stack, name string) string {
 	// Do not stat a path outside /dev, because it may be on a network file system that hangs.
 	if !strings.HasPrefix(name, "/dev/") && !strings.HasPrefix(name, e.machine.Dev+"/") {
@@ -227,8 +228,8 @@ func readLVMMetadata(node string) []byte {
 	return b
 }
 
-// checkNotOpen finds the users that an exclusive open does not notice: loop devices, and
-// processes such as virtual machines.
+// checkNotOpen fails if a loop device or another process, such as a virtual machine, has a device in s open.
+// Opening the device with O_EXCL would not detect these users.
 func (e *eraser) checkNotOpen(s stack) error {
 	for _, loop := range e.glob("block/loop*") {
 		if dir := e.deviceAt(s, e.attribute(loop, "loop/backing_file")); dir != "" {

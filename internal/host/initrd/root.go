@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// rootMark is the file that holds the archive's hash. It exists only in a fully
-	// unpacked root file system.
+	// rootMark is the file in a root file system that holds the hash of the archive it was unpacked from.
+	// It exists only once unpacking is complete.
 	rootMark = "etc/muster-root"
 	// rootPart is the file in zones/var that holds a root file system archive while it
 	// is downloaded.
@@ -49,7 +49,8 @@ type RootPool interface {
 // they may hold undeclared data.
 type Roots struct {
 	Pool RootPool
-	// VarDir is the mount point of zones/var, which holds what the roots share.
+	// VarDir is the mount point of the pool's file system zones/var, which holds the data that all root
+	// file systems share.
 	VarDir string
 	// Run is the agent's directory in /run.
 	Run string
@@ -89,8 +90,9 @@ func isUnpacked(dir, sum string) bool {
 	return err == nil && strings.TrimSpace(string(mark)) == sum
 }
 
-// installRoot downloads a root file system, unpacks it in dir and marks it complete. Unless previous is
-// "", the new root's accounts get the IDs that they have in the root in that directory.
+// installRoot downloads a root file system, unpacks it in dir and marks it complete. The argument previous
+// is the directory of the root file system that the node used before, or "". If it is set, the new root's
+// accounts get the same IDs as they have there.
 func (r *Roots) installRoot(ctx context.Context, dir, previous, url, sum string, logf func(string)) error {
 	part := filepath.Join(r.VarDir, rootPart)
 	// An interrupted attempt may have left the complete archive. A missing or unreadable file does not match.
@@ -166,8 +168,8 @@ func (r *Roots) EnterRoot(dir string, args agent.Args, password string, logf fun
 	return r.configureRoot(sysroot, args, password)
 }
 
-// bindMount mounts the directory from at to, after creating either directory with mode if it is missing.
-// It refuses a mount point that is a symbolic link.
+// bindMount bind-mounts the first directory onto the second, after creating either with the given mode if
+// it is missing. It refuses a mount point that is a symbolic link.
 func bindMount(from, to string, mode os.FileMode) error {
 	if err := os.Mkdir(from, mode); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -248,8 +250,8 @@ func resolvConf(servers []netip.Addr) string {
 	return text
 }
 
-// bootNetworkName sorts after the operator's files, because systemd-networkd applies the
-// first matching file by name, whatever its directory.
+// bootNetworkName is the name of the systemd-networkd file for the boot NIC. It sorts after the operator's
+// files so that they win: systemd-networkd applies the first matching file by name, whatever its directory.
 const bootNetworkName = "zz-boot.network"
 
 // networkFile returns a systemd.network(5) file that keeps the NIC's current

@@ -37,8 +37,8 @@ type Dir struct {
 // ErrBusy means that another muster-host holds the state lock.
 var ErrBusy = errors.New("another muster-host is busy on this machine")
 
-// Open creates the directory if needed and locks it. It waits up to wait for another
-// process, then returns ErrBusy.
+// Open creates the directory if needed and locks it. If another process holds the lock, Open waits for
+// at most the given duration, and then returns ErrBusy.
 func Open(path string, wait time.Duration) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
@@ -87,7 +87,8 @@ func LockRun(path string) (unlock func() error, err error) {
 }
 
 // LockEnrollment takes the lock that an enrollment holds from requesting an agent key until storing it.
-// Without it, a second enrollment could revoke the first one's key, which might still be stored last.
+// Without it, a second enrollment could revoke the first one's key, and the first could then store that
+// revoked key over the valid one.
 func LockEnrollment(path string) (unlock func() error, err error) {
 	const name = "enrolling"
 	release, err := lockExclusive(path, name, errors.New("another muster-host is enrolling this machine"))
@@ -128,7 +129,7 @@ var ErrAlreadyRunning = errors.New("another muster-host is running on this state
 // Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// Originals returns the directory that holds the originals of adopted files.
+// Originals returns the directory that holds backups of the files that existed before the agent took them over.
 func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }
 
 // copyPaths returns the paths of the two copies of a record.

@@ -26,7 +26,7 @@ type bootSupport struct {
 	arches     []string
 }
 
-// A partition is an entry of a GPT or an MBR. It ends before sector end.
+// A partition is an entry of a GPT or an MBR. It covers the sectors in the range [start, end).
 type partition struct {
 	start, end uint64
 	efiSystem  bool
@@ -77,7 +77,8 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 	return b, nil
 }
 
-// listContents returns what a survey would find on a copy of a disk, and the file systems in its logical volumes.
+// listContents returns the pools, file systems and partition tables that a machine would report on a disk to
+// which this image was written. It adds the file systems in the image's logical volumes.
 func listContents(disk *io.SectionReader) ([]api.Content, error) {
 	all, err := ondisk.Contents(disk, disk.Size())
 	if err != nil {
@@ -99,8 +100,8 @@ func listContents(disk *io.SectionReader) ([]api.Content, error) {
 // 75 bytes on every disk, so only longer code counts.
 func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00")) > 128 }
 
-// readPartitionTable returns the partitions of a disk that starts with head, and the number
-// of sectors that a GPT was made for. It sets the sector size.
+// readPartitionTable returns the partitions of a disk and, if it has a GPT, the disk size in sectors that
+// the GPT assumes. The argument head holds the disk's first bytes. It also sets b.sectorSize.
 func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (
 	all []partition, sectors uint64, err error) {
 	table, err := gpt.Read(disk)
@@ -138,7 +139,7 @@ func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (
 
 var errDamagedGPT = errors.New("its partition table is truncated or damaged; download it again")
 
-// gptPartitions returns the partitions of a GPT, and the number of sectors that it was made for.
+// gptPartitions returns the partitions of a GPT, and the disk size in sectors that the GPT assumes.
 func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error) {
 	maxSector := uint64(image.MaxDiskSize / table.SectorSize)
 	if !table.EntriesIntact() || table.BackupSector() >= maxSector {
@@ -153,11 +154,13 @@ func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error
 	return all, table.BackupSector() + 1, nil
 }
 
-// efiArches maps the suffixes of UEFI loaders' file names to architectures.
+// efiArches maps the suffixes of UEFI loaders' file names to architectures. The names are FAT's short (8.3)
+// ones, so BOOTRISCV64.EFI appears as BOOTRI~1.EFI.
 var efiArches = map[string]string{"X64": "amd64", "AA64": "arm64", "IA32": "386", "ARM": "arm", "RI~1": "riscv64", "LO~1": "loong64"}
 
 // efiLoaderEntry matches the start of the FAT directory entry of a default loader, such as
-// BOOTX64.EFI. The boot entry that setup adds starts no other file.
+// BOOTX64.EFI. Other loaders are of no use, because the UEFI boot entry that a machine's setup adds starts
+// only the default loader.
 var efiLoaderEntry = regexp.MustCompile(`^BOOT([A-Z0-9~]{3,4}) *EFI[\x00-\x07\x20-\x27]$`)
 
 // inspectEFI looks for boot loaders on an EFI system partition. FAT's directory entries are

@@ -21,11 +21,12 @@ import (
 	"muster.internal/internal/proto/compressed"
 )
 
-// requiredFirmware maps the drivers that do not work at all without firmware to its directory in lib/firmware.
+// requiredFirmware maps each driver that does not work at all without firmware to the directory in
+// lib/firmware that holds the firmware.
 var requiredFirmware = map[string]string{"bnx2": "bnx2", "bnx2x": "bnx2x", "qede": "qed", "cxgb3": "cxgb3",
 	"liquidio": "liquidio"}
 
-// A moduleSet holds names of modules.
+// A moduleSet holds names of kernel modules.
 type moduleSet map[string]bool
 
 func (s moduleSet) String() string { return strings.Join(slices.Sorted(maps.Keys(s)), " ") }
@@ -35,7 +36,8 @@ var (
 	// deviceDriver matches the paths of the drivers of NICs and disk controllers, also from outside the kernel.
 	deviceDriver = regexp.MustCompile(`^(updates|extra|weak-updates)/|/drivers/(net/ethernet|scsi|ata|nvme|block|message|virtio|pci|mmc|usb/host)/`)
 	pciAlias     = regexp.MustCompile(`^alias pci:v(?:0000(\w{4})|\*)d(?:0000(\w{4})|\*)(sv\*sd\*)?\S* (\S+)`)
-	// irrelevantModule matches the paths of the modules that no disk, NIC or seed depends on.
+	// irrelevantModule matches the paths of the kernel modules that are not needed to use a disk or a NIC, or
+	// to read cloud-init's seed file system.
 	irrelevantModule = regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
 		`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|` +
 		`power|mtd|net/(wireless|can)))/`)
@@ -131,7 +133,7 @@ func (in *inspection) findKernel() (lib, release string, err error) {
 func (in *inspection) moduleFiles(dir string) (files []string, err error) {
 	index, _ := in.read(dir + "/modules.dep")
 	for line := range strings.Lines(index) {
-		file, _, _ := strings.Cut(line, ":")
+		file, _, _ := strings.Cut(line, ":") // a line is "MODULE: DEPENDENCIES"
 		files = append(files, file)
 	}
 	if len(files) > 0 {
@@ -238,6 +240,7 @@ func listArchives(r *bufio.Reader, visit func(name string), mayExpand bool) erro
 
 // skipCPIOEntry consumes the next entry of r, whose header the caller has peeked at, and returns its name.
 func skipCPIOEntry(r *bufio.Reader, header []byte) (name string, err error) {
+	// The header's fields c_filesize and c_namesize are hexadecimal. The bit sizes reject absurd values.
 	size, err := strconv.ParseUint(string(header[54:62]), 16, 31)
 	if err != nil {
 		return "", err

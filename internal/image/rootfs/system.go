@@ -33,7 +33,7 @@ func cleanNotes(notes []string) []string {
 	return notes
 }
 
-// An inspection reads the files of a system, and notes those that it cannot read.
+// An inspection reads the files of the operating system in a cloud image, and notes those that it cannot read.
 type inspection struct {
 	*tree
 	api.ImageSystem
@@ -99,8 +99,8 @@ func (in *inspection) files(dir, suffix string) (all []installcheck.File) {
 	return all
 }
 
-// findCloudInit records an obstacle if cloud-init is missing or disabled, and an unchecked part if that
-// cannot be determined.
+// findCloudInit adds a note to in.Obstacles if the image's cloud-init is missing or disabled. If it cannot
+// tell, it adds a note to in.Unchecked.
 func (in *inspection) findCloudInit() {
 	if in.has("/etc/cloud/cloud-init.disabled") {
 		in.Obstacles = append(in.Obstacles, "/etc/cloud/cloud-init.disabled turns cloud-init off; remove that file")

@@ -175,6 +175,7 @@ func (p *Packet) BootItem() BootItem {
 // A malformed option is read up to the first error.
 func (p *Packet) RelaySub(sub byte) []byte {
 	v := p.Get(OptRelayInfo)
+	// Each sub-option is a code byte, a length byte and the value.
 	for len(v) >= 2 && len(v) >= 2+int(v[1]) {
 		n := 2 + int(v[1])
 		if v[0] == sub {

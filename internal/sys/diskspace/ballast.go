@@ -10,8 +10,8 @@ import (
 )
 
 // A Ballast is released in pieces, so that a program that keeps filling the disk cannot take all of
-// its space at once. Each piece is a file, because some file systems free nothing when a file is
-// only shortened.
+// the ballast's space at once. Each piece is a file, because some file systems free nothing when a
+// file is only shortened.
 const (
 	PieceBytes   = 256 << 10
 	pieces       = 16
@@ -31,7 +31,7 @@ func (b Ballast) Exists() bool {
 	return err == nil
 }
 
-// Held returns the number of bytes that can be released.
+// Held returns the number of bytes that the ballast's files occupy, and that Release can free.
 func (b Ballast) Held() int64 { return int64(b.count()) * PieceBytes }
 
 // count returns the number of pieces, which are written in order and deleted in reverse.

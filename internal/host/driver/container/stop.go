@@ -29,7 +29,8 @@ func (c *Driver) Halt(name string) error {
 // prevents them from starting at boot. Their data is kept.
 func (c *Driver) Stop(name string) error { return c.stopAndDisable(name, false) }
 
-// Pause is like Stop, but also stops an adopted container, which lacks the agent's label.
+// Pause is like Stop, but also stops a container that the agent adopted rather than created, and which
+// therefore lacks the agent's label.
 func (c *Driver) Pause(name string) error { return c.stopAndDisable(name, true) }
 
 func (c *Driver) stopAndDisable(name string, adopted bool) error {
@@ -40,6 +41,7 @@ func (c *Driver) stopAndDisable(name string, adopted bool) error {
 	if err != nil {
 		return err
 	}
+	// An interrupted replacement of the container may have left containers with suffixed names.
 	for _, suffix := range []string{oldSuffix, newSuffix, ""} {
 		i, inspectErr := e.inspect(name + suffix)
 		switch {

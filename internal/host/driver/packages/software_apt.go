@@ -15,11 +15,12 @@ import (
 // the package sources offer. A simulated upgrade is used only to find out which of these updates can be
 // installed, and which new packages they need.
 
-// aptDefaultPriority is the priority of a source that no pin affects, unless it says NotAutomatic.
+// aptDefaultPriority is the priority that apt gives a package source, unless a pin in apt_preferences(5)
+// changes it or the source's Release file says NotAutomatic.
 const aptDefaultPriority = 500
 
-// includePhased makes apt count phased updates, which it would otherwise offer to only some machines. A
-// patch names exact versions, and so installs phased updates too.
+// includePhased makes apt count phased updates, which it would otherwise offer to only some machines. When
+// muster patches a node it names exact versions, and so installs phased updates too.
 var includePhased = []string{"-o", "APT::Get::Always-Include-Phased-Updates=true"}
 
 var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Pattern-Only=true"}, includePhased, []string{"policy"})
@@ -28,8 +29,8 @@ var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Patt
 type aptSource struct {
 	origin, release string // such as Debian and trixie, also for trixie-security; origin may be empty
 	security        bool
-	// regular means that apt takes updates from this source unless a pin prefers another. It is false for
-	// backports and for other releases of the distribution, which supply only packages that someone chose.
+	// The flag regular means that apt takes updates from this source unless a pin prefers another. It is
+	// false for backports and for other releases of the distribution, from which apt installs only on request.
 	regular bool
 }
 
@@ -97,8 +98,9 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	if p.image == "" && slices.ContainsFunc(records, isKernel) {
 		return nil // a new kernel is listed like any other update
 	}
-	// The running kernel does not come from a package here. Report the newest kernel that the sources
-	// offer, apart from backports, so that the control plane can tell whether an image is outdated.
+	// This machine's kernel does not come from an installed package. Report the newest kernel that the
+	// sources offer, apart from backports, so that the control plane can tell whether an image is
+	// outdated.
 	for _, o := range policies[kernel].offers {
 		if !strings.Contains(o.version, "~bpo") && isNewerDeb(o.version, s.NewestKernel) {
 			s.NewestKernel = o.version
@@ -242,7 +244,7 @@ func parseAptInstall(f []string) (u api.PackageUpdate, ok bool) {
 	return u, true
 }
 
-// updates returns up to two updates of the installed package r. The first is to the version that apt
+// updates returns up to two available updates of the installed package r. The first is to the version that apt
 // prefers. The second is to an even newer version in a regular source, which apt's priorities rule out.
 func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 	preferred := r.version
@@ -252,7 +254,7 @@ func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 	u := api.PackageUpdate{Name: r.name, Arch: cmp.Or(policy.upgradeArch, r.arch), Installed: r.version, Version: preferred}
 	u.Security = policy.hasFix(r.version, preferred)
 	switch {
-	case r.isHalfInstalled(): // the version that dpkg has begun may itself be the fix
+	case r.isHalfInstalled(): // the half-installed version may itself be a security update
 		isFix := slices.ContainsFunc(policy.offers, func(o aptOffer) bool { return o.source.security && o.version == r.version })
 		u.Blocked = api.UpdateHalfInstalled
 		u.Security = u.Security || isFix
@@ -279,7 +281,7 @@ func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 	return updates
 }
 
-// hasFix reports whether a security source offers a version that is newer than from, and not newer than to.
+// hasFix reports whether a security source offers a version in the range (from, to].
 // Versions in between count, because a point release can supersede a security update and include its fix.
 func (policy aptPolicy) hasFix(from, to string) bool {
 	return slices.ContainsFunc(policy.offers, func(o aptOffer) bool {

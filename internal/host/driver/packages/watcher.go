@@ -30,15 +30,15 @@ const (
 // locked calls it, so that it does not have to wait for the refresh.
 var cancelBackground atomic.Pointer[context.CancelFunc]
 
-// A Watcher refreshes the package lists about daily, and collects the machine's software whenever that
-// may have changed. It checks only when Poll is called, because a timer would wake an idle agent.
+// A Watcher refreshes the package lists about daily, and lists the installed packages and their updates
+// whenever they may have changed. It checks only when Poll is called, because a timer would wake an idle agent.
 type Watcher struct {
 	driver                  Driver
 	polls                   chan struct{}
 	mustRefresh, mustReport atomic.Bool // set by Request
 	result                  atomic.Pointer[api.Software]
 
-	// Only the goroutine uses the remaining fields.
+	// Only the goroutine that Start starts uses the remaining fields.
 	spread    time.Duration // this agent's random part of refreshSpread
 	refreshAt time.Time     // the earliest time for the next refresh
 	checkedAt time.Time     // when the reasons for a reboot were last checked
@@ -75,8 +75,8 @@ func (w *Watcher) Poll() {
 	}
 }
 
-// Request asks for a complete result even if nothing has changed. If refresh is set, the package lists are
-// downloaded first.
+// Request asks for a result with the full list of packages, even if nothing has changed. If refresh
+// is set, the package lists are downloaded first.
 func (w *Watcher) Request(refresh bool) {
 	if refresh {
 		w.mustRefresh.Store(true)
