@@ -10,13 +10,13 @@ import (
 
 // DeclarationService manages node declarations and returns what agents report about them.
 type DeclarationService interface {
-	// Declare replaces a node's own declaration: the resources and values that the node has in
-	// addition to those of its modules. The result has the generation that contains d. Declaring
-	// the current content again changes nothing.
+	// Declare replaces the resources and values that are declared directly on a node, in addition
+	// to those of its modules, with those in d. The result has the generation (version number) of
+	// the node's declaration that contains d. Declaring the current content again changes nothing.
 	//
-	// If d has a generation, Declare fails if the own declaration has changed since that
-	// generation. A secret that d gives as a hash, as Declaration returns it, keeps its current
-	// content.
+	// If d.Generation is set, Declare fails if what is declared directly on the node has changed
+	// since that generation. The method Declaration returns secrets as hashes; a secret that d
+	// gives as such a hash keeps its current content.
 	//
 	// Declare also fails if a resource conflicts with a module on the node, or if d has action
 	// resources. Those run commands, and can reach a machine only in a setup bundle or a local
@@ -24,12 +24,13 @@ type DeclarationService interface {
 	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
-	// ResolveConflict records an operator's decision on an adopted resource that differs from its
-	// declaration. The agent receives the decision with the next generation.
+	// ResolveConflict records an operator's decision on a resource that the agent found on the
+	// machine and that differs from its declaration: change the resource, or leave it as it is. The
+	// agent receives the decision with the next generation of its declaration.
 	//
-	// The decision "forget" instead gives up a resource that the agent cannot remove or stop, and
-	// reaches the agent as a command. Setting r.Stopped lets the replacement of a workload start,
-	// as fencing a node does, and so also needs ActExpunge.
+	// The decision "forget" instead makes the agent stop managing a resource that it cannot remove
+	// or stop, and reaches the agent as a command. Setting r.Stopped lets the replacement of a
+	// workload start, as fencing a node does, and so also needs the permission ActExpunge.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
@@ -93,7 +94,7 @@ type Profile struct {
 }
 
 // A NodeDeclaration is a node's declaration as shown to operators. Declaration is what
-// the agent receives: the resources of the node's modules, then its own.
+// the agent receives: the resources of the node's modules, then those declared directly on the node.
 type NodeDeclaration struct {
 	NodeID      string               `json:"node_id"`
 	Generation  int64                `json:"generation"`
@@ -103,7 +104,7 @@ type NodeDeclaration struct {
 	Own         *OwnDeclaration      `json:"own,omitempty"` // nil if no operator has declared the node
 }
 
-// OwnResources returns the node's own resources.
+// OwnResources returns the resources that are declared directly on the node, not by a module.
 func (d NodeDeclaration) OwnResources() []resource.Resource {
 	if d.Own == nil {
 		return nil
@@ -111,9 +112,9 @@ func (d NodeDeclaration) OwnResources() []resource.Resource {
 	return d.Own.Declaration.Resources
 }
 
-// An OwnDeclaration is what an operator last declared for one node.
+// An OwnDeclaration is what an operator last declared directly on one node, not through a module.
 type OwnDeclaration struct {
-	Generation int64     `json:"generation"` // the first generation that contains this declaration
+	Generation int64     `json:"generation"` // the first NodeDeclaration.Generation that includes this declaration
 	DeclaredAt time.Time `json:"declared_at"`
 	DeclaredBy string    `json:"declared_by"`
 	// Reverted is set if the agent could not confirm this declaration, and so reverted it. The
@@ -152,12 +153,12 @@ type NodeOwned struct {
 type PlacementHealth struct {
 	ID       string    `json:"id"`
 	Healthy  bool      `json:"healthy"`
-	CaughtUp bool      `json:"caught_up"`        // also true if there is nothing to catch up with
+	CaughtUp bool      `json:"caught_up"`        // a replica is up to date; also true if it has nothing to catch up with
 	Reason   string    `json:"reason,omitempty"` // why it is unhealthy or not caught up
 	Since    time.Time `json:"since"`            // when this status began, by the node's clock
-	// Generation is the generation of the declaration that was in effect when the placement was
-	// first probed after its last change. It is 0 from an apply that changes the placement until
-	// that probe.
+	// Generation tells which version of the placement this result describes. When the agent applies
+	// a change to the placement, Generation becomes 0. The next probe sets it to the generation of
+	// the node's declaration that is then in effect.
 	Generation int64 `json:"generation,omitempty"`
 	// Failing is set if the latest probe failed, but too few probes have failed in a row to change
 	// Healthy.
@@ -165,8 +166,8 @@ type PlacementHealth struct {
 	// Unknown says why this result no longer describes the placement. It is empty if the result is
 	// current. The control plane sets it.
 	Unknown HealthGap `json:"unknown,omitempty"`
-	// Guest is set if the placement has a virtual machine. Unlike Healthy, which changes only after
-	// several failed probes, it shows a change at once.
+	// Guest is the status of the placement's virtual machine, or nil if it has none. Guest shows a
+	// change at once, whereas Healthy changes only after several failed probes.
 	Guest *resource.GuestStatus `json:"guest,omitempty"`
 	// RanCommand is set if Healthy also reflects the result of the module's health command.
 	RanCommand bool `json:"ran_command,omitempty"`
@@ -198,8 +199,8 @@ type NodeProfile struct {
 	Profile
 }
 
-// A DeliveryFailure records that a node's declaration from the target blueprint could
-// not be published.
+// A DeliveryFailure records that the control plane could not make the declaration that the target
+// blueprint has for a node available to the node's agent.
 type DeliveryFailure struct {
 	NodeID     string    `json:"node_id"`
 	Generation int64     `json:"generation"` // the generation that failed

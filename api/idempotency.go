@@ -8,7 +8,8 @@ import (
 
 // Headers of idempotent requests.
 const (
-	// IdempotencyKeyHeader carries the key, as in draft-ietf-httpapi-idempotency-key-header.
+	// IdempotencyKeyHeader carries the key by which the server recognizes a repeated request, as in
+	// draft-ietf-httpapi-idempotency-key-header.
 	IdempotencyKeyHeader = "Idempotency-Key"
 	// IdempotencyReplayedHeader is "true" in a response that was saved from an earlier request.
 	IdempotencyReplayedHeader = "Idempotent-Replayed"
@@ -34,7 +35,8 @@ const (
 
 type idempotencyKey struct{}
 
-// WithIdempotencyKey returns a context in which the HTTP client sends key with a change.
+// WithIdempotencyKey returns a context in which the HTTP client sends the given key with each
+// request that changes something.
 // Repeating the call with the same key returns the first result and changes nothing. Use a
 // new, random key for each change: a different call with the same key fails. Reads and dry
 // runs ignore the key.

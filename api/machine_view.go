@@ -2,9 +2,10 @@ package api
 
 import "time"
 
-// A MachineView summarizes one server, joined from its identity, registration, boot records,
-// node and imported row. Any of these may be missing: a server that has only asked to boot has
-// nothing but a boot record. Most of its strings were reported by the machine and are untrusted.
+// A MachineView summarizes the records that muster has about one server: its hardware identity
+// (Machine), registration, boot records, node, and row in an imported inventory (ExpectedMachine).
+// Any of these may be missing: a server that has only asked to boot has nothing but a boot record.
+// Most strings in a MachineView were reported by the machine and are untrusted.
 type MachineView struct {
 	// ID is the first of MachineID, ServerUUID, ExpectedID and MAC that is not empty.
 	ID string `json:"id"`
@@ -17,13 +18,13 @@ type MachineView struct {
 	Status      MachineStatus `json:"status"`
 	// StatusDetail is a short phrase for people, such as "powered off". It may be empty.
 	StatusDetail string `json:"status_detail,omitempty"`
-	// Attention is the most urgent of the server's attention items, and AttentionCount is the
-	// number of those items.
+	// Attention is the most urgent of the server's problems that need an operator's attention, and
+	// AttentionCount is the number of those problems.
 	Attention      *AttentionItem `json:"attention,omitempty"`
 	AttentionCount int            `json:"attention_count,omitempty"`
 
 	Serial  string `json:"serial,omitempty"`
-	UUID    string `json:"uuid,omitempty"` // ServerUUID, or the UUID that a machine in conflict claims
+	UUID    string `json:"uuid,omitempty"` // ServerUUID or, while the machine's identity is in conflict, the UUID it reports
 	Vendor  string `json:"vendor,omitempty"`
 	Product string `json:"product,omitempty"`
 	HardwareSummary
@@ -51,12 +52,13 @@ type MachineView struct {
 	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
 
 	Note string `json:"note,omitempty"`
-	// BMC is the address of the confirmed BMC. Power is MachinePower.State, except that it is
-	// PowerOn if the server has made contact since the BMC was read. Both are empty if the server
-	// has no confirmed BMC.
+	// BMC is the address of the server's BMC. Power is the power state that the BMC last reported,
+	// or PowerOn if the server has contacted muster since then. Both are empty until a BMC has been
+	// confirmed as belonging to this server.
 	BMC   string     `json:"bmc,omitempty"`
 	Power PowerState `json:"power,omitempty"`
-	// Load is set while the node is connected. It omits the file systems.
+	// Load is the node's CPU and memory use, without the usage of its file systems. It is set while
+	// the node is connected.
 	Load *Load `json:"load,omitempty"`
 
 	// Connected reports whether the agent is connected and receives updates. An agent that applies
@@ -79,13 +81,13 @@ type MachineView struct {
 	ServerUUID      string            `json:"server_uuid,omitempty"`
 	Registration    RegistrationState `json:"registration_state,omitempty"`
 	EnrolledBy      EnrollmentMethod  `json:"enrollment_method,omitempty"`
-	Expunged        bool              `json:"expunged,omitempty"` // the registration has a tombstone
+	Expunged        bool              `json:"expunged,omitempty"` // the machine was expunged and is still locked out
 	NodeID          string            `json:"node_id,omitempty"`
 	NodePolicy      NodePolicy        `json:"node_policy,omitempty"`
 	NodeState       NodeState         `json:"node_state,omitempty"`
 	NodeHeld        RegistrationState `json:"node_held,omitempty"` // see Node.Held
 	ExpectedID      string            `json:"expected_id,omitempty"`
-	Boots           []BootSummary     `json:"boots,omitempty"` // the enrolled boot record first
+	Boots           []BootSummary     `json:"boots,omitempty"` // a record in the state enrolled comes first
 }
 
 // A HardwareSummary holds the totals of a machine's newest inventory.
@@ -110,8 +112,8 @@ type MachineDetail struct {
 	MachineView
 	MachineRecords
 	AttentionItems []AttentionItem `json:"attention_items,omitempty"` // most urgent first
-	// AsOf is when the hardware totals, the health and the planner's findings were read. The
-	// records are current.
+	// AsOf is when the hardware totals, the health and the planner's findings were read. The fields
+	// of MachineRecords are always current.
 	AsOf time.Time `json:"as_of"`
 }
 
@@ -120,7 +122,7 @@ type MachineRecords struct {
 	Identity *Machine `json:"identity,omitempty"`
 	// RegistrationRecord omits the sysinfo, the root password and the enrollment outcome.
 	RegistrationRecord *Registration    `json:"registration,omitempty"`
-	BootRecords        []BootRecord     `json:"boot_records,omitempty"` // the enrolled record first
+	BootRecords        []BootRecord     `json:"boot_records,omitempty"` // a record in the state enrolled comes first
 	Node               *Node            `json:"node,omitempty"`         // the live node, or else the newest former node
 	Expected           *ExpectedMachine `json:"expected,omitempty"`
 }
@@ -145,8 +147,8 @@ var MachineSorts = []MachineSort{
 
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
-	// Name takes the same values as the ref of StatusService.MachineView, but selects every server
-	// that the value can stand for.
+	// Name is an ID, name, serial number or address, like the argument ref of
+	// StatusService.MachineView. If it is ambiguous, all servers that it could mean are selected.
 	Name string `query:"name" maxLength:"512" doc:"Return only the servers that this ID, UUID, name, serial number, MAC address or IP address can stand for"`
 	// Current asks for a result that includes every audited change. Set it if the result decides
 	// which servers to change. In a large fleet, the request can then take seconds.
@@ -165,7 +167,7 @@ type MachineViewFilter struct {
 	// ImageDigest selects an image by its digest. Unlike the selector key "image", it tells apart
 	// images that have had the same name.
 	ImageDigest string `query:"image_digest" maxLength:"128" doc:"Return only nodes that run this image, or are assigned to boot it"`
-	// After must come from a page that was requested with the same sort order.
+	// After is the Next of the previous page, which must have been requested with the same sort order.
 	After string `query:"after" maxLength:"4096" doc:"Cursor: the value of next in the previous page"`
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 100 by default"`
 }

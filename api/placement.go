@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// PlacementQueryService reports placements, their moves and their hook calls. It also takes
-// operators' requests to move, restart, stop or start a placement, which the planner carries out
-// later. Repeating such a request changes nothing.
+// PlacementQueryService reports placements, their moves, and the webhook calls that announce the
+// loss of a placement (see HookCall). It also takes operators' requests to move, restart, stop or
+// start a placement, which the planner carries out later. Repeating such a request changes nothing.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
@@ -29,12 +29,12 @@ type PlacementQueryService interface {
 	// StartGuest undoes StopGuest, even if the guest has not stopped yet.
 	StartGuest(ctx context.Context, id string) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
-	// node. It is as recent as the results of StatusService.
+	// node. Like the results of StatusService, the result may be slightly out of date.
 	FleetHealth(ctx context.Context) (FleetHealth, error)
 	// Moves returns one page of placement moves, ordered by ID, including finished ones.
 	Moves(ctx context.Context, f MoveFilter) (Page[MoveRecord], error)
-	// HookCalls returns one page of the hook calls made for lost placements, ordered by
-	// ID, which starts with the placement's ID.
+	// HookCalls returns one page of the webhook calls that announce lost placements. They are
+	// ordered by the call's ID, which starts with the ID of the placement.
 	HookCalls(ctx context.Context, f HookFilter) (Page[HookCall], error)
 }
 
@@ -146,12 +146,12 @@ type PlacementRecord struct {
 	NodeID    string    `json:"node_id"`
 	Name      string    `json:"name,omitempty"`
 	Version   int64     `json:"version,omitempty"`
-	Disk      string    `json:"disk_id,omitempty"`
-	Transient string    `json:"transient_disk_id,omitempty"`
+	Disk      string    `json:"disk_id,omitempty"`           // the disk for the placement's durable data
+	Transient string    `json:"transient_disk_id,omitempty"` // the disk for data that it can afford to lose
 	CreatedAt time.Time `json:"created_at"`
 	ChangedAt time.Time `json:"changed_at"` // time of the last state change
-	// NodeHeld is the state of the node's registration while that is not approved (see
-	// Node.Held). It is empty once the placement has ended.
+	// NodeHeld is the state of the node's registration if that is pending or disabled, so that the
+	// node receives no updates. It is empty otherwise, and once the placement has ended.
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
@@ -179,8 +179,8 @@ type PlacementDetail struct {
 	Target *BlueprintPlacement `json:"target,omitempty"`
 }
 
-// A GuestDetail describes the virtual machine of a placement, as the module version that the
-// placement runs declares it.
+// A GuestDetail describes the virtual machine of a placement. The hardware is that declared by the
+// version of the module that the placement runs.
 type GuestDetail struct {
 	CPUs      int         `json:"cpus"`
 	MemoryMiB int64       `json:"memory_mib"`
@@ -191,7 +191,8 @@ type GuestDetail struct {
 	// Stopped is set when an operator asks to stop the guest, and cleared when an operator asks to
 	// start it.
 	Stopped bool `json:"stopped,omitempty"`
-	// Placement is the ID of the placement that has the guest now. A move changes it.
+	// Placement is the ID of the placement that has the guest now. A guest that moves to another
+	// node gets a new placement.
 	Placement string `json:"placement_id,omitempty"`
 }
 
@@ -239,7 +240,7 @@ type RestartTarget struct {
 	RestartedIn int64  `json:"restarted_in,omitempty"`
 }
 
-// A SkippedPlacement is left out of its module's restart.
+// A SkippedPlacement is a placement that was left out of its module's restart, with the reason.
 type SkippedPlacement struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason"`

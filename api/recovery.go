@@ -14,16 +14,18 @@ import (
 // failover to a lagging replica.
 //
 // In recovery mode only operators are served, and nothing is planned, delivered or expired. After
-// recovery mode has ended, a node whose declaration is newer than the database's stays held: it
-// keeps that declaration and receives nothing until an admin accepts the rollback.
+// recovery mode has ended, a node whose declaration is newer than the database's stays "held": it
+// keeps its newer declaration and receives nothing, until an admin accepts that the node is rolled
+// back to the database's declaration.
 type RecoveryService interface {
 	// Recovery returns the state of recovery mode, the lost changes and the held nodes.
 	Recovery(ctx context.Context) (Recovery, error)
 	// ResumeFromRecovery ends recovery mode. It does nothing if the mode is not active.
 	ResumeFromRecovery(ctx context.Context) error
-	// AcceptRollback releases held nodes. They then apply the database's declaration, but keep the
-	// guests in HeldNode.ReportedGuests. It returns CodeConflict in recovery mode, if one of the
-	// nodes is not held, or if a reported guest may also be running elsewhere.
+	// AcceptRollback lets nodes that have a newer declaration than the database (see HeldNode) go
+	// back to the database's declaration. The nodes keep the guests in HeldNode.ReportedGuests.
+	// It returns CodeConflict if recovery mode is active, if one of the nodes is not a HeldNode, or
+	// if one of those guests may also be running elsewhere.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
 	// ConfirmClock tells the control plane that its clock is right. While the control plane finds
 	// its clock implausible, it deletes no record as expired; at other times ConfirmClock does
@@ -32,7 +34,8 @@ type RecoveryService interface {
 	ConfirmClock(ctx context.Context, r ConfirmClockRequest) error
 }
 
-// A ConfirmClockRequest names the time that a person was shown and found right.
+// A ConfirmClockRequest holds the reading of the control plane's clock that a person has seen and
+// confirmed as correct.
 type ConfirmClockRequest struct {
 	Time time.Time `json:"time" doc:"The present time. It must be within five minutes of the control plane's."`
 }
@@ -66,12 +69,14 @@ var (
 )
 
 // CheckpointHeader carries the newest checkpoint that an agent or booter has received, in
-// unpadded URL-safe base64. A checkpoint that the control plane did not sign is ignored.
+// unpadded URL-safe base64. A checkpoint is a signed position in the audit log, by which the control
+// plane can notice that its database has lost entries. One that it did not sign is ignored.
 const CheckpointHeader = "Muster-Checkpoint"
 
 type checkpointKey struct{}
 
-// WithCheckpoint returns a context in which a client sends the checkpoint that get returns.
+// WithCheckpoint returns a context in which a client calls the function get for each request, and
+// sends the result in CheckpointHeader.
 func WithCheckpoint(ctx context.Context, get func() string) context.Context {
 	return context.WithValue(ctx, checkpointKey{}, get)
 }
@@ -88,7 +93,8 @@ func CheckpointOf(ctx context.Context) string {
 const (
 	// TypeRecovery refuses a request because the control plane is in recovery mode.
 	TypeRecovery = "urn:muster:problem:recovery"
-	// TypeHeld refuses the poll of a held node.
+	// TypeHeld refuses an agent's poll because the node has a newer declaration than the database;
+	// see HeldNode.
 	TypeHeld = "urn:muster:problem:held"
 )
 
@@ -108,13 +114,13 @@ type Recovery struct {
 	// RestoredSeq and RestoredAt give the last audit entry that the database had.
 	RestoredSeq int64     `json:"restored_seq,omitempty"`
 	RestoredAt  time.Time `json:"restored_at,omitzero"`
-	// LostSeq and LostAt give the audit entry of the newest checkpoint that has been seen so far
-	// and that the database lacks.
+	// LostSeq and LostAt give the sequence number and time of the newest audit entry that the
+	// database is known to have lost. They come from a checkpoint; see CheckpointHeader.
 	LostSeq int64     `json:"lost_seq,omitempty"`
 	LostAt  time.Time `json:"lost_at,omitzero"`
 	// LostChanges lists lost changes that replicas had recorded in their state directories, oldest
-	// first. If there are too many, it has the newest changes, and every older revocation that was
-	// not repeated.
+	// first. If there are more than MaxRecoveryItems, it has the newest changes, and every older
+	// change that revoked access which muster has not revoked again.
 	LostChanges []LostChange `json:"lost_changes" nullable:"false"`
 	// RevocationsUnknown is set if no replica had recorded all the lost changes, as after a restore
 	// to a new machine. Any access that an unrecorded change revoked is valid again.
@@ -140,8 +146,8 @@ const (
 	RevocationNotRepeated RevocationState = "not_repeated"
 )
 
-// Repeated says for display whether muster repeated the lost revocation, followed by Note. It
-// returns "no" for a change that revoked nothing.
+// Repeated returns text for display that says whether muster has again revoked the access that the
+// lost change had revoked, followed by c.Note. It returns "no" for a change that revoked nothing.
 func (c LostChange) Repeated() string {
 	switch c.Revocation {
 	case RevocationRepeated:
@@ -152,17 +158,19 @@ func (c LostChange) Repeated() string {
 	return "no"
 }
 
-// A HeldNode is a node that receives nothing until an admin accepts the rollback.
+// A HeldNode is a node whose agent may have a newer declaration than the database, as after a
+// restore. It receives nothing until an admin accepts its rollback to the database's declaration.
 type HeldNode struct {
 	NodeID   string `json:"node_id"`
 	Hostname string `json:"hostname,omitempty"`
 	// AgentGeneration is the generation that the agent has, and Generation the database's.
 	AgentGeneration int64 `json:"agent_generation"`
 	Generation      int64 `json:"generation"`
-	// Compared is false if the differences are unknown, because the agent has not sent its digests yet.
+	// Compared is false if the differences between the agent's declaration and the database's are
+	// unknown, because the agent has not sent its DeclarationDigests yet.
 	Compared bool `json:"compared"`
 	// Remove, Change and Add list the resources (KIND:NAME) and template values (value:NAME)
-	// that accepting would affect.
+	// that the rollback would remove, change and add on the node.
 	Remove []string `json:"remove,omitempty"`
 	Change []string `json:"change,omitempty"`
 	Add    []string `json:"add,omitempty"`
@@ -180,13 +188,14 @@ type AcceptRollbackRequest struct {
 	Nodes []string `json:"nodes" minItems:"1" maxItems:"1000" doc:"Node IDs"`
 }
 
-// DeclarationDigests summarizes the declaration that a held node has.
+// DeclarationDigests holds a hash of each part of the declaration that the agent of a HeldNode has,
+// so that the control plane can tell how that declaration differs from the database's.
 type DeclarationDigests struct {
 	Digests map[string]string `json:"digests" doc:"By resource (KIND:NAME) and template value (value:NAME)"`
 }
 
-// Warning tells an admin what to check before ending recovery mode. It is empty if every lost
-// revocation was repeated.
+// Warning tells an admin what to check before ending recovery mode. It is empty if muster has
+// again revoked all access that the lost changes had revoked.
 func (r Recovery) Warning() string {
 	var warnings []string
 	if r.RevocationsUnknown {
@@ -207,9 +216,9 @@ func (r Recovery) Warning() string {
 	return strings.Join(warnings, "; ")
 }
 
-// RollbackImpact returns the impact of accepting the rollback of held nodes. It is based on what
-// their agents have reported, because the planner does not know the declarations that the database
-// lost.
+// RollbackImpact returns what would change if the given nodes went back to the database's
+// declarations. It is based on what their agents have reported, because the planner does not know
+// the declarations that the database lost.
 func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
 	refs := func(names []string) (all []resource.Ref) {
 		for _, name := range names {

@@ -9,9 +9,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// SecretService manages values that secret file templates reference as {{ secret_NAME }}. A
-// value is substituted only when a declaration is delivered to a node that references it, and
-// appears in no other response.
+// SecretService manages secret values. The template of a file that is marked as secret references
+// one as {{ secret_NAME }}. The value is substituted only when a declaration with such a reference
+// is delivered to its node, and appears in no other response.
 type SecretService interface {
 	// SetSecret stores a value and delivers it to the nodes that reference it. If the change
 	// restarts a module's placements, it reaches them through a rollout; otherwise it is delivered
@@ -57,7 +57,8 @@ type Secret struct {
 	// Unreached lists the Nodes that cannot receive a new value at present, because
 	// their registration is not approved or their declaration cannot be published.
 	Unreached []string `json:"unreached,omitempty"`
-	// MoreNodes is set in lists if Nodes and Unreached cover only the first MaxListedNodes.
+	// MoreNodes is set in a list of secrets if more than MaxListedNodes nodes reference this secret.
+	// Nodes and Unreached then cover only that many.
 	MoreNodes bool `json:"more_nodes,omitempty"`
 	// Exposed is set while a machine that is no longer trusted knows a value of the secret that is
 	// still in use.
@@ -73,7 +74,8 @@ type SecretExposure struct {
 	Changed bool `json:"changed,omitempty"`
 }
 
-// String describes the exposure, as a phrase that follows the secret's name.
+// String says which untrusted nodes know the secret and what to do about it, as a phrase that
+// follows the secret's name.
 func (e SecretExposure) String() string {
 	who := JoinNames(e.Nodes) + ", which muster no longer trusts"
 	if e.Changed {

@@ -19,7 +19,8 @@ type SoftwareService interface {
 	// NodeSoftware returns a node's software with all its packages and updates.
 	NodeSoftware(ctx context.Context, nodeID string) (NodeSoftware, error)
 	// ImageUpdates compares an image's packages with the versions that nodes have installed or that
-	// their package sources offer. It is as recent as the results of StatusService.
+	// their package sources offer. Like the results of StatusService, the result may be slightly out
+	// of date.
 	ImageUpdates(ctx context.Context, ref string) (ImageUpdates, error)
 }
 
@@ -70,7 +71,8 @@ type ImageUpdates struct {
 
 // A SoftwareReceipt answers a node's report on its software.
 type SoftwareReceipt struct {
-	// WantsList means that nothing was stored, and the report must be repeated with its PackageList.
+	// WantsList means that the control plane has stored nothing, and the agent must send the report
+	// again with the PackageList included.
 	WantsList bool `json:"wants_list,omitempty"`
 }
 
@@ -101,7 +103,8 @@ type SoftwareSummary struct {
 	Manager string `json:"manager,omitempty"`
 	BootID  string `json:"boot_id,omitempty"` // the boot that Kernel and RebootReasons describe
 
-	// ListDigest identifies the PackageList, and the counts describe it. Summarize sets them.
+	// ListDigest is the hash of the node's PackageList. Software.Summarize computes it, and the four
+	// counts below, from that list.
 	ListDigest      string `json:"list_digest"`
 	PackageCount    int    `json:"package_count"`
 	UpdateCount     int    `json:"update_count"`                   // updates of installed packages
@@ -215,11 +218,12 @@ type PackageUpdate struct {
 type UpdateBlock string
 
 const (
-	// UpdateHeld means apt-mark hold, or dnf's versionlock or excludepkgs.
+	// UpdateHeld means that the package is locked by apt-mark hold, or by dnf's versionlock or excludepkgs.
 	UpdateHeld UpdateBlock = "held"
 	// UpdateKeptBack means that a dependency is missing or in conflict, or that a package would have to be removed.
 	UpdateKeptBack UpdateBlock = "kept_back"
-	// UpdateOutranked means that a pin or APT::Default-Release makes apt prefer an older version.
+	// UpdateOutranked means that apt prefers an older version, because of a pin in its preferences or
+	// of APT::Default-Release.
 	UpdateOutranked UpdateBlock = "outranked"
 	// UpdateHalfInstalled means that dpkg has not finished installing the package. Version may equal Installed.
 	UpdateHalfInstalled UpdateBlock = "half_installed"
@@ -228,7 +232,8 @@ const (
 // UpdateBlocks lists every cause.
 var UpdateBlocks = []UpdateBlock{UpdateHeld, UpdateKeptBack, UpdateOutranked, UpdateHalfInstalled}
 
-// Summarize sets the digest and the counts from the package list.
+// Summarize computes s.ListDigest, s.SecurityBlocks and the counts of packages and updates from
+// s.PackageList.
 func (s *Software) Summarize() {
 	sum := sha256.New()
 	// Encoding one item at a time needs little memory. Encoding these types into a hash cannot fail.

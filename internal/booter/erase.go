@@ -14,12 +14,13 @@ import (
 // timeout, the machine gets an error and asks again.
 const erasureKeyTimeout = 8 * time.Second
 
-// serveErasure answers a machine's questions about its erasure, with 404 unless one is due. These
-// requests are not traced.
+// serveErasure answers a machine that asks whether it is to erase its disks. It responds with 404
+// if not. These requests are not recorded in the machine's boot trace.
 //
-// The agent of a removed node polls without a key, to learn when to reboot for the erasure. After
-// that boot, the machine sends the hash of a new key. The booter registers the hash with the
-// control plane, and responds with how to contact the control plane.
+// The agent of a removed node polls without the parameter "key", to learn when to reboot for the
+// erasure. After that reboot, the machine generates a key with which to authenticate its erasure
+// reports, and sends the key's hash. The booter registers the hash with the control plane, and
+// responds with the control plane's addresses and CA.
 func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	hash := r.URL.Query().Get("key")
 	switch {
@@ -44,7 +45,7 @@ func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileReq
 
 // serveMode responds with the mode in which the machine would boot from the network now. It answers
 // any source address, because a system installed from a cloud image may not use the machine's
-// reserved address. The requests are not traced.
+// reserved address. These requests are not recorded in the machine's boot trace.
 func serveMode(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	if d, _ := q.decide(boot.Start); d.Serve {
 		writeText(w, r, []byte(d.Mode.String()+"\n"))

@@ -55,11 +55,13 @@ const keyRefusedMessage = "the control plane refused this booter's key, so its b
 	"stop the booter, or let it join again: run muster init here, with --join and a token from muster boot booter token unless musterd runs here"
 
 // followFeed keeps the Directory of boot records current with the control plane's
-// change feed. It starts with a full snapshot, because the cache may predate the feed's
-// history or come from another control plane. It calls polled after each response or
-// failure.
+// change feed. It starts with a full snapshot, because the records cached on disk may be older than
+// the feed's history or come from another control plane. It calls the function polled after each
+// response or failure.
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
-	var after, incarnation int64 // the feed position and the database's incarnation in the last response
+	// These two come from the last response. after is the position in the feed, and incarnation is a
+	// number that increases each time the control plane's database returns to an earlier state.
+	var after, incarnation int64
 	var failed failures
 	// keyRefused stays set until a call succeeds, because the control plane answers repeated
 	// attempts with a rate limit instead of the refusal.
@@ -105,13 +107,14 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		if invalid := b.dir.Apply(after, f); len(invalid) > 0 {
 			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", invalid)
 		}
-		if f.Policy != nil { // a quirk may name a new loader
+		if f.Policy != nil { // a firmware workaround in the new boot policy may name another boot loader
 			b.loaders.refresh()
 		}
 		after, incarnation = f.Seq, position.Incarnation
 		b.feedAnswered.Store(new(b.now()))
 		polled()
-		// Every response lists all installs, so poll less often while there are many.
+		// Every response lists all running machine setups, not only the changed ones, so poll less
+		// often while there are many.
 		if pause := max(feedPause, passPause(len(f.Installs))); time.Since(began) < pause {
 			ctxtime.Sleep(ctx, pause)
 		}
@@ -126,7 +129,7 @@ func (b *Booter) cacheFile() string { return filepath.Join(b.cfg.Dir, "directory
 func (b *Booter) saveCacheLoop(ctx context.Context) error {
 	for {
 		changed := b.dir.Changed()
-		if b.dir.Live() {
+		if b.dir.Live() { // until the feed has responded, b.dir holds only what the cache already has
 			if err := b.saveState(); err != nil {
 				b.log.Error("cannot write the cache; after a restart the booter will need the control plane to serve machines", "error", err)
 			}
@@ -136,13 +139,15 @@ func (b *Booter) saveCacheLoop(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
+		// Pause to collect further changes. If the booter stops during the pause, save them now.
 		if ctxtime.Sleep(ctx, cachePause) != nil && b.dir.Live() {
 			return b.saveState()
 		}
 	}
 }
 
-// saveState writes the cache file, and the control plane's latest signed checkpoint.
+// saveState writes the boot records to the cache file. It also saves the newest signed position in
+// the audit log that the control plane has sent; see credential.Checkpoint.
 func (b *Booter) saveState() error {
 	return errors.Join(saveCache(b.cacheFile(), b.dir), b.checkpoint.Save())
 }
@@ -197,15 +202,15 @@ func (b *Booter) loopingMachines() []api.LoopingMachine {
 }
 
 // reportStatus reports the booter's status when its downloaded images change and about
-// every ten seconds. The control plane treats the boot bus sessions of a booter that
-// stops reporting as lost.
+// every ten seconds. If the reports stop, the control plane treats new machines' connections to
+// this booter as lost.
 func (b *Booter) reportStatus(ctx context.Context) error {
 	var failed failures
 	for {
 		call, cancel := context.WithTimeout(ctx, feedTimeout)
 		err := b.cfg.Control.ReportBooter(call, b.status())
 		cancel()
-		next := reportInterval/2 + rand.N(reportInterval)
+		next := reportInterval/2 + rand.N(reportInterval) // random, and reportInterval on average
 		if err != nil && ctx.Err() == nil {
 			shouldLog, delay := failed.record()
 			next = delay
@@ -224,7 +229,7 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 	}
 }
 
-// reportShutdown reports that this booter process and its boot bus sessions have ended.
+// reportShutdown reports that this booter process, and so new machines' connections to it, have ended.
 // If the call fails, the control plane finds out from the next process's report or from
 // a timeout.
 func (b *Booter) reportShutdown() {
@@ -237,8 +242,9 @@ func (b *Booter) reportShutdown() {
 	}
 }
 
-// status returns the booter's status. It reads the change feed position before the boot bus
-// sessions, so the list of sessions is complete for all machines announced up to that position.
+// status returns the booter's status, which lists new machines' connections to this booter
+// (Sessions). It reads the change feed position before that list. A connection that the feed
+// announced up to that position is therefore missing from the list only if it has really ended.
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Version: api.Build, Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
@@ -252,10 +258,11 @@ func (b *Booter) status() api.BooterStatus {
 	for _, p := range b.networkProblems(n) {
 		s.Errors = append(s.Errors, p.text)
 	}
-	staged, failed := b.stage.status()
+	staged, failed := b.stage.status() // the images that were downloaded, and the errors of the others
 	s.Staged, s.Errors = staged, append(s.Errors, slices.Sorted(maps.Values(failed))...)
 	s.Errors = s.Errors[:min(len(s.Errors), api.MaxBooterErrors)]
-	maps.DeleteFunc(failed, func(_, text string) bool { return !slices.Contains(s.Errors, text) }) // beyond the limit
+	// Drop the download errors that did not fit into s.Errors from StagingErrors too.
+	maps.DeleteFunc(failed, func(_, text string) bool { return !slices.Contains(s.Errors, text) })
 	s.StagingErrors = failed
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s

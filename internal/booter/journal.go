@@ -18,8 +18,9 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A step is the progress of an install. Each step is on disk before the action it
-// permits, so that a booter knows after a crash what it may still do.
+// A step is the progress of an install, in which the booter fetches a new machine's credentials from
+// the control plane and sends the machine a setup script. Each step is written to disk before the
+// action that it permits, so that a booter knows after a crash what it may still do.
 type step string
 
 const (
@@ -38,12 +39,12 @@ type entry struct {
 	Attempt    int64             `json:"setup_attempt,omitempty"`
 	Step       step              `json:"step"`
 	At         time.Time         `json:"at"`
-	Session    string            `json:"session,omitempty"`
+	Session    string            `json:"session,omitempty"` // ID of the machine's connection to this booter
 	MAC        string            `json:"mac,omitempty"`
 	PublicKey  string            `json:"public_key,omitempty"`
-	Request    string            `json:"request,omitempty"`    // ID of the boot bus request (ur.execute) that carried the script
+	Request    string            `json:"request,omitempty"`    // ID of the message (ur.execute) that carried the script
 	FeedSeq    int64             `json:"feed_seq,omitempty"`   // change feed position at which the install appeared
-	GiveUp     time.Time         `json:"give_up,omitzero"`     // deadline for the reply
+	GiveUp     time.Time         `json:"give_up,omitzero"`     // deadline for the machine's reply to the script
 	Script     string            `json:"script,omitempty"`     // digest of the fetched script
 	CloudImage api.ImageRef      `json:"cloud_image,omitzero"` // see api.Install
 	Success    bool              `json:"success,omitempty"`
@@ -60,9 +61,9 @@ func (e *entry) succeeded() bool {
 // disk is the journal's file system. Tests replace it to simulate power failures.
 type disk interface {
 	ReadFile(path string) ([]byte, error)
-	// Append opens a file for appending. If create is set, it truncates the file first.
+	// Append opens a file for appending. If the argument create is true, it truncates the file first.
 	Append(path string, create bool) (diskFile, error)
-	// Rename durably replaces to with from.
+	// Rename renames a file, replacing any file at the new path, and makes the change durable.
 	Rename(from, to string) error
 }
 
@@ -160,14 +161,14 @@ func (j *journal) countMACs(e entry, delta int) {
 	}
 }
 
-// put durably writes e and then makes it the current entry. The machine's existing
-// entry must have the same attempt and be at step from; if from is "", there must be
-// none. Otherwise put returns errStale.
-func (j *journal) put(from step, e entry) error {
+// put durably writes e and then makes it its machine's current entry. The machine's existing entry
+// must have the same Attempt as e, and its Step must be expectedStep. If expectedStep is "", the
+// machine must have no entry. Otherwise put returns errStale.
+func (j *journal) put(expectedStep step, e entry) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	current, exists := j.get(e.ServerUUID) // without an entry, current.Step is ""
-	if current.Step != from || exists && current.Attempt != e.Attempt {
+	if current.Step != expectedStep || exists && current.Attempt != e.Attempt {
 		return errStale
 	}
 	if j.broken != nil {
@@ -183,6 +184,7 @@ func (j *journal) put(from step, e entry) error {
 		return fmt.Errorf("cannot write install journal %s: %w", j.path, err)
 	}
 	j.applyEntry(e)
+	// Drop superseded lines once the file is large and has grown fourfold since the last rewrite.
 	if j.size > compactAt && j.size > 4*j.rewritten {
 		j.rewrite() // on failure, the next put retries
 	}

@@ -22,7 +22,7 @@ import (
 const (
 	maxTransfers  = 2048            // concurrent transfers at one address
 	autoexec      = "autoexec.ipxe" // the script that iPXE looks for next to its own binary
-	segmentsAbove = 1               // use UDP GSO for windows of more blocks than this
+	segmentsAbove = 1               // let the kernel split a window of more blocks than this into packets (UDP GSO)
 )
 
 // serveTFTP accepts requests until the socket is closed. Each transfer has its own
@@ -72,7 +72,7 @@ type transfers struct {
 type transfer struct {
 	request     string // the request packet, to recognize a retransmission
 	conn        *net.UDPConn
-	fromMachine bool         // the request came from the machine's address
+	fromMachine bool         // the request came from the address of the machine that the file is for
 	activeAt    atomic.Int64 // time of the client's last progress, in Unix nanoseconds
 }
 
@@ -84,8 +84,8 @@ func (t *transfer) markActive() { t.activeAt.Store(time.Now().UnixNano()) }
 func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
 	b := t.b
 	if p, err := tftp.Parse(raw); err == nil && (p.Op == tftp.OpAck || p.Op == tftp.OpError) {
-		// A client sends these after an earlier failure. Only count them, because a trace entry or
-		// log line for them would hide that failure.
+		// A client sends an acknowledgement or an error to this port only after something else has
+		// failed. Only count such packets, because a trace entry or log line would hide that failure.
 		b.counters.silent[boot.TFTP][boot.Malformed].Add(1)
 		return 0, ""
 	}
@@ -136,12 +136,13 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 		stop := context.AfterFunc(ctx, func() { tr.conn.Close() })
 		defer stop()
 		defer t.close(src, tr)
+		// Cap the block and window sizes by the workarounds for this firmware, and by the configuration.
 		limited := r.Limit(d.Quirks.TFTPLimits()).Limit(b.cfg.TFTPMaxBlkSize, 0)
 		end := sendFile(tr.conn, content, limited, tr.markActive)
 		b.counters.add(transferCounters[end.outcome])
 		q.finish(end.outcome, end.detail, end.sent)
 		if end.outcome == outcomeDone && d.Stage == boot.Loader {
-			q.served(&d)
+			q.served(&d) // counts the download for the detection of boot loops
 		}
 	})
 	return 0, ""
@@ -154,7 +155,8 @@ var transferCounters = map[string]counterID{outcomeDone: countTransfersDone, out
 // open creates a transfer and its socket. It returns nil if the same request is already
 // being served. A different request from the same port replaces the old transfer. At
 // the limit, the longest-idle transfer is evicted, so that silent or spoofed clients
-// cannot lock out others. fromMachine is whether src is the address of the file's machine.
+// cannot lock out others. fromMachine says whether src is the address of the machine that the
+// requested file is for.
 func (t *transfers) open(raw []byte, src netip.AddrPort, fromMachine bool) *transfer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,8 +196,9 @@ func (t *transfers) evictIdlest() {
 	}
 }
 
-// isEvictedBefore gives the order of eviction: transfers to other hosts come before transfers to a
-// machine's own address, and within each group the one that has been idle longest comes first.
+// isEvictedBefore reports whether t should be ended to make room before the other transfer is. A
+// transfer to the machine that the file is for is kept in preference to a transfer to any other
+// host. Among transfers of the same kind, the one that has been idle longest is ended first.
 func (t *transfer) isEvictedBefore(other *transfer) bool {
 	if t.fromMachine != other.fromMachine {
 		return other.fromMachine
@@ -227,6 +230,7 @@ type transferEnd struct {
 func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, onProgress func()) transferEnd {
 	terms := tftp.Negotiate(r)
 	s := tftp.NewSender(int64(len(content)), terms)
+	// end builds the result. A failure's detail gets the negotiated sizes appended.
 	end := func(outcome, detail string) transferEnd {
 		if detail != "" {
 			detail += fmt.Sprintf(" (blksize %d, windowsize %d)", terms.BlkSize, terms.Window)
@@ -275,7 +279,8 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, onProgress func
 			}
 			n, err = fastConn.Read(in)
 		}
-		// Firmware asks for a file's size and then cancels, or simply asks again.
+		// Firmware often requests a file only to learn its size, and then cancels the transfer or
+		// sends a new request, which closes this socket. Neither counts as a failure.
 		probing := r.TSize && s.Negotiating()
 		switch {
 		case err == nil:

@@ -21,14 +21,14 @@ const (
 	maxUnknownTraces    = 1024 // a separate limit for unknown machines, so that they cannot evict known ones
 	traceBatchInterval  = time.Second
 	traceChangeInterval = 2 * time.Second  // minimum interval between reports of one machine
-	traceRepeatInterval = 15 * time.Second // that minimum for a machine that only repeated a request
+	traceRepeatInterval = 15 * time.Second // replaces traceChangeInterval if the machine only repeated a request
 	traceTimeout        = 30 * time.Second
 )
 
 // traces records each machine's latest DHCP, TFTP and HTTP exchanges: request, decision
-// and response. Recording is cheap and does not allocate once a slot has been used; run
-// reports to the control plane in the background. The contents of scripts and files are
-// never recorded, because they include the boot bus password.
+// and response. Recording is cheap, because the memory of old exchanges is reused. The method run
+// reports the traces to the control plane in the background. The contents of scripts and files are
+// never recorded, because they include the password with which a new machine connects to the booter.
 type traces struct {
 	booter   string
 	control  api.BooterService
@@ -46,15 +46,15 @@ type traces struct {
 	links interfaceNames
 }
 
-// machineTrace is the trace of one machine. The least recently seen machine's trace is
-// reused for a new one.
+// machineTrace holds the latest exchanges of one machine. At the limit on the number of traces, the
+// trace of the least recently seen machine is reused for a new machine.
 type machineTrace struct {
 	mac        dhcp.MAC
 	list       *lruList
 	prev, next *machineTrace
-	steps      []exchange // a ring buffer once full
+	steps      []exchange // the machine's own exchanges; a ring buffer once full
 	oldest     int        // the index of the oldest exchange in steps
-	others     []exchange // requests from other addresses, oldest first
+	others     []exchange // other hosts' requests for this machine's files, oldest first
 	queued     bool
 	changed    bool // has new exchanges, not just repeats, since the last report
 	reportedAt time.Time
@@ -69,7 +69,7 @@ type exchange struct {
 	typ         dhcp.MessageType
 	asked       string // requested file, for TFTP and HTTP
 	src, dst    netip.AddrPort
-	index       int    // interface index
+	index       int    // index of the network interface that received the request
 	packet, out []byte // the DHCP request and its reply
 	d           boot.Decision
 	outcome     string
@@ -126,7 +126,8 @@ func (e *exchange) savePackets(msg, out []byte) {
 	e.out = append(e.out[:0], out[:min(len(out), api.TracePacket)]...)
 }
 
-// sameDecision reports whether two decisions are equivalent for a trace.
+// sameDecision reports whether two decisions are alike enough for a trace to merge their requests
+// into one exchange.
 func sameDecision(a, b *boot.Decision) bool {
 	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule &&
 		a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
@@ -153,8 +154,9 @@ func (t *traces) recordRequest(via boot.Via, asked string, d *boot.Decision, src
 	return traceHandle{m.mac, e.id}
 }
 
-// recordOther records a request for a machine's file from another address. It displaces
-// neither the machine's own exchanges nor another machine's trace.
+// recordOther records that another host has requested one of a machine's files. Such a request
+// never evicts the machine's own exchanges or another machine's trace. It is dropped if the machine
+// has no trace yet and there is no room for one.
 func (t *traces) recordOther(via boot.Via, asked string, d *boot.Decision, src netip.AddrPort, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,7 +201,7 @@ func (t *traces) recordResult(h traceHandle, outcome, detail string, sent int64,
 	}
 }
 
-// listFor returns the list for the machine of decision d, depending on whether it has a boot record.
+// listFor returns t.known if the machine that d is about has a boot record, and otherwise t.unknown.
 func (t *traces) listFor(d *boot.Decision) *lruList {
 	if d.State == "" {
 		return &t.unknown
@@ -228,7 +230,7 @@ func (t *traces) traceFor(d *boot.Decision) *machineTrace {
 		m.others = nil
 		m.reportedAt, m.changed = time.Time{}, false
 	}
-	// The list is still full if the machine is moving here from the other list.
+	// The list can still be full if the machine's trace is moving between t.known and t.unknown.
 	if list.n >= list.limit {
 		old := list.last
 		list.remove(old)
@@ -269,8 +271,8 @@ func (t *traces) nextSlot(m *machineTrace, via boot.Via, now time.Time) *exchang
 	return e
 }
 
-// markDue queues a machine's trace for reporting. changed is false if the machine only repeated a
-// request, which is reported less often. The caller holds t.mu.
+// markDue queues a machine's trace for reporting. The argument changed is false if the machine
+// only repeated a request, which is reported less often. The caller holds t.mu.
 func (t *traces) markDue(m *machineTrace, changed bool) {
 	m.changed = m.changed || changed
 	if m.queued {
@@ -367,7 +369,8 @@ func (t *traces) run(ctx context.Context) error {
 	}
 }
 
-// takeBatch returns the traces that are due at now, and whether others remain queued.
+// takeBatch removes from the queue and returns up to api.TraceBatch traces whose last report is long
+// enough ago. It also reports whether any traces remain queued.
 func (t *traces) takeBatch(now time.Time) (batch []api.BootTrace, left bool) {
 	t.mu.Lock()
 	queue := t.queue
@@ -431,9 +434,10 @@ func (m *machineTrace) copyExchanges() []exchange {
 	return out
 }
 
-// toAPI converts a machine's exchanges to an api.BootTrace. steps are the machine's own, and
-// others came from other addresses. Only steps set the trace's time, so that requests from other
-// hosts never make a trace look newer than one that the control plane has stored.
+// toAPI converts a machine's exchanges to an api.BootTrace. The argument steps holds the machine's
+// own requests, and the argument others holds other hosts' requests for its files. Only the
+// machine's own requests set the trace's time, so that other hosts cannot make a trace look newer
+// than one that the control plane has stored.
 func (t *traces) toAPI(mac dhcp.MAC, steps, others []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A Checkpoint keeps the newest signed checkpoint that an agent or booter has received. Sending
-// it back lets the control plane notice that its database went back in time. It is safe for
-// concurrent use.
+// A Checkpoint keeps the newest checkpoint, a signed position in the control plane's audit log, that
+// an agent or booter has received. Sending it back lets the control plane notice that its database
+// has lost entries, as after a restore. A Checkpoint is safe for concurrent use.
 type Checkpoint struct {
 	path string
 
@@ -31,7 +31,7 @@ func LoadCheckpoint(dir string) *Checkpoint {
 	return c
 }
 
-// isCheckpoint reports whether signed has the form of a checkpoint. It does not verify the signature.
+// isCheckpoint reports whether a string has the form of a checkpoint. It does not verify the signature.
 func isCheckpoint(signed string) bool {
 	_, err := checkpoint.Parse(signed)
 	return err == nil && len(signed) <= checkpoint.MaxSize

@@ -41,7 +41,7 @@ func reconcileCommand(_ context.Context, e *env) error {
 		s.close()
 		return err
 	}
-	lost := s.ledger.Lost
+	lost := s.ledger.Lost // why the list of managed resources is incomplete, or ""
 	file := ""
 	if saved.Declaration == nil && saved.CutOff == "" && lost == "" {
 		file, err = s.selectBundle(bundle, dryRun)
@@ -68,6 +68,7 @@ func reconcileCommand(_ context.Context, e *env) error {
 			"use `muster-host apply FILE` to apply a file as well")
 	}
 	d := declarationToApply(saved)
+	// d.Exclusive lists the placements that must not run twice, and d.MayStart those that may start now.
 	if secondCopy && len(d.MayStart) < len(d.Exclusive) {
 		fmt.Fprintln(e.err, "muster-host: warning: starting workloads that must not run twice, without knowing whether another node runs them")
 		d.MayStart = d.Exclusive

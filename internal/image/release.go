@@ -32,12 +32,13 @@ func (o Options) components() []string {
 // Mirrors says where packages come from. The zero value selects this system's apt sources.
 type Mirrors struct {
 	Mirror string // URL of the Debian archive, with the release and its updates
-	// SecurityMirror is the URL of the security archive, or noSecurityMirror. With Mirror, the
-	// default is that URL with debian-security in place of debian, as on Debian's own mirrors.
+	// SecurityMirror is the URL of the security archive, or noSecurityMirror. If only Mirror is set,
+	// the default is Mirror with debian-security in place of debian, as on Debian's own mirrors.
 	SecurityMirror string
 }
 
-// noSecurityMirror builds from the release alone, without security fixes and other updates.
+// noSecurityMirror, as Mirrors.SecurityMirror, builds an image from the Debian release alone,
+// without security fixes and other updates.
 const noSecurityMirror = "none"
 
 var debianDir = regexp.MustCompile(`^(https?://[^/]+(?:/.*)?/debian)(/.*)?$`)
@@ -45,6 +46,7 @@ var debianDir = regexp.MustCompile(`^(https?://[^/]+(?:/.*)?/debian)(/.*)?$`)
 // aptSources returns the sources.list lines for the image's release.
 func (o Options) aptSources(ctx context.Context) ([]string, error) {
 	if o.Mirror != "" {
+		// "stable" is only a placeholder: sourcesOn replaces it with the image's release.
 		archives := []string{"stable " + o.Mirror, "stable-updates " + o.Mirror}
 		if m := debianDir.FindStringSubmatch(o.Mirror); m != nil {
 			archives = append(archives, "stable-security "+m[1]+"-security"+m[2])
@@ -67,8 +69,8 @@ func DefaultMirrors(ctx context.Context) (urls []string, err error) {
 	return urls, err
 }
 
-// checkSources reports where packages will come from. It refuses to go without the security
-// archive unless that was chosen.
+// checkSources reports where packages will come from. It fails if the sources lack the security
+// archive, unless o.SecurityMirror is noSecurityMirror.
 func (o Options) checkSources(ctx context.Context, logf func(string, ...any)) error {
 	sources, err := o.aptSources(ctx)
 	if err != nil {
@@ -141,8 +143,8 @@ func firstMirror(uri string) string {
 	return uri
 }
 
-// systemArchives returns this system's apt sources in the given format, without
-// duplicates.
+// systemArchives lists this system's apt sources with "apt-get indextargets", in the given format and
+// without duplicates. The remaining arguments are that command's filters, such as "Origin: Debian".
 func systemArchives(ctx context.Context, format string, which ...string) ([]string, error) {
 	c := exec.CommandContext(ctx, "apt-get", append([]string{"indextargets", "--format", format}, which...)...)
 	c.Env = append(os.Environ(), "LC_ALL=C")

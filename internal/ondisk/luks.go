@@ -14,8 +14,9 @@ const (
 	LUKSLabelStart, LUKSLabelEnd = 24, 72
 )
 
-// LUKSLabel returns the label of the LUKS volume on the disk with this ID. The ID goes in the label
-// rather than in the volume's UUID, because the file system inside already has the ID as its UUID.
+// LUKSLabel returns the label of the LUKS volume on the disk to which muster has given this ID. The ID
+// goes in the label rather than in the volume's UUID, because the file system inside already has the
+// ID as its UUID.
 func LUKSLabel(id string) string { return "muster:" + id }
 
 // LUKSContent parses the start of a LUKS header. It sets Name to the label only for muster's own volumes.

@@ -81,8 +81,8 @@ func (a *App) SaveContext(name string, s SavedLogin) error {
 // uses flags, the environment, the selected context and the local control plane.
 func (a *App) ResolveConnection() (Connection, error) { return a.ResolveConnectionFor(false) }
 
-// ResolveConnectionFor implements ResolveConnection. login is set if the caller is about to log in.
-// The selected context then need not exist, and no credential is needed.
+// ResolveConnectionFor implements ResolveConnection. The argument login is true if the caller is
+// about to log in. The selected CLI context then need not exist, and no credential is needed.
 func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	name, explicit, err := a.SelectedContext()
 	if err != nil {
@@ -146,6 +146,7 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 		return c, Usagef("%q is not an https:// URL: muster requires TLS", c.URL)
 	}
 	if a.ConfigDir != "" {
+		// This file, one per URL, keeps the new CA after the control plane has rotated its CA.
 		c.CAFile = filepath.Join(a.ConfigDir, "ca", fmt.Sprintf("%.8x.json", sha256.Sum256([]byte(c.URL))))
 	}
 
@@ -249,9 +250,9 @@ func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) 
 	return f, nil
 }
 
-// IsLimited reports whether the connected caller is known to be an operator whom a selector confines
-// to some nodes. Commands check this before they make an optional request that is forbidden to such
-// an operator, so that the audit log gets no refusal that the operator did not cause.
+// IsLimited reports whether the user is known to be an operator whose access is limited to the
+// nodes that match a selector. Commands check this before they make an optional request that is
+// forbidden to such an operator, so that the audit log gets no refusal that the operator did not cause.
 func (a *App) IsLimited(ctx context.Context) bool {
 	if !a.isOperator {
 		return false
@@ -270,8 +271,9 @@ func IsLimited(ctx context.Context) bool {
 	return isCommand && a.IsLimited(ctx)
 }
 
-// loginLocal logs in with the first-login file, which only its owner can read, and
-// saves the token if there is a configuration directory.
+// loginLocal logs in with the initial admin password, which a control plane on this computer has
+// left in its first-login file. It returns the token, and saves it if there is a configuration
+// directory.
 func (a *App) loginLocal(ctx context.Context, c Connection) (string, error) {
 	f, err := a.Dial(c)
 	if err != nil {
@@ -302,8 +304,8 @@ func (a *App) loginLocal(ctx context.Context, c Connection) (string, error) {
 	})
 }
 
-// WithClient adapts do to a cobra RunE function that first connects to the control
-// plane.
+// WithClient returns a cobra RunE function that connects to the control plane, and then calls the
+// function do with the client.
 func (a *App) WithClient(do func(c *cobra.Command, f Fleet, args []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		f, err := a.Connect(c.Context())
@@ -314,14 +316,15 @@ func (a *App) WithClient(do func(c *cobra.Command, f Fleet, args []string) error
 	}
 }
 
-// WithResolved is like WithClient, but also resolves the command's one argument with find.
+// WithResolved is like WithClient, but first calls the function find to look up the object that the
+// command's only argument names, and passes that object to the function do.
 func WithResolved[T any](a *App, find func(context.Context, api.Fleet, string) (T, error),
 	do func(c *cobra.Command, f Fleet, found T) error) func(*cobra.Command, []string) error {
 	return WithResolvedFirst(a, find, func(c *cobra.Command, f Fleet, found T, _ []string) error { return do(c, f, found) })
 }
 
-// WithResolvedFirst is like WithResolved, for a command with several arguments. It resolves the first
-// argument with find, and passes all arguments to do, including the first.
+// WithResolvedFirst is like WithResolved, for a command with several arguments. The function
+// find looks up the first argument. The function do also gets all arguments, including the first.
 func WithResolvedFirst[T any](a *App, find func(context.Context, api.Fleet, string) (T, error),
 	do func(c *cobra.Command, f Fleet, found T, args []string) error) func(*cobra.Command, []string) error {
 	return a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
@@ -383,14 +386,15 @@ func (c Connection) Trust() client.Trust {
 	return clientfile.OpenCA(c.CAFile, t, func(error) {}).Trust
 }
 
-// RedirectsContext reports whether saving c would change the address of a named
-// context. That is refused, so that a name keeps meaning one control plane. The default
-// context simply holds the latest login.
+// RedirectsContext reports whether saving a login for c would change the URL of a named CLI context.
+// Callers refuse such a login, so that a context's name keeps meaning one control plane. The default
+// context is exempt: it simply holds the latest login.
 func (c Connection) RedirectsContext() bool {
 	return c.Context != defaultContext && c.SavedURL != "" && c.SavedURL != c.URL
 }
 
-// ReadOfflineCA returns the CA's certificate without requiring a URL or a valid session.
+// ReadOfflineCA returns the certificate of the control plane's CA, from --ca, MUSTER_CA or the
+// selected context. It needs neither a URL nor a valid session.
 func (a *App) ReadOfflineCA() ([]byte, error) {
 	if path := cmp.Or(a.caFlag, a.Getenv("MUSTER_CA")); path != "" {
 		ca, err := textfile.From(os.ReadFile(a.Abs(path)))

@@ -41,8 +41,9 @@ func bootProblem(ctx context.Context, f api.Fleet, v api.MachineView) string {
 	if err != nil {
 		return "" // The operator may lack the permission to read boot traces.
 	}
-	// An unanswered request is a problem only while the boot record is in the state discovered. Booters
-	// report with a delay, so the trace of a machine that was just admitted may still end with one.
+	// A boot request that no booter answered is a problem only while the boot record is in the state
+	// discovered, that is, until the machine is admitted. Booters report with a delay, so the last
+	// reported request of a machine that was just admitted may still be an unanswered one.
 	isStuck := x.Verdict == api.BootStuck || x.Verdict == api.BootLoop || x.Verdict == api.BootRefused
 	if isStuck || v.Boots[0].State == api.Discovered {
 		return strings.TrimSuffix(display.Clean(x.Summary), ".")

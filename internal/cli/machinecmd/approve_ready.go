@@ -31,8 +31,9 @@ func (o *approver) awaitDiskReports(ctx context.Context, f api.Fleet, refs []str
 		}
 		pending, err := ready(ctx)
 		if err != nil && isFirstPoll {
-			// Stop waiting, and let the review run into the same error and report it. Returning the error
-			// would make WaitUntil wait for a control plane that has never been reachable.
+			// Stop waiting. The caller's next request, for the setup plans, then gets the same error and
+			// reports it. Returning the error here would make WaitUntil keep retrying a control plane
+			// that has never been reachable.
 			return "", nil
 		}
 		isFirstPoll = false
@@ -68,15 +69,15 @@ func namedMachineIsReady(ctx context.Context, f api.Fleet, ref string) (pending 
 	return ref + " to boot and report its disks", nil
 }
 
-// matchesAreReady describes the matches of --selector that are booting now and have not yet reported their
-// disks, or returns "" if there are none. It ignores machines that have not been seen recently, so that a
-// machine that is switched off does not delay the approval of the others.
+// matchesAreReady describes the machines that match --selector, are booting now and have not yet
+// reported their disks. It returns "" if there are none. It ignores machines that have not been seen
+// recently, so that a machine that is switched off does not delay the approval of the others.
 func (o *approver) matchesAreReady(ctx context.Context, f api.Fleet) (pending string, err error) {
 	matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
 	if err != nil {
 		return "", err
 	}
-	isSurveying := map[string]bool{}
+	isSurveying := map[string]bool{} // by server UUID: connected, but has not reported its disks yet
 	for r, err := range api.Each(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup}) {
 		if err != nil {
 			return "", err
@@ -97,6 +98,7 @@ func (o *approver) matchesAreReady(ctx context.Context, f api.Fleet) (pending st
 	return fmt.Sprintf("the disks of %s, still booting: %s", api.Count(len(names), "machine"), api.ListSome(names)), nil
 }
 
+// isOnlyImported reports whether the machine is listed in an imported inventory, but has not registered.
 func isOnlyImported(v api.MachineView) bool { return v.ExpectedID != "" && v.ServerUUID == "" }
 
 func awaitsDiskReport(r api.Registration) bool { return r.SurveyedAt == nil && r.SurveyError == "" }

@@ -157,8 +157,9 @@ audited. What the guest prints, including the keys that it echoes, is also in it
 	return c
 }
 
-// sendRequest asks to restart, move, stop or start placement d, or cancels that request. It previews the
-// change, calls send to make it, and with --wait waits until the request has taken effect.
+// sendRequest asks to restart, move, stop or start placement d, or cancels that request. It previews
+// the change, and calls the function send to make it. With --wait, it then waits until the request
+// has taken effect.
 func sendRequest(
 	a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail, request api.PlacementRequest, cancel bool,
 	send func(context.Context) (api.PlacementDetail, error),
@@ -188,14 +189,16 @@ func sendRequest(
 
 // isCarriedOut returns the condition that a request for *d has taken effect, and keeps *d up to date.
 func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, request api.PlacementRequest) cmdutil.Condition {
-	// The planner has begun the requested restart once RestartedIn, a generation number, exceeds restartedIn.
+	// The field RestartedIn is the generation of the node's declaration that last ordered a restart.
+	// The planner has begun the requested restart once that field exceeds the value saved here.
 	restartedIn := cmdutil.OrZero(d.Target).RestartedIn
 	if !cmdutil.OrZero(d.Target).RestartRequested {
-		// The planner took the request before *d was read, so RestartedIn already counts this restart.
+		// The planner began the restart before *d was read, so RestartedIn has already risen.
 		restartedIn--
 	}
 	return func(ctx context.Context) (string, error) {
 		if d.Target != nil {
+			// If the wait gets long, the operator is shown the command that cancels the request.
 			cmdutil.NoteExit(ctx, work.RequestExit(d.Target))
 		}
 		current, err := f.Placement(ctx, d.ID)
@@ -205,7 +208,8 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, request api.Placement
 		guestPlacement := cmdutil.OrZero(current.Guest).Placement
 		hasMigrated := guestPlacement != "" && guestPlacement != current.ID
 		if hasMigrated && request != api.RequestMove {
-			// Follow the guest to its new placement. The old node's generation number means nothing there.
+			// Follow the guest to its new placement. Each node counts its own generations, so the
+			// saved one cannot be compared with the new placement's RestartedIn.
 			restartedIn = min(restartedIn, 0)
 			if current, err = f.Placement(ctx, guestPlacement); err != nil {
 				return "", err
@@ -226,6 +230,7 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, request api.Placement
 		case hasTakenEffect(request, p):
 			return "", nil
 		case !p.RestartRequested && request != api.RequestMove:
+			// The request is being carried out, and fails only if that has missed its deadline.
 			reason = cmdutil.OrZero(p.Progress).Overdue
 		}
 		if reason != "" {
@@ -272,8 +277,9 @@ func isVerified(p *api.BlueprintPlacement) bool {
 	return p.Declared() && p.State != api.PlacementReserved && p.Unverified == nil
 }
 
-// awaitReplacement is the last stage of waiting for a move, once the placement old has left its node. It
-// returns a pending message while a replacement is still starting, and an error if that is unhealthy.
+// awaitReplacement is the last stage of waiting for a move, once the moved placement (the argument
+// old) has left its node. It returns what to wait for while a replacement is still starting, an
+// error if the replacement is unhealthy, and otherwise "".
 func awaitReplacement(ctx context.Context, f cmdutil.Fleet, old *api.PlacementDetail) (string, error) {
 	all, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: old.Module, State: api.PlacementReserved, WithStatus: true})
 	if err != nil {

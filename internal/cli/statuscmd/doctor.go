@@ -80,7 +80,8 @@ func (e *examination) add(name string, status api.CheckStatus, message, next str
 	e.Checks = append(e.Checks, api.DoctorCheck{Name: name, Status: status, Message: message, Next: next})
 }
 
-// verdict returns the error that sets the exit code.
+// verdict returns the error that determines the command's exit code, or nil if all checks ran and
+// none failed.
 func (e *examination) verdict() error {
 	const hint = "follow the next step of each failed check"
 	if e.stopped != "" {
@@ -148,8 +149,9 @@ func (e *examination) checkThisComputer(skew time.Duration) {
 	}
 }
 
-// diagnose returns the results of the control plane's own checks. It also downgrades a failed probe to a
-// warning if the control plane reports that the replica at that address was stopped or removed.
+// diagnose returns the results of the control plane's own checks. It also revises probes, the results
+// of connecting to each replica's address: a failure becomes a warning if the control plane reports
+// that the replica was stopped or removed.
 func diagnose(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection, probes []addressProbe) (api.Diagnosis, error) {
 	f, err := a.ConnectTo(ctx, conn)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// Login exchanges a password for a token, and limits wrong passwords.
+// Login exchanges a password for a token. It limits the rate of attempts with a wrong password.
 func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	ctx = db.WithPriority(ctx)
 	turn, err := op.reserveLogin(ctx, l)
@@ -31,7 +31,7 @@ func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) 
 	t, err := op.LoginWithPassword(ctx, op.Now(), op.by.Source, l)
 	isWrong := api.IsCode(err, api.CodeUnauthenticated)
 	switch {
-	case isWrong && turn.wait > 0:
+	case isWrong && turn.wait > 0: // the attempt was delayed, so the client is over its limit
 		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts "+
 			"(the limit for each source is %s); wait before retrying", loginRate.Describe())
 		p.RetryAfter = int(loginRate.Interval / time.Second)
@@ -42,11 +42,12 @@ func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) 
 	if err != nil {
 		return t, err
 	}
-	op.loginSources.Add(l.Name, op.by.Source)
+	op.loginSources.Add(l.Name, op.by.Source) // gives this address a limit of its own; see reserveLogin
 	return t, nil
 }
 
-// A loginTurn is a login attempt that has been counted as a failure in advance.
+// A loginTurn is a login attempt that has been counted against the rate limits for failed logins
+// before its password is checked.
 type loginTurn struct {
 	key     string           // identifies the client whose failures are counted
 	wait    time.Duration    // delay before the password may be checked
@@ -54,9 +55,10 @@ type loginTurn struct {
 	refund  func()           // undoes the counting, for an attempt that was not a wrong guess
 }
 
-// reserveLogin counts a login as a failure in advance, against limits that depend on the client. A
-// device or an address from which the operator has logged in before has a limit of its own, so
-// attackers elsewhere cannot use up its attempts.
+// reserveLogin counts a login attempt against the rate limits for failed logins, before the password
+// is checked. A device or an address from which the operator has logged in before has a limit of its
+// own, so attackers elsewhere cannot use up its attempts. Such clients also wait for the password
+// check in a queue separate from that of unknown clients.
 func (op Operations) reserveLogin(ctx context.Context, l api.Login) (turn loginTurn, err error) {
 	knownDevice, err := op.isKnownDevice(ctx, l.Name, l.Device)
 	if err != nil {

@@ -34,8 +34,8 @@ SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_u
 WHERE r.state = 'awaiting_setup'`)
 )
 
-// StartBurnIn starts a burn-in of an idle machine. If the machine already has an open burn-in of the
-// same duration, the request counts as a repetition and returns that burn-in.
+// StartBurnIn starts a burn-in of an idle machine. If the machine already has an unfinished burn-in
+// of the same duration, StartBurnIn changes nothing and returns that burn-in.
 func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInRequest) (out api.BurnIn, err error) {
 	err = cmp.Or(api.CheckBurnInSeconds("duration_seconds", r.Seconds), op.History.CheckNotRecovering(ctx))
 	if err != nil {
@@ -133,11 +133,11 @@ func checkIdle(from db.Querier, m *store.Machine, now time.Time) error {
 	if off != "" {
 		return cannotStart(m, "%s", off)
 	}
-	held, err := store.MayRunLostDeclaration(from, m.Node.ID)
+	mayRunWorkloads, err := store.MayRunLostDeclaration(from, m.Node.ID)
 	if err != nil {
 		return err
 	}
-	if held {
+	if mayRunWorkloads {
 		return cannotStart(m, "it may run workloads that the database has lost; see muster admin recovery show")
 	}
 	return nil
@@ -187,6 +187,7 @@ func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 			if err != nil {
 				return err
 			}
+			// Check again, because the machine may have changed since untestedQuery ran.
 			due := b == nil || (b.State == api.BurnInPassed && b.Seconds < policy.BurnInSeconds)
 			if !due || m.StoredState != api.AwaitingSetup {
 				return nil

@@ -154,7 +154,8 @@ func diskButtons(r *request, k api.NodeDisk) []button {
 	leaving := k.Policy == api.DiskPolicyGracefulRemove
 	return []button{
 		on("disk-label"),
-		// A member can be replaced even after it has left the fleet, because the pool keeps its slot.
+		// A disk of a node's storage pool can be replaced even after it has left the fleet, because the
+		// pool still lists it as a member.
 		r.button("disk-replace", "id", k.ID).disabledIf(!k.Member, "Only a member of a pool can be replaced."),
 		on("disk-keep").disabledIf(!leaving, "The disk is not being removed."),
 		r.button("disk-explain", "id", k.ID),
@@ -228,7 +229,7 @@ func diskPage(r *request) (*page, error) {
 
 	switch {
 	case k.State == api.DiskDecommissioned:
-		// The notices below no longer apply to such a disk.
+		// None of the notices below applies to a decommissioned disk.
 	case k.Policy == api.DiskPolicyGracefulRemove:
 		p.add(notice{
 			Tone:    display.Busy,
@@ -288,7 +289,8 @@ func diskPage(r *request) (*page, error) {
 		{"Adopted", at(k.CreatedAt)},
 		{"ID", mono(k.ID)},
 	}
-	// At most one of the two IDs is set, so the map's order does not matter. findDisk fails for an empty ID.
+	// Link to the disk that replaces this one, or that this one replaces. At most one of the two IDs
+	// is set, so the map's order does not matter. findDisk fails for the empty ID, which skips it.
 	for name, id := range map[string]string{"Replaced by": k.ReplacedBy, "Replaces": k.Replaces} {
 		if other, err := findDisk(r, id); err == nil {
 			about = slices.Insert(about, 1, property{name, diskLink(other)})
@@ -418,7 +420,8 @@ func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 	return err
 }
 
-// surveyCard lists the disks of a machine that is not a node.
+// surveyCard lists the disks that a machine which is not a node reported when it booted the
+// enrollment image.
 func surveyCard(r *request, m api.MachineDetail) card {
 	registration := orZero(m.RegistrationRecord)
 	none := empty{

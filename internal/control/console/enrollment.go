@@ -12,7 +12,7 @@ import (
 
 func enrollmentPage(r *request) (*page, error) {
 	p := r.sectionPage()
-	found, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{Limit: 1})
+	found, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{Limit: 1}) // only the counts are needed
 	if err != nil {
 		return p, err
 	}
@@ -102,6 +102,8 @@ var windowEffects = map[api.WindowKind]string{
 		"They still need setup approval.",
 }
 
+// windowItem returns the list item that shows whether an admission window, a period in which new
+// machines are admitted more easily, is open. It has the buttons that open and close the window.
 func windowItem(r *request, w api.Window) item {
 	name := stateLabel(w.Kind) + " window"
 	open := r.button("window-open", "kind", string(w.Kind))

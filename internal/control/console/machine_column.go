@@ -184,7 +184,7 @@ func machineStatusCell(m *api.MachineView) value {
 
 func machineImageCell(m *api.MachineView) value {
 	v := imageNameLink(cmp.Or(m.RunningImage, m.Image))
-	if m.Image != v.Text {
+	if m.Image != v.Text { // the machine is assigned another image than the one that it runs
 		v.Detail = prefixed("next boot: ", m.Image)
 	}
 	return v

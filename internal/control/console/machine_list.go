@@ -85,7 +85,7 @@ func noMachines() empty {
 	}
 }
 
-// machineFilter is the field with which other lists select one machine.
+// machineFilter is the search field that narrows a list, such as that of disks, to one machine.
 var machineFilter = field{Name: "machine", Label: "Machine", Placeholder: "Machine name or serial number"}
 
 func machineFilters(r *request, counts map[string]int, racks bool) filters {
@@ -113,7 +113,7 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 // A rackView shows machines in one column per rack, colored by status.
 type rackView struct {
 	Racks []rack
-	Pager *table
+	Pager *table // the same machines as a table, of which only the paging controls are shown
 }
 
 func (rackView) template() string { return "racks" }

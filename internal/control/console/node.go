@@ -196,7 +196,8 @@ var nodeActions = []machineAction{
 			d.Submit = "Acknowledge"
 			d.Done = "Acknowledged the workloads on " + m.Name
 			shown := api.AcknowledgeForeignRequest{Workloads: node.UnacknowledgedForeign()}
-			// The submission is refused if the workloads are no longer those that the operator saw.
+			// The dialog refuses a submission if its Revision has changed since it was shown, so the
+			// operator acknowledges only workloads that they have seen.
 			d.Revision = fmt.Sprint(shown.Workloads)
 			d.Command = command("machine", "acknowledge", m.NodeID, "--foreign", "all")
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID, shown)) }
@@ -280,8 +281,9 @@ var nodeActions = []machineAction{
 				ConfirmOff: d.checkbox(confirmOffField, false),
 				Confirm:    cmp.Or(m.Serial, m.ServerUUID),
 			}
-			// The dialog itself checks what the operator types. The request always carries the right
-			// answer, so that a dry run can show a refusal before anything is typed.
+			// confirmMachine adds the field in which the operator must type a confirmation, and the
+			// dialog checks that input itself. x.Confirm is always filled in correctly, so that a dry
+			// run can show other reasons for a refusal before anything is typed.
 			confirmMachine(d, m.MachineView)
 			d.Command = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil),
 				toggle("confirm-off", x.ConfirmOff), reason.option())
@@ -304,8 +306,9 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	}
 }
 
-// nodeTransition returns an action that sends lifecycle event e to each selected node. verb names the
-// equivalent command, done begins the message that reports success, and effect is the dialog's text.
+// nodeTransition returns an action that sends lifecycle event e to each selected node. The argument
+// verb names the equivalent CLI command, the argument done begins the message that reports success,
+// and the argument effect is the dialog's text.
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Operation: api.OpTransitionNode, Reason: true, DryRun: true},
@@ -321,8 +324,8 @@ func nodeTransition(id, label, verb string, e api.Event, done, effect string) ma
 	}
 }
 
-// agentCommand returns an action that sends a command to a node's agent. verb is the equivalent command
-// line without the node, and effect is the dialog's text.
+// agentCommand returns an action that sends a command to a node's agent. The argument verb is the
+// equivalent CLI command without the node's ID, and the argument effect is the dialog's text.
 func agentCommand(id, label string, kind api.CommandKind, verb, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Operation: api.OpSendCommand, DryRun: true},
@@ -343,7 +346,8 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 	}
 }
 
-// requireDrainable returns why a machine cannot take a turn in a reboot or patch rollout, or "".
+// requireDrainable returns why a machine cannot be part of a reboot or patch rollout, or "" if it
+// can. Its node must either accept a drain, or be draining or drained already.
 func requireDrainable(m api.MachineView) string {
 	if m.NodePolicy == api.PolicyQuiesce {
 		return requireLiveNode(m)
@@ -411,7 +415,7 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 	d.Run = func(ctx context.Context) error {
 		return d.startRollout(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs = ids
-			request.GiveUp = orZero(d.impact).Losses()
+			request.GiveUp = orZero(d.impact).Losses() // accepts the losses that the dialog's preview showed
 			return r.api.PatchNodes(ctx, request)
 		})
 	}
@@ -457,16 +461,16 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	d.Run = func(ctx context.Context) error {
 		return d.startRollout(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs = ids
-			request.GiveUp = orZero(d.impact).Losses()
+			request.GiveUp = orZero(d.impact).Losses() // accepts the losses that the dialog's preview showed
 			return r.api.RebootNodes(ctx, request)
 		})
 	}
 	return nil
 }
 
-// startRollout calls send to start a rollout that reboots or patches nodes. If the API refuses some of
-// the nodes, send is called again without them. The dialog has usually skipped such nodes already, but
-// not if the selection was too large for a dry run.
+// startRollout starts a rollout that reboots or patches nodes, by calling the function send. If the
+// API refuses some of the nodes, it calls send again without them. The dialog's dry run has usually
+// removed such nodes from the selection already, but a large selection gets no dry run.
 func (d *dialog) startRollout(
 	ctx context.Context,
 	verb string,
@@ -474,7 +478,7 @@ func (d *dialog) startRollout(
 	send func(nodeIDs []string) (api.Rollout, error),
 ) error {
 	if onlyChecks(ctx) && len(nodeIDs) > maxDryRunNodes {
-		return api.ErrDryRun
+		return api.ErrDryRun // skip the dry run, and report it as passed
 	}
 	unable, err := api.LeaveOutUnable(nodeIDs, func(ids []string) error {
 		rollout, err := send(ids)

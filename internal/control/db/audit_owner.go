@@ -9,13 +9,14 @@ import (
 	"muster.internal/api"
 )
 
-// An ownedType is a type of audit subject that belongs to a node, directly or through the node's machine.
+// An ownedType is a type of object that belongs to a node, directly or through the node's machine.
+// The audit log names such an object by a subject of the form TYPE/ID.
 type ownedType struct {
 	name string // the subject's prefix, before the slash
 	// table and id are the table and column in which the subject's ID is looked up. If they are empty,
-	// the subject's ID is itself a value of link.
+	// the subject's ID is itself the node ID or server UUID, and needs no lookup.
 	table, id string
-	link      string // the column that joins table with nodes: node_id or server_uuid
+	link      string // the column by which the table nodes is joined: node_id or server_uuid
 	isWork    bool   // the subject is work that runs on a machine, and not a part of the machine
 }
 
@@ -34,16 +35,17 @@ var ownedTypes = []ownedType{
 	{"expected-machine", "expected_machines", "expected_id", "server_uuid", false},
 }
 
-// owner returns two SQL fragments for the subject whose ID is the SQL expression id. from is a FROM
-// and WHERE clause that finds the subject's node, as n, unless that node is decommissioned. since is
-// the expression for Owner.Since.
+// owner returns two SQL fragments for finding the node that a subject of type t belongs to. The
+// argument id is an SQL expression for the subject's ID. The first result is a FROM and WHERE clause
+// that selects the node under the alias n, unless it is decommissioned. The second is the expression
+// for Owner.Since.
 func (t ownedType) owner(id string) (from, since string) {
 	if t.table != "" {
 		id = fmt.Sprintf("(SELECT t.%s FROM %s t WHERE t.%s = %s)", t.link, t.table, t.id, id)
 	}
 	since = "0"
 	if t.link == "server_uuid" {
-		since = "n.joined_seq"
+		since = "n.joined_seq" // the audit entry with which the machine became this node
 	}
 	return fmt.Sprintf("FROM nodes n WHERE n.state <> 'decommissioned' AND n.%s = %s", t.link, id), since
 }
@@ -55,6 +57,8 @@ var ownerQueries, auditWithin = func() (map[string]*Query, string) {
 	for _, t := range ownedTypes {
 		from, since := t.owner("$1")
 		queries[t.name] = Define("owner/"+t.name, "SELECT n.node_id, "+since+" "+from)
+		// For an audit entry about this type of subject, the CASE yields the ID of the subject's
+		// node, or NULL if the entry is older than Owner.Since.
 		prefix := t.name + "/"
 		from, _ = t.owner(fmt.Sprintf("substr(audit.subject, %d)", len(prefix)+1))
 		within += fmt.Sprintf("\n WHEN substr(audit.subject, 1, %d) = '%s' THEN (SELECT n.node_id %s AND %s <= audit.seq)",
@@ -66,8 +70,8 @@ var ownerQueries, auditWithin = func() (map[string]*Query, string) {
 // An Owner is the node to which an audit subject belongs.
 type Owner struct {
 	NodeID string // empty if there is none
-	// Since is the sequence number from which the subject's audit entries belong to the node. Before
-	// that, the machine may have been another team's.
+	// Since is the sequence number from which the subject's audit entries belong to the node. Earlier
+	// entries predate the node, and its machine may then have belonged to other operators.
 	Since int64
 }
 
@@ -87,11 +91,13 @@ func (d *DB) OwnerOf(ctx context.Context, subject string) (Owner, error) {
 	})
 }
 
-// neverVisible is the result of FirstVisible for a subject outside the limit.
+// neverVisible is the result of FirstVisible for a subject that belongs to none of the nodes that the
+// operator may see.
 const neverVisible = math.MaxInt64
 
-// FirstVisible returns the sequence number from which a limited operator may see a subject's audit
-// entries, or neverVisible. It returns 0 if ctx has no Limit.
+// FirstVisible returns the sequence number of the first audit entry about a subject that the caller
+// may see, or neverVisible. The result is 0 unless ctx has a Limit, which confines an operator to
+// some nodes.
 func (d *DB) FirstVisible(ctx context.Context, subject string) (int64, error) {
 	limit := LimitOf(ctx)
 	if limit == nil {
@@ -108,13 +114,13 @@ func (d *DB) FirstVisible(ctx context.Context, subject string) (int64, error) {
 // both byte orders.
 var machineSubjectsQuery = func() *Query {
 	const ofMachine = "server_uuid <> '' AND server_uuid IN ($1, $2)"
-	// A BMC can be confirmed before its machine appears. Its subject then has the expected machine's
-	// ID.
+	// A BMC can be confirmed for a machine that is only listed in an imported inventory so far. The
+	// BMC's subject, power/ID, then has the ID of that row in expected_machines instead of a UUID.
 	parts := []string{"SELECT 'power/' || expected_id FROM expected_machines WHERE " + ofMachine}
 	for _, t := range ownedTypes {
 		selected := fmt.Sprintf("SELECT '%s/' || ", t.name)
 		switch {
-		case t.isWork:
+		case t.isWork: // placements and rollouts are not part of the machine
 		case t.table == "":
 			parts = append(parts, selected+"$1", selected+"$2")
 		case t.link == "server_uuid":
@@ -127,8 +133,8 @@ var machineSubjectsQuery = func() *Query {
 }()
 
 // MachineSubjects returns the audit subjects of a machine and of its nodes, disks, NICs and BMC. It
-// covers both byte orders of the UUID, because a deleted machine may have registered again with the
-// other byte order.
+// covers both byte orders in which firmware reports a UUID (see api.SwapUUID), because a deleted
+// machine may have registered again with the other one.
 func (d *DB) MachineSubjects(ctx context.Context, uuid string) ([]string, error) {
 	return Load(ctx, d.Read, "listing what belongs to a machine", func(r *ReadTx) ([]string, error) {
 		return Select[string](r, machineSubjectsQuery, uuid, api.SwapUUID(uuid))

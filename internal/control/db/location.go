@@ -25,7 +25,7 @@ const (
 	Memory = "memory:"
 )
 
-// A Location says which engine has a database, and where.
+// A Location identifies a database: a SQLite file, an in-memory SQLite database or a PostgreSQL database.
 type Location struct {
 	File string // path of a SQLite database on disk, or ""
 
@@ -39,8 +39,8 @@ var (
 	explicitPath     = regexp.MustCompile(`^\.{0,2}/`)
 	// notAPath matches the parts of a connection string: a scheme, credentials or a parameter.
 	notAPath = regexp.MustCompile(`(?i)://|:.*@|[\s?;]\w+\s*=|password\s*=`)
-	// notARelativePath matches more than notAPath. It applies to a path that does not begin with /, ./
-	// or ../, because most mistyped connection strings are valid relative file names.
+	// notARelativePath is a stricter test than notAPath, for text that does not begin with /, ./ or
+	// ../. Without it, most mistyped connection strings would be accepted as relative file names.
 	notARelativePath = regexp.MustCompile(`(?i)[:=@$"'\s]|//|^postgres(ql)?(/|$)`)
 )
 
@@ -109,7 +109,8 @@ func malformedPostgres(cause string) error {
 		"in the keyword form, separate settings with spaces and put a value that has spaces in single quotes", cause)
 }
 
-// parseFailures maps the beginnings of pgx's messages to causes. The rest of a message may quote a password.
+// parseFailures maps the beginnings of pgx's parse errors to the text that is shown instead, because
+// the rest of pgx's message may quote a password.
 var parseFailures = map[string]string{
 	"invalid port":                 "a port is not a number",
 	"could not match":              "the numbers of hosts and ports differ",
@@ -125,7 +126,7 @@ var (
 	// misplacedPassword matches a user or database name that contains a URI, credentials or a password
 	// setting.
 	misplacedPassword = regexp.MustCompile(`(?i)://|:.*@|(pass(word|wd)?|pwd)\s*=`)
-	// passwordSetting matches the keyword or URI parameter, even with an empty value.
+	// passwordSetting matches "password=" as a keyword or URI parameter, even with an empty value.
 	passwordSetting  = regexp.MustCompile(`(^|[\s?&])password\s*=`)
 	userinfoPassword = regexp.MustCompile(`^postgres(ql)?://[^/@]*:[^/@]*@`)
 )
@@ -150,7 +151,7 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 	config, err := pgxpool.ParseConfig(text)
 	if err != nil {
 		if failure := new(pgconn.ParseConfigError); errors.As(err, &failure) {
-			failure.ConnString = ""
+			failure.ConnString = "" // so that the message has a fixed beginning
 			for prefix, cause := range parseFailures {
 				if strings.HasPrefix(failure.Error(), "cannot parse ``: "+prefix) {
 					return nil, malformedPostgres(cause)

@@ -27,7 +27,8 @@ func migrate(ctx context.Context, db *sql.DB, e engine) error {
 	if err == nil {
 		return nil
 	}
-	// If this replica was frozen while it migrated, another replica may have ended its session.
+	// If this replica stalled while it held the migration lock, another replica may have ended this
+	// replica's database session. So try once more after a lost connection.
 	if e.isShared() && ctx.Err() == nil && e.classifyError(err) == unavailable {
 		_, err = p.Up(ctx)
 	}
@@ -39,7 +40,8 @@ func newMigrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Branches may be merged in another order than that of their migrations.
+	// A migration may be added after one with a higher number has been applied, because Git branches
+	// are merged in any order.
 	opts := []goose.ProviderOption{goose.WithAllowOutofOrder(true)}
 	if e.isShared() {
 		opts = append(opts, goose.WithSessionLocker(migrationLock{}))

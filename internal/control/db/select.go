@@ -15,7 +15,8 @@ func Get[T any](from Querier, q *Query, args ...any) (row T, found bool, err err
 	return CollectOne(from, q, args, Row[T])
 }
 
-// QueryRows is Select for a read that needs no other statement. name describes the operation, as for Read.
+// QueryRows runs Select in a DB.Read of its own. The argument name describes the operation, as for
+// DB.Read.
 func QueryRows[T any](ctx context.Context, d *DB, name string, q *Query, args ...any) ([]T, error) {
 	return Load(ctx, d.Read, name, func(r *ReadTx) ([]T, error) { return Select[T](r, q, args...) })
 }
@@ -73,7 +74,7 @@ func Map[K comparable, V any](from Querier, q *Query, args ...any) (map[K]V, err
 }
 
 // WithColumns returns a Scan that copies the first columns of a row to dest, and the remaining columns
-// to its own arguments.
+// to the arguments with which the returned Scan is called.
 func WithColumns(scan Scan, dest ...any) Scan {
 	return func(rest ...any) error { return scan(append(dest, rest...)...) }
 }

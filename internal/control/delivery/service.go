@@ -42,8 +42,8 @@ type Service struct {
 	shared      *sharedCache
 }
 
-// New returns the service, and adds its tasks to c. A node that is silent for outageAfter, or
-// DefaultOutageAfter if that is zero, has an outage, which raises the event node.outage_began.
+// New returns the service, and adds its background tasks to c. outageAfter is how long a node may be
+// silent before the event node.outage_began is raised; zero means DefaultOutageAfter.
 func New(
 	c *core.Core, outageAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
 	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,

@@ -51,8 +51,8 @@ func bindPlacementLogs(a *API, o *api.Operation) {
 	})
 }
 
-// streamLogs returns a handler that calls read for the node or placement id, and sends each batch of log
-// lines as a server-sent event.
+// streamLogs returns a handler that calls the function read for the node or placement with the given
+// ID, and sends each batch of log lines as a server-sent event.
 func (a *API) streamLogs(
 	read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error,
 	id string,

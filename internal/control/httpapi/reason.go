@@ -38,7 +38,8 @@ func extractParam(r *http.Request, name string) (value string, found bool) {
 	return value, true
 }
 
-// applyReason adds the reason of an authorized request to its context.
+// applyReason is middleware that validates the query parameter "reason" of an authorized request, and
+// adds its value to the request's context for the audit log.
 func (a *API) applyReason(ctx huma.Context, next func(huma.Context)) {
 	q, _ := ctx.Context().Value(requestInfoKey{}).(*requestInfo)
 	switch {

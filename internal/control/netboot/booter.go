@@ -29,7 +29,8 @@ WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''`)
 	booterStatusQuery = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1 AND document <> ''`)
 )
 
-// readFeed is BooterFeed for the caller, after waiting for a turn in the queue of feed readers.
+// readFeed calls BooterFeed for the calling booter. It first waits in a queue that limits how many
+// booters read the feed at once.
 func (op Operations) readFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
 	if err := op.feedReads.AwaitTurn(ctx, op.by.KeyID); err != nil {
 		return api.BooterFeed{}, err
@@ -65,6 +66,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if err := markPasswords(r, f.Records); err != nil {
 			return err
 		}
+		// Replace the records on networks that this booter does not serve with stubs.
 		scope.hideForeign(found, f.Records)
 		if from == 0 || scope.policy.Seq > from {
 			f.Policy = &scope.policy
@@ -98,7 +100,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 			if scope.foreignBooters[booter] {
 				return nil
 			}
-			i.Taken = bundle == "taken"
+			i.Taken = bundle == "taken" // the booter has fetched the machine's credentials
 			if deadline != nil {
 				i.Deadline = *deadline
 			}
@@ -111,14 +113,16 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 
 // ReportBooter stores a booter's latest status. The status itself is not audited and
 // does not advance the change feed. A newly detected DHCP server and the end of a
-// machine's boot bus session are audited.
+// new machine's connection to the booter are audited.
 func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	b.ClockSkewSeconds = int64(api.ClockSkew(b.Time, op.Now()) / time.Second)
 	b.Time = time.Time{}
 	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
-		// The audit entries are bounded otherwise: each is either a notice, or ends a session whose
-		// announcement was charged to the budget.
+		// Accept the report even if the booter has used up its allowance of audit entries. That cannot
+		// flood the log: notices are left out while the allowance is spent, and every other entry
+		// ends a machine's connection whose start was counted against the allowance.
 		t.AllowOverAuditBudget()
+		// Record the machines' connections that the booter no longer lists as lost.
 		if err := reconcileBusSessions(t, b); err != nil {
 			return err
 		}
@@ -187,9 +191,9 @@ func (op Operations) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	})
 }
 
-// Feed returns the changes that a booter needs after the given change feed position,
-// waiting up to wait for one. It returns early if the server shuts down or the booter
-// disconnects.
+// Feed returns the changes that a booter needs after the given change feed position. If there are
+// none, it waits for a change for at most the given duration. It returns early if the server shuts
+// down or the booter disconnects.
 func (op Operations) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	if after > 0 { // the booter has processed the feed up to this position
 		op.Seen.RecordBooter(booter, after, op.Now())
@@ -210,7 +214,8 @@ func (op Operations) Feed(ctx context.Context, booter string, after int64, wait 
 			}
 		}
 	}
-	// The response needs a checkpoint even if a shutdown of the server has canceled ctx.
+	// The booter uses the checkpoint, a signed position in the audit log, to notice a restored
+	// database. So include it even if a shutdown of the server has canceled ctx.
 	f.Checkpoint, err = op.History.Checkpoint(context.WithoutCancel(ctx))
 	return f, err
 }

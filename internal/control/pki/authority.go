@@ -29,7 +29,7 @@ import (
 )
 
 // Certificate lifetimes. The server certificate is renewed automatically; the CA
-// outlives the machines that pin it.
+// outlives the machines that are configured to trust it.
 const (
 	caTTL     = 20 * 365 * 24 * time.Hour
 	serverTTL = 365 * 24 * time.Hour
@@ -52,8 +52,8 @@ var validFrom = time.Unix(0, 0)
 // Every version that is not retired is trusted, by clients and for nodes' certificates. The newest
 // version signs node certificates. The oldest trusted version signs the server certificate, because
 // every client already has it. A client can list the versions that it trusts in the TLS handshake.
-// If it lacks the usual version, for example because it missed a whole rotation, it gets a server
-// certificate from a version that it listed.
+// If that list lacks the issuer of the server certificate, for example because the client missed a
+// whole rotation, the client gets a server certificate from a version that it listed.
 type Authority struct {
 	dir         string
 	now, latest func() time.Time
@@ -62,8 +62,8 @@ type Authority struct {
 
 	mu       sync.Mutex
 	server   *tls.Certificate
-	serving  CA                         // the issuer of server
-	others   map[int64]*tls.Certificate // server certificates from other versions
+	serving  CA                         // the version of the CA that issued the certificate above
+	others   map[int64]*tls.Certificate // server certificates from other versions of the CA, by version
 	exported string                     // the digest of the certificates in dir
 }
 
@@ -72,14 +72,15 @@ type versions struct {
 	all, trusted []CA     // oldest first
 	protocols    []string // the ALPN name by which a client lists all[i]
 	pool         *x509.CertPool
-	pem          []byte // the certificates of trusted
+	pem          []byte // the certificates of the trusted versions
 	digest       string
 }
 
-// OpenAuthority returns the authority with the versions cas, oldest first, and writes their
-// certificates to dir. The server certificate covers names and the loopback addresses. now is
-// the control plane's clock. Because that clock may be wrong, latest returns an upper bound of the
-// real time, and the lifetime of the server certificate counts from there.
+// OpenAuthority returns an Authority with the given versions of the CA, oldest first, and writes the
+// trusted ones' certificates to dir. The server certificate covers the given names and the loopback
+// addresses. The function now is the control plane's clock. Because that clock may be wrong, the
+// lifetime of the server certificate counts from the result of the function latest, which must be an
+// upper bound of the real time.
 func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time.Time) (*Authority, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -89,8 +90,8 @@ func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time
 	return a, err
 }
 
-// Update switches to the versions cas, oldest first, and reports whether the set of trusted versions has
-// changed. The switch takes effect even if Update then fails to write the certificate files.
+// Update switches to the given versions of the CA, oldest first, and reports whether the set of trusted
+// versions has changed. The switch takes effect even if Update then fails to write the certificate files.
 func (a *Authority) Update(cas []CA) (changed bool, err error) {
 	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
 		return false, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
@@ -121,7 +122,7 @@ func (a *Authority) Update(cas []CA) (changed bool, err error) {
 	return changed, nil
 }
 
-// export updates the copy of the trusted certificates. It writes nothing if the copy is
+// export writes the trusted CA certificates to a file in a.dir. It writes nothing if the file is
 // current, so that musterd can start on a full disk.
 func (a *Authority) export(cas *versions) error {
 	if a.exported == cas.digest {
@@ -150,7 +151,7 @@ func serverNames(names []string) []string {
 // PEM returns the trusted CA certificates in PEM format, oldest first.
 func (a *Authority) PEM() []byte { return a.cas.Load().pem }
 
-// Digest returns the api.CADigest of PEM.
+// Digest returns the hash of the trusted CA certificates, as computed by api.CADigest.
 func (a *Authority) Digest() string { return a.cas.Load().digest }
 
 // Fingerprint returns the fingerprint of the CA that signed the server certificate. Operators
@@ -237,7 +238,8 @@ func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 	trusted := a.cas.Load().trusted
 	_, isTrusted := Find(trusted, a.serving)
-	// This runs for every connection, so it skips the signature and the names, which were checked on load.
+	// This runs for every connection, so it does not check the certificate's signature and host names
+	// again. They were checked when the certificate was loaded.
 	if isTrusted && a.isCurrent(a.server, a.serving) {
 		return a.server, nil
 	}
@@ -253,7 +255,7 @@ func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 				return a.server, nil
 			}
 		}
-		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // never shorten it, even if the clock was set back
+		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // never expire earlier, even if the clock was set back
 	}
 	pair, err := a.issueServerCertificate(issuer, notAfter)
 	if err != nil {

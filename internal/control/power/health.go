@@ -17,11 +17,12 @@ import (
 const (
 	// HealthInterval is how often a BMC is asked for its machine's health, sensors and event log.
 	HealthInterval = 5 * time.Minute
-	// healthTimeout limits one check, and is also the term of its lease. It is shorter than HealthInterval, so
-	// that two checks of one BMC never overlap.
+	// healthTimeout limits one health check, and is also how long the check reserves the BMC. It is
+	// shorter than HealthInterval, so that two checks of one BMC never overlap.
 	healthTimeout = 4 * time.Minute
 
-	// A check also reads the BIOS settings and firmware versions, but only at these intervals.
+	// A health check also reads the BIOS settings and firmware versions, but only once per
+	// inventoryInterval, or after inventoryRetryInterval if the last reading was incomplete.
 	inventoryInterval      = 6 * time.Hour
 	inventoryRetryInterval = time.Hour
 
@@ -41,8 +42,9 @@ AND leased_until <= $1 ORDER BY check_due_at LIMIT $2`)
 	logCursorQuery = db.Define("bmcs/log-cursor", `SELECT log_cursor FROM bmcs WHERE bmc_id = $1`)
 )
 
-// A HealthCheck is one replica's claim to read the health of a BMC's machine. Its lease is marked as that of
-// a poll, so a power operation takes the BMC over without waiting for the check.
+// A HealthCheck is a lease that reserves a BMC for one replica, which then reads the machine's health.
+// The lease has Polling set, like one for reading the power state, so a power operation takes the BMC
+// over without waiting for the check.
 type HealthCheck struct {
 	BMCLease
 	logCursor      string
@@ -58,9 +60,10 @@ func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, er
 	})
 }
 
-// nextCheck returns when a BMC is due again after a check that starts now. That is the BMC's first slot after
-// the check has timed out. The slots are HealthInterval apart, with an offset derived from the BMC's ID, so
-// BMCs that were confirmed together, or were all overdue after an outage, spread out again.
+// nextCheck returns when a BMC is due again after a health check that starts now. Each BMC has a fixed
+// schedule of times that are HealthInterval apart, with an offset derived from its ID. The result is
+// the first of these times after now plus healthTimeout. The offsets spread out the checks of BMCs
+// that were added together, or were all overdue after an outage.
 func nextCheck(bmcID string, now time.Time) time.Time {
 	hash := fnv.New32a()
 	hash.Write([]byte(bmcID))
@@ -68,9 +71,11 @@ func nextCheck(bmcID string, now time.Time) time.Time {
 	return now.Add(healthTimeout - phase).Truncate(HealthInterval).Add(HealthInterval + phase)
 }
 
-// ClaimHealthChecks returns at most limit checks that are due, and schedules each BMC's next check. If the
-// replica crashes, the claimed checks are skipped, and their leases expire.
+// ClaimHealthChecks leases up to the given number of BMCs whose health check is due, and schedules
+// each BMC's next check. If this replica crashes, the returned checks are skipped, and their leases
+// expire.
 func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit int) (checks []HealthCheck, err error) {
+	// First look for a single due check, to avoid a write transaction if there is none.
 	var due []HealthCheck
 	if err := s.Read(ctx, "looking for BMCs to check", func(r *db.ReadTx) (err error) {
 		due, err = findDueChecks(r, now, min(limit, 1))
@@ -151,7 +156,7 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error)
 	}
 	calls, stop := context.WithCancel(ctx)
 	defer stop()
-	defer s.addPoll(c.ID, stop)()
+	defer s.addPoll(c.ID, stop)() // lets a power operation cancel this check while it runs
 	var health bmc.Health
 	var found *bmc.Inventory
 	if panicked := safego.Do(func() { health, found = s.readHealth(calls, c) }); panicked != nil {
@@ -169,7 +174,8 @@ func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *b
 	defer cancel()
 	var controller bmc.Controller
 	polledAt := c.ObservedAt
-	// The check's lease blocks the regular polls of the power state, so the check makes them itself.
+	// While this check has leased the BMC, the regular polls of the power state cannot run. So the
+	// check polls the power state itself, between its other requests to the BMC.
 	poll := func(ctx context.Context) {
 		if controller != nil && s.Now().Sub(polledAt) >= powerPollInterval {
 			polledAt = s.Now()
@@ -202,8 +208,9 @@ func (s *Service) pollDuringCheck(ctx context.Context, controller bmc.Controller
 	}
 }
 
-// saveHealthCheck stores the result of a check. found is the inventory, or nil if that was not read. If
-// nothing has changed, saveHealthCheck starts no write transaction.
+// saveHealthCheck stores the result of a health check. The argument found holds the BIOS settings and
+// firmware versions, or is nil if they were not read. If nothing has changed, saveHealthCheck starts
+// no write transaction.
 func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc.Health, found *bmc.Inventory) error {
 	now := s.Now()
 	if found == nil && health.LogCursor == c.logCursor {
@@ -224,7 +231,7 @@ func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc
 			return err
 		}
 		if !b.Controllable() || b.ID != c.ID {
-			return nil // the BMC was removed or replaced meanwhile
+			return nil // the BMC was removed or replaced during the check
 		}
 		inventoryDue := c.inventoryDueAt
 		if found != nil {

@@ -17,7 +17,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// planInstall builds the plan of a setup that writes a cloud image to a disk, and returns its static addresses.
+// planInstall builds the plan of a setup that writes a cloud image to a disk. It also returns the
+// static IP addresses that the installed system will have.
 func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRequest) (
 	p api.SetupPlan, addresses []netip.Addr, err error) {
 	r := in.Registration
@@ -84,7 +85,8 @@ func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 // chooseVariant returns the variant of a cloud image that has the machine's architecture. It fails if the
 // machine cannot install or boot the image.
 func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err error) {
-	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == "" // muster's own agent announces a key
+	// A connected agent that has announced no public key is not muster's, and cannot install images.
+	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == ""
 	switch {
 	case image.Kind != api.CloudImage:
 		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; "+
@@ -107,7 +109,8 @@ func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err err
 	return v, nil
 }
 
-// checkPoolRequest rejects the options that only a cloud image can use.
+// checkPoolRequest checks the request for a setup that installs no cloud image. It rejects the options
+// that only a cloud image can use.
 func checkPoolRequest(q api.SetupRequest) error {
 	const needsImage = "applies only to a cloud image; add --image, or leave it out"
 	switch {
@@ -168,7 +171,8 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 	}
 
 	// On a system without netplan, such as Rocky, cloud-init finds a bond's members and a VLAN's link by
-	// name. Such a NIC that is matched by its MAC address is therefore renamed to its ID in the file.
+	// interface name. If the file matches one of those NICs by MAC address, set the NIC's name to the
+	// ID by which the bond or VLAN refers to it.
 	for _, l := range n.Links() {
 		for _, id := range l.Lower {
 			if e := n.Ethernets[id]; n.MatchOf(id).MACAddress != "" && e.SetName == "" && resource.IsLinkName(id) {

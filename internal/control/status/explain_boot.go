@@ -44,6 +44,7 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		if err != nil {
 			return api.BootExplanation{}, err
 		}
+		// Count the node as disconnected if its BMC has seen the machine powered off.
 		if err := s.applyPower(ctx, &d.Node, nil); err != nil {
 			return api.BootExplanation{}, err
 		}
@@ -64,6 +65,7 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		return &i
 	}
 	var tombstoneErr error // the callback has no way to return an error
+	// A tombstone is the record that locks out an expunged machine.
 	e.Tombstone = func(uuid string) *api.Expunged {
 		x, err := s.nodes.Tombstone(ctx, uuid)
 		tombstoneErr = errors.Join(tombstoneErr, err)
@@ -91,8 +93,9 @@ func hideOtherMachines(e *explain.Evidence) {
 	}
 }
 
-// registrationForRecord returns the registration that a boot record is bound to, else that of the machine
-// that last announced itself from the record's NIC, else nil.
+// registrationForRecord returns the registration of the machine that a boot record names. If the
+// record names no machine, it uses the machine that last connected to a booter from the record's NIC.
+// It returns nil if there is no such registration.
 func (s *Service) registrationForRecord(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
 	uuid := r.ServerUUID
 	if uuid == "" {

@@ -17,9 +17,10 @@ func (s *Store) WriteBookkeeping(ctx context.Context, name string, q *db.Query, 
 	})
 }
 
-// RenewLease extends the lease on a row by WorkLease, and reports false if the lease was lost. *until
-// is the lease's current end, in microseconds, and is updated. q must set the lease of row $1 to $2 if
-// it is still $3.
+// RenewLease makes this replica's lease on a database row end WorkLease from now, and reports false if
+// the lease was lost. The argument until points to the lease's current end, in Unix microseconds, and
+// is updated. The statement q must set the end of the lease on row $1 to $2, provided that it is
+// still $3.
 func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row string, until *int64) (held bool, err error) {
 	next := db.Micros(now.Add(WorkLease))
 	err = s.Write(ctx, "renewing a lease", now, api.SystemCaller, func(t *Tx) error {

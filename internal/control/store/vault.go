@@ -41,12 +41,12 @@ type vaultKey struct {
 	lookup      LookupKeys
 }
 
-// LookupKeys protect short-lived values that a rotation cannot re-encrypt, because they are
-// hashes or are kept by clients.
+// LookupKeys are the keys for short-lived values that a rotation of the master key cannot re-encrypt,
+// because those values are stored only as hashes or are kept by clients.
 type LookupKeys struct {
-	ApprovalCode []byte `json:"approval_code"` // approval codes are short enough to guess
+	ApprovalCode []byte `json:"approval_code"` // keys the hashes of approval codes, which are short enough to guess
 	Idempotency  []byte `json:"idempotency"`   // see IdempotencyKey
-	Login        []byte `json:"login"`         // single sign-on logins in progress
+	Login        []byte `json:"login"`         // protects the state of single sign-on logins in progress
 }
 
 // HashApprovalCode returns the keyed hash under which an approval code is stored.
@@ -103,6 +103,7 @@ func (v *Vault) add(masters [][]byte) error {
 	return nil
 }
 
+// held returns the keys that the vault has now, oldest first.
 func (v *Vault) held() []*vaultKey {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -139,7 +140,8 @@ func keyWithFingerprint(keys []*vaultKey, fingerprint string) *vaultKey {
 	return nil
 }
 
-// Open decrypts a secret that was sealed for owner.
+// Open decrypts a secret. The argument owner is a label that says whose secret it is, and must be the
+// same as when the secret was encrypted.
 func (v *Vault) Open(sealed []byte, owner string) ([]byte, error) {
 	secret, err := v.ring.Load().current.open(sealed, owner)
 	if err == nil {
@@ -209,13 +211,13 @@ func (s *Store) RandomHex(n int) (string, error) {
 	return hex.EncodeToString(b), err
 }
 
-// The lengths of the two parts of a secret that follow its prefix.
+// The lengths of the ID and of the random part in a key or token, which has the form PREFIX_ID_SECRET.
 const (
 	idLength     = 12
 	randomLength = 43 // 32 bytes in base64
 )
 
-// NewID returns the public part of a key: 12 characters that cannot be mistaken for a
+// NewID returns the public ID of a new API key or token: 12 characters that cannot be mistaken for a
 // command-line option.
 func (s *Store) NewID() (string, error) {
 	b, err := s.RandomBytes(8)
@@ -225,7 +227,8 @@ func (s *Store) NewID() (string, error) {
 	return strings.ToLower(base32.StdEncoding.EncodeToString(b))[:idLength], nil
 }
 
-// NewSecret returns a full secret for an ID, and the hash to store.
+// NewSecret returns a new key or token, which consists of the prefix, the ID and a random part. It
+// also returns the hash to store in its place.
 func (s *Store) NewSecret(prefix, id string) (secret string, hash []byte, err error) {
 	b, err := s.RandomBytes(32)
 	if err != nil {
@@ -267,8 +270,8 @@ var (
 	getTicketQuery      = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
 )
 
-// FindTicketKey decrypts one of a machine's ticket keys. It returns nil if the machine
-// has none.
+// FindTicketKey returns the decrypted key that signs tickets of the given kind for a machine. A ticket
+// gives access to a service on the machine, such as its logs. The result is nil if there is no such key.
 func (s *Store) FindTicketKey(from db.Querier, serverUUID string, kind api.TicketKind) ([]byte, error) {
 	var sealed []byte
 	found, err := from.Get(getTicketQuery, []any{serverUUID, string(kind)}, &sealed)

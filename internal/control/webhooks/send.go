@@ -15,7 +15,7 @@ import (
 )
 
 // findDue returns the names of the webhooks that have events to queue or to send. In recovery mode it leaves
-// out the receivers of hook calls.
+// out the modules' on_expunge URLs, which are called when a placement is lost.
 func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
 	now := s.Now()
 	withHooks := s.History.CheckNotRecovering(ctx) == nil
@@ -57,7 +57,8 @@ func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 			return nil
 		}
 		if a.HookBody != nil {
-			// Hook calls wait during recovery mode, which may have begun since this worker started.
+			// This is a call of a module's on_expunge URL. Such calls wait during recovery mode, which
+			// may have begun since this worker started.
 			recovering, err := s.History.Recovering(ctx)
 			if err != nil {
 				return err
@@ -91,7 +92,7 @@ func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 	}
 }
 
-// sendEvent makes one attempt and returns the HTTP status, if there was a response.
+// sendEvent posts an event to its webhook once, and returns the HTTP status if there was a response.
 func (s *Service) sendEvent(ctx context.Context, a *Attempt) (int, error) {
 	if a.HookBody != nil {
 		return s.sendHookCall(ctx, a)
@@ -110,7 +111,8 @@ func (s *Service) sendEvent(ctx context.Context, a *Attempt) (int, error) {
 	return s.sender.Post(ctx, endpoint.URL, signatureHeaders(endpoint.Key, a.Delivery.MessageID, s.Now(), body), body)
 }
 
-// sendHookCall is sendEvent for a hook call, which is signed only if the fleet has a key for that.
+// sendHookCall is sendEvent for a call of a module's on_expunge URL. The request is signed only if the
+// secret named by hookSigningSecret is set.
 func (s *Service) sendHookCall(ctx context.Context, a *Attempt) (int, error) {
 	endpoint, err := s.WebhookEndpoint(a)
 	if err != nil {

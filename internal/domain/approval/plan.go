@@ -1,9 +1,10 @@
 // Package approval prepares the review in which an operator approves the setups of many machines
-// at once. It names the machines, groups equal plans, and computes the digest that a confirmation
-// is bound to. The CLI and the console both show its result.
+// at once. It names the machines, groups equal plans, and computes a digest of the plans, so
+// that a confirmation applies only to the plans that were shown. The CLI and the console both show
+// the review.
 //
 // Each machine is still approved by its own request, in which the control plane compares the
-// plan's digest and decides whether the serial number is needed.
+// plan's digest and decides whether the operator must also confirm the serial number.
 package approval
 
 import (
@@ -83,7 +84,8 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 	return Review{Digest: digest(entries), Groups: group(entries), Refused: refused}, nil
 }
 
-// checkApprovable returns a CodeConflict problem if the machine is disconnected or its plan is on hold.
+// checkApprovable returns a CodeConflict problem if the machine is disconnected, or if its plan says
+// that it must be approved individually.
 func checkApprovable(m api.MachineDetail, p api.SetupPlan) error {
 	if r := m.RegistrationRecord; r != nil && r.DisconnectReason != "" {
 		return api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
@@ -121,6 +123,7 @@ type namer struct {
 func newNamer(pattern string) (*namer, error) {
 	n := &namer{pattern: pattern, counter: counterVariable.FindString(pattern), used: map[string]bool{}}
 	n.next, _ = strconv.Atoi(strings.Trim(n.counter, "{}")) // 0 without a counter
+	// Check the pattern by expanding it with a sample serial number.
 	if strings.ContainsAny(pattern, "{}") && !api.ValidHostname(n.expand("s")) {
 		return nil, api.Invalid("hostname", "%.80q does not give a single DNS label; "+
 			"a pattern may have {serial} and one counter, as in r1-n{01}", pattern)
@@ -162,6 +165,7 @@ func (n *namer) name(uuid, serial string, attempt int) string {
 	case attempt == 0:
 		return ""
 	}
+	// Attempt 0 left the choice to the control plane, so the default names start with attempt 1.
 	return inventory.DefaultHostname(serial, uuid, attempt-1)
 }
 

@@ -31,7 +31,8 @@ func Hash(e api.AuditEntry) string {
 
 func encodeInt(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 
-// VerifyNext advances v past the next entry, or marks the chain as broken there.
+// VerifyNext checks that e is intact and follows the last entry that has been verified according to v.
+// It records in v either that e is verified too, or where and why the hash chain is broken.
 func VerifyNext(v *api.AuditVerdict, e api.AuditEntry) {
 	want := v.VerifiedTo + 1
 	switch {

@@ -11,7 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// A quirkField is one setting of a quirk as text, for command lines.
+// A quirkField converts one field of an api.FirmwareQuirk, a workaround for faulty firmware, to and
+// from the KEY=VALUE text that is used on command lines.
 type quirkField struct {
 	Key  string // as in KEY=VALUE
 	List bool   // the key may be repeated
@@ -49,7 +50,8 @@ var (
 	quirkFields = slices.Concat(nameFields, matchFields, effectFields)
 )
 
-// scalarField returns a setting with one value. at returns a pointer to its field in a quirk.
+// scalarField returns a setting with one value. The function at returns a pointer to the setting's
+// field in a quirk.
 func scalarField[T comparable](key string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) quirkField {
 	return quirkField{Key: key,
 		Get: func(f *api.FirmwareQuirk) []string {
@@ -65,7 +67,8 @@ func scalarField[T comparable](key string, at func(*api.FirmwareQuirk) *T, parse
 		}}
 }
 
-// listField returns a setting that may be repeated. at returns a pointer to its field in a quirk.
+// listField returns a setting that may be repeated. The function at returns a pointer to the setting's
+// field in a quirk.
 func listField[T any](key string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) quirkField {
 	return quirkField{Key: key, List: true,
 		Get: func(f *api.FirmwareQuirk) (values []string) {

@@ -37,6 +37,7 @@ func DeclarationChanges(before, after resource.Declaration) (all []DeclarationCh
 			all = append(all, DeclarationChange{Ref: r, Change: "removed"})
 		}
 	}
+	// A new order of the resources is reported only if nothing else has changed.
 	if len(all) == 0 && !slices.Equal(resourceRefs(before), resourceRefs(after)) {
 		order := resource.Difference{
 			Field: "order",

@@ -20,14 +20,14 @@ type FleetInput struct {
 	Remedies       []string              // commands for the problems in the agent's last report; see Remedies
 	Reverted       string                // what the agent has reverted, if anything
 	Unapplied      bool                  // the agent has not reported on the node's newest declaration
-	OwnResources   int                   // the number of resources in the node's own declaration
-	Power          api.MachinePower      // of the node's machine
-	Fitness        Fitness               // of the node's machine
+	OwnResources   int                   // the number of resources declared directly on the node, not by a module
+	Power          api.MachinePower      // the power state of the node's machine
+	Fitness        Fitness               // whether the hardware of the node's machine is fit for work
 	Budget         api.BudgetStatus      // needed only if Fitness has a critical condition
 	Target         api.BlueprintTarget
 	Preview        api.PlanReport       // report of a plan preview made now
 	Last           *api.PlanRun         // the last real planning run, or nil
-	LastChange     *api.ExplainedChange // the most recent change to the subject
+	LastChange     *api.ExplainedChange // the most recent change to the node, disk or placement being explained
 }
 
 // Fleet explains a node, a disk or a placement.
@@ -57,7 +57,7 @@ func Fleet(in FleetInput) api.Explanation {
 	x.LastChange = in.LastChange
 	x.Next, x.Waits, x.Refused, x.Notes = planLines(in.Preview, in.Last, about)
 
-	// Add the waits that the planner does not report.
+	// Add what the node is waiting for that the planner's report does not mention.
 	if slices.ContainsFunc(in.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		for _, remedy := range in.Remedies {
 			x.Waits = append(x.Waits, api.PlanLine{Node: in.Node.ID, Text: remedy})
@@ -67,7 +67,8 @@ func Fleet(in FleetInput) api.Explanation {
 				"if it never does, expunge the node", in.Node.Title(), in.Node.Ref())})
 	}
 	for _, c := range in.Node.Commands {
-		// Of the nodes that wait for their turn in a rollout, a plan reports only the next one.
+		// Of the nodes that wait for their turn in a rollout, the planner's report mentions only the
+		// next one. Add a line for any other such node.
 		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 {
 			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", in.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
 			x.Waits = []api.PlanLine{{Node: x.ID, Rollout: c.Turn.Rollout, Text: text}}
@@ -99,7 +100,8 @@ func (in *FleetInput) neverConnectedAdvice() string {
 		n.Title(), n.Ref())
 }
 
-// LinesExcept returns the lines of all that are not in exclude. It ignores Since, which a preview lacks.
+// LinesExcept returns the lines of the first list that are not in the second. The comparison ignores
+// the field Since, which the lines of a plan preview lack.
 func LinesExcept(all, exclude []api.PlanLine) []api.PlanLine {
 	return Lines(all, func(l api.PlanLine) bool {
 		return !slices.ContainsFunc(exclude, func(o api.PlanLine) bool {
@@ -109,7 +111,7 @@ func LinesExcept(all, exclude []api.PlanLine) []api.PlanLine {
 	})
 }
 
-// Lines returns the report lines for which about is true.
+// Lines returns the lines of a plan's report for which the function about returns true.
 func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanLine) {
 	for _, l := range all {
 		if about(l) {
@@ -152,8 +154,9 @@ func (in *FleetInput) describePlacement() (lines []string) {
 	return append(lines, in.describeAgent()...)
 }
 
-// Request describes an operator's request for a placement that is waiting or in force, or returns "".
-// reversal names the command that reverses the request.
+// Request describes an operator's pending request to stop, restart or move a placement, or says that
+// an operator has stopped it. The second result names the command that undoes the request. Both are
+// "" if there is no such request.
 func Request(d api.PlacementDetail) (request, reversal string) {
 	switch p := d.Target; {
 	case p == nil || p.HasEnded():
@@ -202,7 +205,7 @@ func Health(h api.PlacementHealth) string {
 	return "reports it healthy since " + since
 }
 
-// Hook describes the delivery status of a hook call.
+// Hook describes the delivery status of a webhook call that announces the loss of a placement.
 func Hook(c api.HookCall) string {
 	prefix := fmt.Sprintf("hook call to %s about its loss (call %s): ", c.Receiver, c.ID)
 	tries := api.Times(c.Attempts)
@@ -231,7 +234,8 @@ func Held(s api.RegistrationState) string {
 		"it gets no declarations, and its workloads keep running but count as unavailable", s)
 }
 
-// OwnRemoval describes what a graceful removal does to a node's own resources.
+// OwnRemoval describes what a node's graceful removal does to the resources that are declared directly
+// on the node, not by a module.
 const OwnRemoval = "its own resources are removed from the machine: " +
 	"what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
 
@@ -240,7 +244,8 @@ func nodeStatus(n *api.NodeDetail) string {
 	if n.State == api.NodeDecommissioned && n.Expunged == nil {
 		how := "it was removed gracefully"
 		if n.Policy == api.PolicyExpunged {
-			// The node was expunged, but has no tombstone after a deletion, factory reset or readmission.
+			// The node was expunged, but the record that locked its machine out (the tombstone) is gone,
+			// because the machine has since been deleted, reset or readmitted.
 			how = "its machine has no tombstone and may rejoin"
 		}
 		return fmt.Sprintf("node %s is permanently decommissioned: %s", n.Title(), how)
@@ -306,7 +311,8 @@ func (in *FleetInput) describeAgent() (lines []string) {
 	return lines
 }
 
-// describeNode returns the status lines of a node: its state, its agent, its own resources and its placements.
+// describeNode returns the status lines of a node: its state, its agent, the resources declared
+// directly on it, and its placements.
 func (in *FleetInput) describeNode() (lines []string) {
 	n := &in.Node
 	lines = append(lines, nodeStatus(n))
@@ -405,7 +411,7 @@ func (in *FleetInput) describeFormerDisk() (lines []string) {
 			continue
 		}
 		switch {
-		case other.Replaces != d.ID && other.Member:
+		case other.Replaces != d.ID && other.Member: // the replacement has finished
 			lines = append(lines, "disk "+other.Disk.Name()+" replaced it")
 		case other.Replaces == d.ID && other.Policy == api.DiskPolicyInService:
 			lines = append(lines, "disk "+other.Disk.Name()+" will replace it; the agent has not confirmed the replacement yet")

@@ -69,8 +69,8 @@ func Reverts(all []resource.Revert) string {
 	return strings.Join(texts, "; ")
 }
 
-// Reverted explains that the agent reverted a node's own declaration.
-// reason is the agent's, and may be empty.
+// Reverted explains that the agent has reverted what an operator declared directly on a node. The
+// argument reason is the cause that the agent reported, and may be empty.
 func Reverted(node, reason string) string {
 	reason = cmp.Or(reason, "it failed or was not confirmed in time")
 	return fmt.Sprintf("the declaration was reverted because %s; the previous one is in effect; to try again: muster %s",
@@ -78,7 +78,8 @@ func Reverted(node, reason string) string {
 }
 
 // Remedies returns advice, with a command, for each problem in a node's report that needs an operator: a
-// reverted or unenforced change, or a resource that the agent cannot remove or stop.
+// change that the agent has reverted and will not retry by itself, a resource that keeps changing so
+// that the agent has stopped correcting it, or a resource that the agent cannot remove or stop.
 func Remedies(node string, r resource.Report) (all []string) {
 	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) || slices.ContainsFunc(r.Lines, resource.Line.IsUnenforced) {
 		all = append(all, "to try again: muster "+resource.RetryCommand(node))
@@ -93,6 +94,7 @@ func Remedies(node string, r resource.Report) (all []string) {
 	return all
 }
 
-// GiveUpWarning says what giving up a resource means.
+// GiveUpWarning is the warning for an operator who tells an agent to stop managing a resource that it
+// cannot remove or stop.
 const GiveUpWarning = "it stays on the machine as it is, and counts as stopped or removed without evidence. " +
 	"If it must not run twice, its replacement starts, and two copies can destroy its data: make sure that it does not run"

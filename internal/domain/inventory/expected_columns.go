@@ -11,7 +11,7 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// TableColumns lists the fields of an import table, in display order.
+// TableColumns lists the fields of a table of machines that an operator imports, in display order.
 var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout", "bmc"}
 
 // Besides a field from TableColumns, a ColumnMap can assign a column to "-", which skips it, or to label:KEY.
@@ -42,7 +42,7 @@ func columnKey(name string) string {
 func ParseColumnMap(entries []string) (ColumnMap, error) {
 	m := ColumnMap{map[string]string{}}
 	for _, entry := range entries {
-		at := strings.LastIndexByte(entry, '=')
+		at := strings.LastIndexByte(entry, '=') // without "=", the column is empty, which is refused below
 		column, target := columnKey(entry[:max(at, 0)]), strings.TrimSpace(entry[at+1:])
 		label, isLabel := strings.CutPrefix(target, labelPrefix)
 		isKnownTarget := isLabel || target == skipColumn || slices.Contains(TableColumns, target)
@@ -50,7 +50,7 @@ func ParseColumnMap(entries []string) (ColumnMap, error) {
 		case column == "" || !isKnownTarget:
 			return m, fmt.Errorf("%.70q is not COLUMN=FIELD, where FIELD is %s, label:KEY, or - to skip the column",
 				entry, strings.Join(TableColumns, ", "))
-		case isLabel && api.ValidateLabel(label, "x") != nil:
+		case isLabel && api.ValidateLabel(label, "x") != nil: // "x" is any valid value; only the name is checked
 			return m, fmt.Errorf("%.70q is not a label name: use at most 63 lowercase letters, digits and . / - _", label)
 		case m.targets[column] != "":
 			return m, fmt.Errorf("column %.70q is mapped twice", column)
@@ -73,8 +73,8 @@ func (m ColumnMap) assign(t *Table, header []string, hasValues []bool) []string 
 		}
 	}
 
-	// Assign the columns in three passes, so that an explicit mapping takes precedence over a column that
-	// has a field's own name, and that takes precedence over an alias.
+	// Assign the columns in three passes, in order of precedence: the columns that m maps explicitly,
+	// then those that are named like a field, then those that are named like an alias of a field.
 	mapped := func(key string) string { return m.targets[key] }
 	ownName := func(key string) string {
 		if slices.Contains(TableColumns, key) {

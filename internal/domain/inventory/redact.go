@@ -10,7 +10,7 @@ import (
 // Redacted is the text that replaces a secret.
 const Redacted = "REDACTED"
 
-// secretKeys lists the keys whose values are secret at any depth. Keys are compared in
+// secretKeys lists the JSON keys whose values are secret, at any depth. Keys are compared in
 // lowercase, with every character other than a letter or digit replaced by an
 // underscore.
 var secretKeys = map[string]bool{
@@ -35,8 +35,8 @@ var secretArgs = regexp.MustCompile(
 	`(?i)\b(root_shadow|rabbitmq(?:_dns)?|muster[._](?:bus|once)|[a-z_]*password|passwd|api_key|token)=` +
 		`("[^"]*"|'[^']*'|[^\s,]*)`)
 
-// Redact returns a sysinfo object as canonical JSON with its secrets replaced. Errors
-// are *api.Problem with the code invalid.
+// Redact returns sysinfo, the JSON object in which a machine describes itself, as canonical JSON with
+// its secrets replaced. Errors are *api.Problem with api.CodeInvalid.
 func Redact(sysinfo []byte) (json.RawMessage, error) {
 	root, err := decode(sysinfo)
 	if err != nil {
@@ -54,7 +54,7 @@ func RedactLine(s string) string {
 	if strings.Contains(s, "=") { // skip the regexp for most strings
 		s = secretArgs.ReplaceAllString(s, "$1="+Redacted)
 	}
-	if strings.Contains(s, "mus") {
+	if strings.Contains(s, "mus") { // every match of issuedKeys begins with this
 		s = issuedKeys.ReplaceAllString(s, "${1}"+Redacted)
 	}
 	return s
@@ -82,7 +82,7 @@ func redactValue(v any) any {
 	return v
 }
 
-// isSecret reports whether the value at key is a secret.
+// isSecret reports whether a JSON key is in secretKeys, once it is normalized.
 func isSecret(key string) bool {
 	// Normalize the key in a fixed buffer, which avoids an allocation for each key of a sysinfo.
 	var plain [longestSecret]byte

@@ -6,8 +6,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Progress reports the progress of script id to the booter. It is best effort: a report
-// that cannot be sent is dropped, and it blocks for at most one write timeout.
+// Progress tells the booter how far the script with the given ID has come. A report that cannot be
+// sent is not retried, so Progress blocks for at most one write timeout.
 func (a *Agent) Progress(id string, p setup.Progress) error {
 	a.mu.Lock()
 	c := a.conn

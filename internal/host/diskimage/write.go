@@ -17,7 +17,7 @@ import (
 
 const (
 	mib = 1 << 20
-	// headSize is the part of an image that is written last. It holds the partition table.
+	// headSize is the length of an image's beginning, which holds the partition table and is written last.
 	headSize = mib
 	// maxWindow, chunkSize and chunkCount bound the memory that Write uses.
 	maxWindow  = 32 * mib
@@ -44,7 +44,7 @@ type stream struct {
 	head   []byte
 }
 
-// start opens the image and reads its head.
+// start opens the image and reads its first headSize bytes into the stream's field head.
 func (i Image) start() (*stream, error) {
 	if i.RawSize <= headSize {
 		return nil, fmt.Errorf("the image has only %d bytes, but must be larger than 1 MiB; import an image of a whole disk", i.RawSize)
@@ -84,9 +84,10 @@ func Check(i Image, diskSize, seedSize int64) (Layout, error) {
 	return fit(s.head, i, diskSize, seedSize)
 }
 
-// Write writes the image, including its zeros, and the seed to disk, which must have no partition
-// table. The table is written last, after the checksum has matched and everything else is durable,
-// so an interrupted installation never boots. progress receives the number of bytes written.
+// Write writes the image, including its zeros, and the cloud-init seed to a disk, which must have no
+// partition table. The image's partition table is written last, after the checksum has matched and
+// everything else is durable, so an interrupted installation never boots. The function progress is
+// called with the number of bytes written so far.
 func Write(disk *os.File, diskSize int64, i Image, seed *Seed, progress func(written int64)) (Layout, error) {
 	s, err := i.start()
 	if err != nil {
@@ -114,6 +115,8 @@ func Write(disk *os.File, diskSize int64, i Image, seed *Seed, progress func(wri
 	if err := seed.writeAt(disk, l.SeedOffset); err != nil {
 		return l, fmt.Errorf("writing the cloud-init seed: %w", err)
 	}
+	// Sync before each piece of the partition table, so that the pieces reach the disk in order. The
+	// last piece makes the table valid.
 	for _, e := range l.table {
 		if err := disk.Sync(); err != nil {
 			return l, err
@@ -131,7 +134,8 @@ type extent struct {
 	data   []byte
 }
 
-// copyBody copies the image after its head, writing one chunk while it decompresses the next.
+// copyBody copies all of the image but its first headSize bytes, which must have been read already.
+// It writes one chunk while it decompresses the next.
 func copyBody(disk *os.File, image io.Reader, size int64, progress func(int64)) error {
 	memory, restore, err := startDirectIO(disk, chunkCount*chunkSize)
 	if err != nil {
@@ -139,8 +143,9 @@ func copyBody(disk *os.File, image io.Reader, size int64, progress func(int64)) 
 	}
 	defer restore()
 
-	// The buffers circulate: this goroutine fills those from free, and the writer empties those from full.
-	// The writer closes free when it stops.
+	// The buffers circulate through two channels. This goroutine takes a buffer from the channel free,
+	// fills it and sends it on the channel full. A second goroutine writes it to the disk and returns
+	// it. That goroutine closes the channel free when it stops.
 	free, full := make(chan []byte, chunkCount), make(chan extent, chunkCount)
 	for chunk := range slices.Chunk(memory, chunkSize) {
 		free <- chunk

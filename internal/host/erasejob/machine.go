@@ -31,7 +31,8 @@ type Netboot struct {
 	HTTP *http.Client
 	// URL is an address on the booter: agent.Args.ErasureURL for Erase, and ModeURL for AwaitMode.
 	URL string
-	// Interval is the time between two requests to the booter, and between two reports.
+	// Interval is the base time between two requests to the booter, and the time between two reports
+	// of an erasure's progress to the control plane.
 	Interval time.Duration
 }
 
@@ -44,7 +45,7 @@ func (n Netboot) askBooter(ctx context.Context, query string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	q.Close = true // an idle connection would occupy one of the booter's slots
+	q.Close = true // an idle connection would count against the booter's connection limit
 	resp, err := n.HTTP.Do(q)
 	if err != nil {
 		return nil, err
@@ -63,16 +64,17 @@ func (n Netboot) askBooter(ctx context.Context, query string) ([]byte, error) {
 // Reasons for a machine to reboot into enrollment.
 const (
 	EnrollRequested = "an operator has reset this machine, and asked for a restart"
-	// A cloud image starts if the booter is down, or has not yet learned of a factory reset.
+	// EnrollMissed is for a machine that has booted its installed cloud image after a factory reset.
+	// That happens if the booter is down, or has not yet learned of the reset.
 	EnrollMissed = "this machine was reset, but started its old system"
 )
 
 // AwaitMode polls the booter for this machine's boot mode until there is a reason to reboot, and returns
-// that reason. The mode "erase" is always a reason. The mode "enroll" is a reason only if whyEnroll
-// returns one, so a factory reset alone never restarts a machine.
+// that reason. The mode "erase" is always a reason. The mode "enroll" is a reason only if the
+// function whyEnroll returns one, so a factory reset alone never restarts a machine.
 //
-// The booter's answer is not authenticated. AwaitMode therefore asks only while hasLeft reports that the
-// control plane rejects the node.
+// The booter's answer is not authenticated. AwaitMode therefore asks only while the function hasLeft
+// reports that the control plane rejects the node.
 func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll func() string) (reason string, _ error) {
 	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
 		if !hasLeft() {
@@ -91,8 +93,8 @@ func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll f
 	return "", ctx.Err()
 }
 
-// A Standing is what the control plane's answers have said about the node's credential since the agent
-// started. It is safe for concurrent use.
+// A Standing tracks whether the control plane accepts the node's credential, whether it has done so
+// since the agent started, and whether it has told the machine to restart. It is safe for concurrent use.
 type Standing struct {
 	// HasLeft is set while the machine has no credential that the control plane accepts.
 	HasLeft atomic.Bool
@@ -100,7 +102,8 @@ type Standing struct {
 	wasAccepted, toldToRestart atomic.Bool
 }
 
-// Note records the result of a request to the control plane.
+// Note updates s from the result of a request to the control plane. It ignores errors other than a
+// rejection of the credential.
 func (s *Standing) Note(err error) {
 	if err != nil && !IsRejected(err) {
 		return
@@ -108,7 +111,7 @@ func (s *Standing) Note(err error) {
 	if p, isProblem := errors.AsType[*api.Problem](err); isProblem && p.Type == api.TypeRestart {
 		s.toldToRestart.Store(true)
 	}
-	if err == nil { // a machine that has enrolled again must not obey the request of an earlier reset
+	if err == nil { // a machine that has enrolled again must not restart because of an earlier reset
 		s.wasAccepted.Store(true)
 		s.toldToRestart.Store(false)
 	}
@@ -169,8 +172,9 @@ func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (pow
 	return false, ctx.Err()
 }
 
-// eraseWithKey registers the erasure key if necessary. It then reports the machine's disks and runs the
-// erasures that the control plane returns, until it returns none.
+// eraseWithKey registers p.key, which authenticates the machine during its erasure, unless that is
+// done already. It then reports the machine's disks and runs the erasures that the control plane
+// returns, until the control plane returns none.
 func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyClient, self api.ErasingMachine) (powerOff bool, err error) {
 	if p.remote == nil {
 		if err := n.registerKey(ctx, p); err != nil {
@@ -218,7 +222,8 @@ func (n Netboot) registerKey(ctx context.Context, p *keyClient) error {
 	return err
 }
 
-// A keyClient implements ControlPlane with an erasure key.
+// A keyClient implements ControlPlane for a machine that has no node credential. It authenticates
+// with a random key whose hash the machine has registered through its booter.
 type keyClient struct {
 	remote      *client.Client // nil until the key is registered
 	nodeID, key string

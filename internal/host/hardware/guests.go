@@ -52,8 +52,8 @@ func listGuests(proc, root fs.FS) (all []api.ForeignName) {
 }
 
 // guestName returns the name of the virtual machine that a process runs, or "" if it
-// runs none. It prefers a stable name to the process ID, so that an operator's
-// acknowledgment survives a restart.
+// runs none. It prefers a stable name to the process ID. Operators acknowledge by name that a virtual
+// machine may be lost in a reset, and that should stay valid when the virtual machine restarts.
 func guestName(pid string, args []string) string {
 	option := func(flag, key string) string { // parses -flag [key=]value,more
 		i := slices.IndexFunc(args, func(a string) bool { return a == "-"+flag || a == "--"+flag })

@@ -19,6 +19,7 @@ func ReadMounts(proc fs.FS) (all []Mount, err error) {
 	text, err := fs.ReadFile(proc, "self/mountinfo")
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
+		// A variable number of optional fields ends with "-". The file system's type and source follow.
 		if i := slices.Index(f, "-"); i >= 5 && i+2 < len(f) {
 			all = append(all, Mount{Device: f[2], Root: f[3], Path: f[4], Filesystem: f[i+1], Source: f[i+2]})
 		}
@@ -28,7 +29,8 @@ func ReadMounts(proc fs.FS) (all []Mount, err error) {
 
 // BootMounts returns the disks that hold the root and boot file systems. It opens no disk.
 func (m *System) BootMounts() (all []api.MountedDisks) {
-	disks, _ := ReadDisks(m.Sys, m.Proc, m.Dev) // the control plane reports a missing root as unchecked
+	// After an error the result lacks "/", and the control plane reports that it could not check that disk.
+	disks, _ := ReadDisks(m.Sys, m.Proc, m.Dev)
 	mounts, _ := ReadMounts(m.Proc)
 	for _, point := range []string{"/", "/boot", "/boot/efi"} {
 		mounted := api.MountedDisks{Path: point}
@@ -53,7 +55,7 @@ func mountedDevice(sys fs.FS, mounts []Mount, point string) (name string) {
 			continue
 		}
 		target, err := fs.ReadLink(sys, "dev/block/"+m.Device)
-		if err != nil { // btrfs has device numbers of its own
+		if err != nil { // btrfs reports a device number that belongs to no block device
 			target, _ = filepath.EvalSymlinks(m.Source)
 		}
 		name = target[strings.LastIndex(target, "/")+1:]
@@ -61,7 +63,8 @@ func mountedDevice(sys fs.FS, mounts []Mount, point string) (name string) {
 	return name
 }
 
-// disksBelow returns the names of the disks that hold a partition, a logical volume or an array.
+// disksBelow returns the kernel's names of a block device and of all devices that it is built on, as a
+// logical volume or an array is. A partition is replaced by the disk that holds it.
 func disksBelow(sys fs.FS, device string) (names []string) {
 	target, err := fs.ReadLink(sys, "class/block/"+device)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 
 const pciBus = "bus/pci/devices"
 
-// consoleVendors make the display adapters of BMCs and virtual machines: ASPEED, Matrox, Huawei,
-// Cirrus, QEMU, Red Hat (two), VMware and Microsoft.
+// consoleVendors holds the PCI vendor IDs of the display adapters in BMCs and virtual machines, which
+// do not count as GPUs: ASPEED, Matrox, Huawei, Cirrus, QEMU, Red Hat (two), VMware and Microsoft.
 var consoleVendors = []string{"1a03", "102b", "19e5", "1013", "1234", "1af4", "1b36", "15ad", "1414"}
 
 // pciKind returns the kind of a device by its class code, or "" if the inventory omits it.
@@ -68,15 +68,15 @@ func listPCIDevices(sys fs.FS) (all []api.PCIDevice) {
 // readMaxPCIeLink returns the best link that a device and the port above it support.
 func readMaxPCIeLink(sys fs.FS, dir string) api.PCIeLink {
 	best := readPCIeLink(sys, dir, "max")
-	target, _ := fs.ReadLink(sys, dir)
+	target, _ := fs.ReadLink(sys, dir) // in the link's target, the device's parent directory is its port
 	if port := readPCIeLink(sys, path.Join(pciBus, path.Base(path.Dir(target))), "max"); port.Width > 0 && port.SpeedMTs > 0 {
 		best = api.PCIeLink{Width: min(best.Width, port.Width), SpeedMTs: min(best.SpeedMTs, port.SpeedMTs)}
 	}
 	return best
 }
 
-// readPCIeLink returns the width and speed of a device's PCIe link. which is "current" or "max". It returns the
-// zero value for a device without such a link, which reports a width of 0, 63 or 255.
+// readPCIeLink returns the width and speed of a device's PCIe link. The last argument is "current" or
+// "max". A device without a PCIe link reports a width of 0, 63 or 255, and gets the zero value.
 func readPCIeLink(sys fs.FS, dir, which string) api.PCIeLink {
 	width, err := strconv.ParseInt(ReadAttribute(sys, path.Join(dir, which+"_link_width")), 10, 64)
 	if err != nil {
@@ -95,7 +95,7 @@ func pciFunctionOf(sys fs.FS, nic string) (address string) {
 	target, _ := fs.ReadLink(sys, path.Join("class/net", nic))
 	for part := range strings.SplitSeq(target, "/") {
 		if slotParts().pciFunction.MatchString(part) {
-			address = part
+			address = part // the last match counts, because the earlier ones are bridges
 		}
 	}
 	return address

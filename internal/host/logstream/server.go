@@ -1,5 +1,6 @@
 // Package logstream answers the control plane's requests for logs and guests' consoles on a node.
-// It verifies a request's ticket, masks secrets in logs, bounds memory and rate, and uploads the output.
+// It verifies the signed ticket that authorizes a request, masks secrets in logs, bounds memory and
+// rate, and uploads the output.
 // Real and simulated nodes differ only in their Sources and their ConsoleFunc.
 package logstream
 
@@ -28,8 +29,8 @@ type Source interface {
 	Follow(ctx context.Context, emit func(api.LogLine)) error
 }
 
-// MaxRawMessage is the size at which a Source cuts a message. It leaves room to recognize
-// a secret that spans the cut at api.MaxLogMessage.
+// MaxRawMessage is the size at which a Source cuts a message. Messages are later shortened to
+// api.MaxLogMessage. The extra room lets a secret that crosses that limit be recognized and masked first.
 const MaxRawMessage = api.MaxLogMessage + api.MaxSecret
 
 // An Uploader sends batches to the control plane.
@@ -38,8 +39,8 @@ type Uploader interface {
 }
 
 const (
-	// maxStreams is twice what the control plane allows, because a stream learns only at
-	// its next upload that its reader has left.
+	// maxStreams limits a node's concurrent streams. It is twice the control plane's limit, because a
+	// stream learns only at its next upload that the user who was reading it has disconnected.
 	maxStreams     = 8
 	uploadInterval = 200 * time.Millisecond
 	// answerDelay is how long a stream's first upload waits for a line. It is short, because the
@@ -66,8 +67,8 @@ type Server struct {
 	excerpts map[excerptKey][]string // the last log lines of each unhealthy placement
 }
 
-// NewServer returns a server that reads the logs of services and containers from the
-// sources that open returns. No refs means the whole journal. The caller must call Close.
+// NewServer returns a server that gets the logs of services and containers from the function open.
+// If its argument is empty, that function must return the whole journal. The caller must call Close.
 func NewServer(ctx context.Context, open func(refs []resource.Ref) []Source) *Server {
 	s := &Server{open: open, streams: map[string]bool{}}
 	s.ctx, s.cancel = context.WithCancel(ctx)
@@ -89,7 +90,7 @@ func (s *Server) SetDeclaration(d *resource.Declaration) {
 	s.declared = resource.Declaration{Workloads: d.Workloads}
 }
 
-// Start starts a stream in the background for each log request in a that is not being served yet.
+// Start starts a stream in the background for each request in a.Logs that is not being served yet.
 func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
 	now := a.Time // tickets are checked against the control plane's time, because the machine's clock may be wrong
 	s.mu.Lock()
@@ -163,8 +164,8 @@ func (s *Server) openSources(refs []resource.Ref) ([]Source, error) {
 	return s.open(refs), nil
 }
 
-// logKey returns the key that signs log requests for the machine. Only a setup delivers
-// ticket keys, so a node that enrolled in another way derives the key from its API key.
+// logKey returns the key that signs log requests for the machine. A machine receives that key only in
+// a setup after network boot. A node that enrolled in another way derives it from its API key.
 func logKey(c setup.Credential) []byte {
 	if len(c.Tickets.Log) > 0 {
 		return c.Tickets.Log
@@ -195,7 +196,7 @@ func (s *Server) readTail(ctx context.Context, sources []Source, n int, since ti
 		return nil, failures[0]
 	}
 	for _, err := range failures {
-		merged.limit++
+		merged.limit++ // so that the error does not displace a log line
 		merged.add(s.masker.sanitize(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: err.Error()}))
 	}
 	return merged, nil

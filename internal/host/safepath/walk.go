@@ -40,8 +40,8 @@ func openWithoutLinks(dir string) (int, error) {
 	})
 }
 
-// ResolveParents resolves the symbolic links in the path full, except in its last element. It returns
-// full unchanged if the links cannot be resolved.
+// ResolveParents resolves the symbolic links in a path, except in its last element. It returns the
+// path unchanged if the links cannot be resolved.
 func ResolveParents(full string) string {
 	// Most paths have no links, and one system call shows that faster than inspecting each element.
 	if fd, err := openWithoutLinks(path.Dir(full)); err == nil {
@@ -73,7 +73,7 @@ func walkPath(p string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	walked := "/" // the path of the descriptor at, for error messages
+	walked := "/" // the path that has been opened so far, for error messages
 	rest := strings.Split(strings.Trim(p, "/"), "/")
 	for len(rest) > 0 {
 		name := rest[0]
@@ -125,7 +125,8 @@ func openRoot() (int, error) {
 }
 
 // readTrustedLink reads a symbolic link if it is owned by root or the current user and
-// no one else could have replaced it. st describes the link, and full is its path for the error.
+// no one else could have replaced it. st describes the link. The argument full is the link's whole
+// path, for the error message.
 func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error) {
 	isTrusted := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
 	var parent unix.Stat_t

@@ -30,8 +30,9 @@ func disksWithIdentity(disks []api.Disk, identity string) (all []api.Disk) {
 	return all
 }
 
-// findDisk returns the disk with this identity. If several devices have it, they must be
-// paths to one disk, or one of them must hold the file system with the UUID filesystemID.
+// findDisk returns the disk with the given identity, a name based on its serial number or WWN. If
+// several devices have that identity, they must be paths to one disk, or one of them must hold the
+// file system with the UUID filesystemID.
 func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, error) {
 	all, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -57,7 +58,8 @@ func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, erro
 		d.Contents = append(d.Contents, other.Contents...)
 	}
 	if !d.AnswersTo(identity) {
-		// The disk was found by a shorter, less exact name, which must not become its identity.
+		// The argument identity is only a loose name for the disk, such as a serial number without
+		// vendor and model, so do not record it as the disk's identity.
 		return d, nil
 	}
 	return d.WithIdentity(identity), nil
@@ -101,8 +103,9 @@ func (k *DiskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
 	return d, err == nil
 }
 
-// saveRecord records which disk holds a declared file system. The record lets the agent notice another disk that
-// shares only the declared serial number or WWN. A disk that is declared by its only identity needs no record.
+// saveRecord records which disk holds a declared file system. The declaration names the disk by only one
+// identifier, its serial number or its WWN. With the record, the agent can notice a different disk that
+// shares that identifier. A disk that has no other identifier needs no record.
 func (k *DiskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
 	record := api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial, WWN: d.WWN, KnownAs: want.Identity}
 	if len(d.Identities()) < 2 && d.AnswersTo(want.Identity) {
@@ -129,7 +132,7 @@ func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) erro
 	if !found || old.KnownAs != want.Identity {
 		return nil
 	}
-	old.KnownAs = ""
+	old.KnownAs = "" // compare by the identifiers that the disks report, not by the declared one
 	if old.Matches(d) {
 		return nil
 	}

@@ -70,8 +70,8 @@ func btrfsGroup(flags []uint64) inventory.PoolGroup {
 		mirrored = mirrored || profile.name == "raid1"
 	}
 	g.FaultTolerance = max(g.FaultTolerance, 0)
-	// Setup never mixes profiles. A mirror has data without redundancy only if that was written while a disk
-	// was missing.
+	// muster's setup creates all block groups with one profile. If a mirror also has block groups
+	// without redundancy, those were written while a disk was missing.
 	g.Uneven = mirrored && g.FaultTolerance == 0
 	return g
 }
@@ -88,7 +88,7 @@ func btrfsCall(f *os.File, call uintptr, arg unsafe.Pointer) error {
 func (b *btrfs) status() (*inventory.Pool, error) {
 	stamp, err := os.ReadFile(filepath.Join(b.m.VarDir(), stampFile))
 	if err != nil {
-		return nil, nil // a pool without a readable stamp does not count as this machine's
+		return nil, nil // without the file that names its owner's UUID, the pool does not count as this machine's
 	}
 	if !b.m.ownsStamp(strings.TrimSpace(string(stamp))) {
 		return nil, nil
@@ -138,7 +138,7 @@ type btrfsDevice struct {
 func (d btrfsDevice) member() inventory.PoolMember {
 	m := inventory.PoolMember{Name: d.path, State: inventory.MemberOnline, Incoming: d.id == 0, Errors: d.errors}
 	if !strings.HasPrefix(m.Name, "/") {
-		m.State = inventory.MemberAbsent
+		m.State = inventory.MemberAbsent // the kernel reports no device path for a missing disk
 	}
 	return m
 }
@@ -176,7 +176,7 @@ func btrfsDevices(f *os.File) (guid string, all []btrfsDevice, _ error) {
 	return ondisk.UUIDText(info.fsid[:]), all, nil
 }
 
-// resetCounters makes btrfsErrors clear the counters.
+// resetCounters is the flag that makes btrfsErrors clear a device's error counters.
 const resetCounters = 1
 
 // btrfsErrors returns the error counters of one device, as `btrfs device stats` shows them. The counters survive a
@@ -236,6 +236,8 @@ func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
 // reattach does nothing, because a removed disk is no longer part of the file system.
 func (b *btrfs) reattach(*inventory.PoolMember) error { return nil }
 
+// replace starts replacing member m with disk d. The argument stale says that d was once a member of
+// this pool, and still holds its outdated data.
 func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 	if stale {
 		// Even with -f, btrfs refuses a disk that has the ID of a mounted file system, so wipe that ID first.
@@ -253,7 +255,8 @@ func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 			return err
 		}
 	}
-	// -r prefers the other copy, because the old disk is usually failing or has been pulled.
+	// -r reads the data from the mirror's other disks where possible, because the old disk is usually
+	// failing or has been pulled.
 	return b.moveData("replace", "start", "-B", "-r", m.Name, device, b.mountPoint())
 }
 

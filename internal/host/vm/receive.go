@@ -79,9 +79,10 @@ func checkMemory(v *resource.VM) error {
 	return nil
 }
 
-// expect updates from a guest's record whether its source may connect, and keeps the migration port open
-// exactly while the source of any guest may. That includes the time after the guest has arrived, because
-// the source may not have learned of the arrival yet.
+// expect decides from the named guest's record r whether the node that the guest migrates from (the
+// source) may connect to this node, and updates s.expected. It keeps the migration port open only while
+// some source may connect. A source may still connect after its guest has arrived, because it may not
+// have learned of the arrival yet.
 func (s *server) expect(name string, r *record) {
 	s.listening.Lock()
 	defer s.listening.Unlock()
@@ -93,7 +94,8 @@ func (s *server) expect(name string, r *record) {
 	}
 	if len(s.expected) > 0 {
 		if err := s.listen(); err != nil {
-			// This is not fatal, because the source can also release the guest through the control plane.
+			// This is not fatal. The source's message that it has given up the guest can also reach this
+			// node through the control plane.
 			s.Log(err.Error())
 		}
 	} else if s.listener != nil {
@@ -140,14 +142,15 @@ func (s *server) listen() error {
 	return nil
 }
 
-// An incoming connection comes from the source of an expected attempt.
+// An incoming is an authorized connection from a node that is migrating a guest to this node. It holds
+// the guest's name, the ID of the migration attempt, and the kind of stream that the connection carries.
 type incoming struct {
 	conn                  *tls.Conn
 	name, attempt, stream string
 }
 
-// authorize performs the TLS handshake and reads the connection's first line. It fails unless that names an
-// expected attempt, and the caller is the source of that attempt.
+// authorize performs the TLS handshake and reads the connection's first line. It fails unless that line
+// names a migration attempt in s.expected, and the peer's certificate is that of the attempt's source node.
 func (s *server) authorize(c net.Conn) (in incoming, err error) {
 	s.listening.Lock()
 	expected := maps.Clone(s.expected)
@@ -170,8 +173,10 @@ func (s *server) authorize(c net.Conn) (in incoming, err error) {
 	return in, c.SetDeadline(time.Time{})
 }
 
-// serve handles a connection from a source. A memory or disk stream is tunneled to the incoming QEMU. A
-// control stream receives the guest and then waits for its release; a release stream does only the latter.
+// serve handles a connection from the source node of a migration. A memory or disk stream is tunneled
+// to the QEMU process that receives the guest. On a control stream, serve first receives the guest. On
+// a control or release stream, it then waits until the source releases the guest, that is, gives up its
+// right to run it, and resumes the guest on this node.
 func (s *server) serve(in incoming) {
 	g := s.guest(in.name)
 	if in.stream == streamMemory || in.stream == streamDisks {
@@ -214,11 +219,12 @@ func (s *server) serve(in incoming) {
 	}
 }
 
-// accept is Accept that also starts a new run in the record when this node gains the guest.
+// accept calls r.Accept, which records that the source has released the guest. If this node thereby
+// gains the right to run the guest, accept also records that the guest has started here.
 func (r *record) accept() bool {
-	held := r.Holds
+	hadRightToRun := r.Holds
 	accepted := r.Accept()
-	if r.Holds && !held {
+	if r.Holds && !hadRightToRun {
 		r.markStarted()
 	}
 	return accepted
@@ -236,7 +242,7 @@ func (s *server) receive(g *guest, attempt string, p *peer) bool {
 	}
 	ctx, end := g.beginTransfer(s.ctx, &r)
 	defer end()
-	g.endWith(p)
+	g.endWith(p) // cancels the transfer if the connection to the source ends
 	defer os.RemoveAll(socketDirectory(g.name))
 	fail := func(err error) bool {
 		s.endAttempt(ctx, g.name, attempt, p, fmt.Errorf("at the destination: %w", describeLibvirtError(err)))
@@ -302,7 +308,8 @@ func (s *server) transferIn(ctx context.Context, r *record, p *peer) error {
 	return p.send(message{Kind: kindArrived, Cookie: cookie})
 }
 
-// acceptOffer creates everything that the arriving guest needs, and returns its domain XML.
+// acceptOffer checks the source's description of the arriving guest, creates the disks, directories and
+// secrets that the guest needs, and returns its libvirt domain XML.
 func (c *conn) acceptOffer(r *record, offer message) (string, error) {
 	v := &r.VM
 	if err := checkOffer(v, offer); err != nil {

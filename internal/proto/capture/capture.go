@@ -48,7 +48,7 @@ type Frame struct {
 	IsFragment bool
 }
 
-// A File holds the relevant frames of a capture.
+// A File holds the frames of a capture that carry UDP or TCP over IPv4.
 type File struct {
 	Frames []Frame
 	Total  int // frames in the file
@@ -168,7 +168,7 @@ func linkType(s source, info gopacket.CaptureInfo) layers.LinkType {
 	return s.LinkType()
 }
 
-// parse decodes a frame. It returns false for an irrelevant protocol.
+// parse decodes a frame. It returns false unless the frame may be UDP or TCP over IPv4.
 func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 	// Strip the link-layer header.
 	var etherType uint16

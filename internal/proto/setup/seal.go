@@ -11,15 +11,16 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// sealInfo separates this use of the keys from any other (RFC 9180, 5.1).
+// sealInfo is HPKE's info string (RFC 9180, 5.1). It keeps a message that was encrypted with the same
+// keys for another purpose from being accepted as a setup bundle.
 const sealInfo = "muster setup bundle 1"
 
 func cipherSuite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.DHKEM(ecdh.X25519()), hpke.HKDFSHA256(), hpke.AES256GCM()
 }
 
-// GenerateKey creates the key pair whose public key a machine announces. A machine
-// generates a new pair at each boot. Both keys are 32 bytes.
+// GenerateKey creates the key pair with which a new machine receives its credentials. The machine
+// generates a pair at each boot, and announces the public key to its booter. Both keys are 32 bytes.
 func GenerateKey() (private, public []byte, err error) {
 	kem, _, _ := cipherSuite()
 	k, err := kem.GenerateKey()
@@ -44,14 +45,14 @@ func ParsePublicKey(s string) ([]byte, error) {
 	if len(b) != 32 || len(s) != base64.StdEncoding.EncodedLen(32) { // the decoder would skip line breaks
 		return nil, errEncoding
 	}
-	if _, err := Seal(b, Bundle{}); err != nil { // low-order points are detected only when used
+	if _, err := Seal(b, Bundle{}); err != nil { // only a trial encryption detects an unusable (low-order) point
 		return nil, errors.New("the announced public key is not a usable X25519 key")
 	}
 	return b, nil
 }
 
-// Seal encrypts a credential bundle so that only the holder of the private key that
-// belongs to public can read it (RFC 9180 base mode: X25519, HKDF-SHA256, AES-256-GCM).
+// Seal encrypts a credential bundle to a machine's public key, so that only the holder of the private
+// key can read it (RFC 9180 base mode: X25519, HKDF-SHA256, AES-256-GCM).
 func Seal(public []byte, b Bundle) ([]byte, error) {
 	kem, kdf, aead := cipherSuite()
 	pk, err := kem.NewPublicKey(public)

@@ -21,9 +21,10 @@ import (
 // Backup saves the content of a file, or the target path of a symbolic link, before the agent adopts
 // it, and returns the path of the copy. The agent records the type, owner and mode separately, in its
 // list of managed resources. Backup returns "" for a directory, which has nothing else to save, and
-// for an archive, which moves the directory that it replaces aside.
+// for an archive, because unpacking an archive moves the existing directory aside instead.
 func (p *Driver) Backup(ref resource.Ref) (string, error) {
 	if ref.Kind() == resource.KindArchive {
+		// Forget any earlier unpacking, so that the existing directory is preserved as the original.
 		return "", p.dropStaleManifest(ref.Key())
 	}
 	if !ref.Kind().IsLeaf() {
@@ -56,8 +57,8 @@ func (p *Driver) Backup(ref resource.Ref) (string, error) {
 	return to, atomicfile.SyncDir(p.originals)
 }
 
-// copyOriginal writes the content of the file name in dir to the backup file to. For a symbolic link
-// it writes the target path.
+// copyOriginal writes the content of the named file in the open directory dir to an open backup file.
+// For a symbolic link it writes the target path.
 func (p *Driver) copyOriginal(to *os.File, dir int, name string) error {
 	if target, err := safepath.ReadLink(dir, name); err == nil {
 		_, err = to.WriteString(target)
@@ -81,7 +82,8 @@ func (p *Driver) copyOriginal(to *os.File, dir int, name string) error {
 	return nil
 }
 
-// copySparse copies the first size bytes of a file without reading or filling its holes.
+// copySparse copies the given number of bytes from the start of a file, without reading or filling
+// its holes.
 func (p *Driver) copySparse(to *os.File, from int, size int64) error {
 	for at := int64(0); at < size; {
 		start, err := unix.Seek(from, at, unix.SEEK_DATA)

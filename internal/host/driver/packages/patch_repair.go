@@ -10,6 +10,7 @@ import (
 
 var errInterrupted = errors.New("an earlier run of dpkg was interrupted")
 
+// checkDpkg returns an error that wraps errInterrupted if an earlier run of dpkg was left unfinished.
 func checkDpkg(r *patchRun) error {
 	// apt-get check waits for dpkg's lock, so a run that is still in progress does not look interrupted.
 	out, err := r.run(r.manager, slices.Concat(aptGet, []string{"check"}))
@@ -82,7 +83,7 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 			continue
 		case sameVersion && k.needsReinstall():
 			names = append(names, r.manager.argument(k.qualifiedName(), k.version))
-		case !sameVersion && r.kept[k.name] == "":
+		case !sameVersion && r.kept[k.name] == "": // r.kept lists the packages that must not be upgraded
 			names = append(names, k.qualifiedName())
 		}
 	}
@@ -98,12 +99,13 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 		return nil, nil
 	}
 	if !r.refreshed {
-		r.refreshIndex(r.manager) // if this fails, the old lists may still do
+		r.refreshIndex(r.manager) // if this fails, the old package lists may still work
 	}
 	return slices.Concat(r.manager.install, r.manager.skipRecommended, []string{"--only-upgrade", "--mark-auto"}, options, names), nil
 }
 
-// plannedForRepair returns the planned updates that are not installed yet, or nil if there is no plan.
+// plannedForRepair returns the updates that a patch rollout has planned for this node and that are not
+// installed yet. It returns nil if the node has no unfinished plan.
 func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
 	if r.plan.Rollout == "" || r.plan.Finished {
 		return nil, nil

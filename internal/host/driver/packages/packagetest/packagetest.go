@@ -1,4 +1,4 @@
-// Package packagetest holds the fixtures that the tests of packages and of driver share.
+// Package packagetest holds the fixtures that the tests of the Go packages "packages" and "driver" share.
 package packagetest
 
 import (
@@ -12,7 +12,7 @@ import (
 )
 
 // Driver is the part of packages.Driver that the helpers use. This package cannot import
-// packages, whose own tests import this one.
+// the package "packages", whose own tests import this one.
 type Driver interface {
 	Install(*resource.Package) error
 	Read(name string) (resource.State, error)
@@ -20,7 +20,8 @@ type Driver interface {
 	InstalledForTest() (map[string]string, error)
 }
 
-// MustInstall installs a package and checks that it reads back. An empty version means any.
+// MustInstall installs a package and checks that p.Read then reports it as installed. An empty
+// version means any.
 func MustInstall(t *testing.T, p Driver, name, version string) {
 	t.Helper()
 	if err := p.Install(&resource.Package{Name: name, Version: version}); err != nil {
@@ -59,6 +60,7 @@ func ExpectInstalled(t *testing.T, p Driver, want string) {
 	}
 	var got []string
 	for name, version := range all {
+		// Ignore dpkg itself, and names that are qualified with an architecture.
 		if name != "dpkg" && !strings.Contains(name, ":") && !strings.HasSuffix(name, ".noarch") {
 			got = append(got, name+"="+version)
 		}
