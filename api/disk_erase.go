@@ -13,7 +13,7 @@ type ErasureService interface {
 	// the serial number, WWN, path or ID of one of the node's disks. PlanErasure does not check
 	// whether the disk may be erased; a dry run of EraseDisk does.
 	PlanErasure(ctx context.Context, nodeID, disk string) (ErasurePlan, error)
-	// EraseDisk approves the erasure of a planned disk. The node's agent erases it later.
+	// EraseDisk approves a plan that PlanErasure returned. The node's agent erases the disk later.
 	EraseDisk(ctx context.Context, nodeID string, r EraseDiskRequest) (Erasure, error)
 	// PlanMachineErasure returns the disks of a node's machine, for a person to review. It fails if
 	// the machine cannot be erased.
@@ -78,7 +78,7 @@ var (
 type ErasureState string
 
 const (
-	ErasureWaiting  ErasureState = "waiting" // the disk has yet to be removed, or its machine has yet to boot
+	ErasureWaiting  ErasureState = "waiting" // the disk is not decommissioned yet, or its machine has not booted to erase it
 	ErasurePending  ErasureState = "pending" // the agent may start
 	ErasureRunning  ErasureState = "running"
 	ErasureErased   ErasureState = "erased"
@@ -98,7 +98,7 @@ func (s ErasureState) Ended() bool {
 }
 
 // MaxOpenErasures is the most unfinished erasures that a node can have at one time. The limit
-// exists because their IDs must fit in a LinkPoll.
+// exists because the agent lists the erasures that it is working on in every poll (LinkPoll.Erasing).
 const MaxOpenErasures = 64
 
 // An ErasurePlan is the disk that an erasure would destroy.
@@ -106,11 +106,11 @@ type ErasurePlan struct {
 	NodeID   string `json:"node_id"`
 	NodeName string `json:"node_name,omitempty"`
 	Disk     Disk   `json:"disk"`              // with the contents that the agent last reported
-	DiskID   string `json:"disk_id,omitempty"` // empty if the node never adopted the disk
+	DiskID   string `json:"disk_id,omitempty"` // empty if the disk was never added to the node
 	// Attempt numbers the erasures of this disk on this node. It is part of Digest, so an approval
 	// cannot be used for a second erasure.
 	Attempt int64 `json:"attempt"`
-	// Digest covers the other fields, except for the node's name and the disk's path.
+	// Digest is a hash of the other fields, except for the node's name and the disk's path.
 	Digest string `json:"digest"`
 }
 
@@ -133,8 +133,8 @@ type EraseDiskRequest struct {
 	// Removal is remove_disk or expunge_disk for a disk that is in service. The removal starts in
 	// the same transaction, and the erasure waits until it is complete.
 	Removal Event `json:"removal,omitempty"`
-	// AbandonData has the meaning of ExpungeRequest.AbandonData. It applies if Removal is
-	// expunge_disk.
+	// AbandonData names the modules whose last copy of data may be destroyed with the disk. It
+	// applies only if Removal is expunge_disk.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
@@ -181,7 +181,7 @@ func (e Erasure) DescribeFailure() string {
 	return "is not erased: " + e.Problem
 }
 
-// Request returns what the agent is asked to do.
+// Request returns the request that tells the node's agent to carry out e.
 func (e Erasure) Request() ErasureRequest {
 	return ErasureRequest{ID: e.ID, Disk: e.Disk, Method: e.Method}
 }
@@ -241,7 +241,7 @@ type ErasureReport struct {
 	Result   *ErasureResult   `json:"result,omitempty"`
 }
 
-// An ErasureReceipt answers an ErasureReport.
+// An ErasureReceipt is the control plane's answer to an agent's ErasureReport.
 type ErasureReceipt struct {
 	// Proceed is set while the erasure is running. Otherwise the agent must leave the disk alone.
 	Proceed bool `json:"proceed"`

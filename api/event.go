@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// EventService streams changes and setup progress.
+// EventService streams the changes that the audit log records, and the progress of machines' setups.
 type EventService interface {
 	// Events calls f for each event until ctx ends or f returns an error.
 	//
@@ -39,7 +39,7 @@ type FeedEvent struct {
 	Detail  json.RawMessage `json:"detail,omitempty"`
 }
 
-// Event returns the event that reports e.
+// Event converts the audit entry e to the form in which EventService streams it.
 func (e AuditEntry) Event() FeedEvent {
 	subjectType, _, _ := strings.Cut(e.Subject, "/")
 	kind := subjectType + "." + e.Action

@@ -10,20 +10,21 @@ import (
 
 // An Operation declares one route of the HTTP API. The variable OpX, which follows the interface
 // that has the method X, declares the route of that method. "go generate" derives the client's
-// method, the server's binding and [Operations] from the two. Declarations must not be modified.
+// method, the server's HTTP handler and [Operations] from X and OpX. An Operation must not be
+// modified at run time.
 //
-// The arguments of the method travel as follows, unless Params lists them:
+// The arguments of the method are sent as follows, unless Params lists them:
 //
-//   - A string fills the next placeholder of the route, and may have 64 characters.
+//   - A string fills the next placeholder of the route, and may have at most 64 characters.
 //   - Any other argument of a POST, PUT or PATCH is the JSON body.
-//   - Otherwise it is a filter, whose fields have query or path tags.
+//   - With any other HTTP method, such an argument is a struct whose fields have query or path tags.
 //
 // A time.Duration travels as whole seconds. A result that is a slice travels as {"items": [...]}.
 type Operation struct {
 	Route   string   // method and path, as for http.ServeMux
-	Actions []Action // any one of them permits the operation
-	// Limited says how an operator with a NodeLimit is treated. By default, such an operator is
-	// refused.
+	Actions []Action // the caller needs permission for any one of these actions
+	// Limited says how the operation treats an operator whose access is limited to certain nodes (see
+	// NodeLimit). By default, such an operator is refused.
 	Limited Limited
 	// DryRun is set if the operation accepts the dry_run parameter. The operation must then make
 	// its change in one transaction, and have no other effect until that transaction has committed.
@@ -42,7 +43,7 @@ type Operation struct {
 	Timeout time.Duration
 
 	Params     Params
-	BodySchema string // names the body that Params assembles from arguments with a json tag
+	BodySchema string // OpenAPI schema name of the body that consists of the arguments to which Params gives a json tag
 	BareList   bool   // the result is a JSON array, not an object with items
 
 	// Custom is set if the client's method and the server's binding are written by hand instead of
@@ -93,7 +94,7 @@ func (o *Operation) Path() string {
 // IsRead reports whether the method of o is GET or HEAD.
 func (o *Operation) IsRead() bool { return o.Method() == "GET" || o.Method() == "HEAD" }
 
-// Permits reports whether c may call o.
+// Permits reports whether c may call o. A caller that has a Selector is limited to certain nodes.
 func (o *Operation) Permits(c Caller) bool {
 	if c.Selector != "" && o.Limited == LimitedRefused {
 		c = Caller{} // the limited operator may still call o if an anonymous caller may

@@ -32,11 +32,11 @@ type RebootRequest struct {
 type ForceRebootRequest struct {
 	NodeIDs []string `json:"node_ids"`
 	Reason  string   `json:"reason,omitempty"`
-	// Confirm names the modules whose Impact is accepted.
+	// Confirm names the modules for which the caller accepts the reboot's effect; see RebootImpact.
 	Confirm []string `json:"confirm,omitempty"`
 }
 
-// A RebootImpact is the effect of rebooting nodes at once.
+// A RebootImpact is the effect on modules of rebooting nodes without draining them.
 type RebootImpact struct {
 	// Impacts has an entry for each module that runs on the nodes.
 	Impacts []Impact `json:"impacts,omitempty"`
@@ -80,7 +80,7 @@ const (
 	DeferredNotApproved      Deferral = "not_approved"
 	DeferredDisconnected     Deferral = "disconnected"
 	DeferredDrainInterrupted Deferral = "drain_interrupted"
-	DeferredHeld             Deferral = "held"
+	DeferredHeld             Deferral = "held" // its agent has a declaration that a restore of the database has lost
 	DeferredNotInService     Deferral = "not_in_service"
 )
 
@@ -125,16 +125,17 @@ type RolloutNode struct {
 	Reboots     int64    `json:"reboots,omitempty"`
 	AlreadyDown []string `json:"already_down,omitempty"`
 	ApplyFailed bool     `json:"apply_failed,omitempty"`
-	// HealthyAt is when the node's current healthy period was first seen.
+	// HealthyAt is the time since which the rollout has seen the node healthy without interruption.
 	HealthyAt time.Time `json:"healthy_at,omitzero"`
 	// LastStart is the latest RunningService.StartedAt among the services that must run, as of
 	// HealthyAt. A later start shows that a service has restarted since.
 	LastStart int64 `json:"last_start,omitempty"`
 
-	// Difference names the units because of which the node failed its verification. If the rollout
-	// halted before rebooting the node, it instead names the services and workloads that the reboot
-	// would stop for good. GivenUp names the entries whose loss a person has accepted. Both lists
-	// are shared between blueprints and must not be modified.
+	// Difference names the services that made the node fail its verification after the reboot or
+	// update. If the rollout stopped short of rebooting the node, Difference instead names the
+	// services and workloads that would not start again after a reboot. GivenUp names the services
+	// and workloads whose loss a person has accepted. Both slices are shared between blueprints and
+	// must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
 }
@@ -145,7 +146,8 @@ func (n RolloutNode) ChangedImage() bool {
 	return n.BootID != "" && n.Previous.Digest != "" && n.Previous.Digest != n.Image.Digest
 }
 
-// ChangedImages reports whether undoing a reboot rollout has anything to roll back.
+// ChangedImages reports whether a reboot rollout has changed the image of any node. If not, undoing
+// the rollout has nothing to roll back.
 func (r Rollout) ChangedImages() bool { return slices.ContainsFunc(r.Nodes, RolloutNode.ChangedImage) }
 
 // FollowsWindows reports whether the rollout's nodes wait for a maintenance window.
@@ -154,7 +156,7 @@ func (r Rollout) FollowsWindows() bool {
 	return r.Kind != RolloutModule && r.RollbackOf == "" && !isOverridden
 }
 
-// Deadline returns the deadline of each step of a reboot rollout.
+// Deadline returns how long a node may take for each step of a reboot rollout.
 func (r Rollout) Deadline() time.Duration {
 	if r.DeadlineSeconds == 0 {
 		return DefaultRebootDeadline

@@ -11,28 +11,29 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A change is a boot bus session event to report to the control plane. If name is set,
-// the connection that held that queue name ended and has no successor. Otherwise a
-// client was rejected.
+// A change is an event on a new machine's AMQP connection to the booter (its session), which must be
+// reported to the control plane. If the field name is set, the connection that owned the AMQP queue
+// of that name has ended, and no other has taken the queue over. Otherwise the booter has rejected a
+// client that claimed to be the machine.
 type change struct {
 	uuid string
 	name string
 	api.SessionChange
 }
 
-// sessionChanges holds the newest unreported boot bus session change for each machine
-// and queue name. All control plane calls about a machine are made under that machine's
-// lock, which keeps them in order.
+// sessionChanges holds the ended and rejected connections of new machines that the booter has yet to
+// report to the control plane. Only the newest change is kept for each machine and AMQP queue name.
+// All control plane calls about a machine are made under that machine's lock, which keeps them in order.
 type sessionChanges struct {
 	mu        *sync.Mutex
 	pending   map[string]map[string]change // by machine UUID, then by queue name
-	announced map[string]string            // last announced session, by queue name
+	announced map[string]string            // ID of the connection last announced to the control plane, by queue name
 	locks     *machineLocks
 	more      chan struct{} // signaled when a change is added
 }
 
-// maxPending limits the unreported session changes, and so the memory that an attacker
-// can make the boot bus use.
+// maxPending limits the number of machines with unreported session changes, and so the memory that
+// an attacker can make the booter use by connecting with invented UUIDs.
 const maxPending = 1024
 
 func newSessionChanges() sessionChanges {
@@ -58,7 +59,8 @@ func (s *sessionChanges) add(cs ...change) {
 	trySignal(s.more)
 }
 
-// markAnnounced records a boot bus session that the control plane may know about.
+// markAnnounced records that the connection with the given session ID, which owns the named queue,
+// is about to be announced to the control plane. The end of that connection must then be reported.
 func (s *sessionChanges) markAnnounced(name, session string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,13 +68,14 @@ func (s *sessionChanges) markAnnounced(name, session string) {
 }
 
 // takePending removes and returns a machine's unreported session changes. It omits the
-// end of a session that was never announced.
+// end of a connection that was never announced to the control plane.
 func (s *sessionChanges) takePending(uuid string) []change {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []change
 	for _, c := range s.pending[uuid] {
-		if c.name != "" {
+		if c.name != "" { // a connection has ended
+			// Lost is the ID of the ended session. It is already set if an earlier report of c failed.
 			if c.Lost == "" {
 				c.Lost = s.announced[c.name]
 			}
@@ -109,10 +112,10 @@ func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
 	return nil
 }
 
-// reportChanges reports ended boot bus sessions and rejected clients to the control
-// plane until ctx is canceled.
+// reportChanges tells the control plane about new machines whose connections to the booter have
+// ended or were rejected, until ctx is canceled.
 func (b *Bus) reportChanges(ctx context.Context) {
-	for n := 0; ; {
+	for retries := 0; ; {
 		select {
 		case <-b.changes.more:
 		case <-ctx.Done():
@@ -127,22 +130,22 @@ func (b *Bus) reportChanges(ctx context.Context) {
 			unlock()
 		}
 		if !failed {
-			n = 0
+			retries = 0
 			// A rejected machine reconnects every second, so batch the reports.
 			if ctxtime.Sleep(ctx, time.Second) != nil {
 				return
 			}
 			continue
 		}
-		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(retries)) != nil {
 			return
 		}
-		n++
+		retries++
 		trySignal(b.changes.more)
 	}
 }
 
-// busCounters counts bus events by name and rate-limits log lines.
+// busCounters counts the events of the booter's AMQP server by name, and rate-limits its log lines.
 type busCounters struct {
 	mu         sync.Mutex
 	names      map[string]int64

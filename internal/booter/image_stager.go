@@ -23,8 +23,8 @@ import (
 
 // An imageStager downloads the images that the policy, boot records and rollouts reference.
 // An image is served only after it is complete and its digests are verified. The exception
-// is a cloud image: its manifest is enough to send a machine to its disk, so its large file is
-// fetched and verified only for an install.
+// is a cloud image: the manifest is enough to tell an installed machine to boot from its local
+// disk, so the image's large disk file is fetched and verified only for an install.
 type imageStager struct {
 	dir      string       // manifest directory; files are named by digest
 	blobs    *image.Blobs // opened by Booter.Run
@@ -45,8 +45,8 @@ func newImageStager(dir string, control api.BooterService, d *Directory, log *sl
 		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{}}
 }
 
-// lookup returns a downloaded and verified image, or nil. It is called for every
-// packet.
+// lookup returns the downloaded and verified image with the given manifest digest, or nil. It must
+// be fast, because it is called for every boot request.
 func (s *imageStager) lookup(digest string) *api.Image {
 	s.mu.RLock()
 	i := s.images[digest]
@@ -54,7 +54,7 @@ func (s *imageStager) lookup(digest string) *api.Image {
 	return i
 }
 
-// isInstallable reports whether the file of a cloud image can be served.
+// isInstallable reports whether the disk file of a cloud image has been downloaded and verified.
 func (s *imageStager) isInstallable(digest string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -107,7 +107,7 @@ func (s *imageStager) run(ctx context.Context) error {
 }
 
 // awaitChangeOrRetry waits for a change to the boot records or policy or, after a
-// failure, for the backoff delay.
+// failure, for the backoff delay. The argument failed counts the consecutive passes that have failed.
 func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
 	var retryDue <-chan time.Time
 	if failed > 0 {
@@ -269,7 +269,7 @@ func (s *imageStager) missingImages() []api.ImageRef {
 	return refs
 }
 
-// stageImage stages one image. It returns false if the attempt failed and should be
+// stageImage downloads and verifies one image. It returns false if the attempt failed and should be
 // retried.
 func (s *imageStager) stageImage(ctx context.Context, ref api.ImageRef) bool {
 	began := time.Now()

@@ -41,7 +41,8 @@ func (e *env) rebootWhenAsked(ctx context.Context) {
 	}
 }
 
-// runErasure runs a machine that was booted to erase its disks. It opens no pool.
+// runErasure erases the disks of a machine that was booted for that purpose, and then powers it off. If no
+// erasure is due, it reboots the machine instead. It opens no storage pool.
 func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
 	e.disableLocalBoot() // an interrupted erasure must not leave a disk that boots
 	powerOff, err := newNetboot(args.ErasureURL()).Erase(ctx, initrdErasingMachine{e}, f.UUID, f.Serial)
@@ -56,7 +57,7 @@ func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts)
 	return linux.Reboot()
 }
 
-// A initrdErasingMachine implements erasejob.Machine in the initrd.
+// An initrdErasingMachine implements erasejob.Machine in the initrd.
 type initrdErasingMachine struct{ e *env }
 
 // Disks lists the disks without reading their contents, because a disk that is still erasing itself would

@@ -66,7 +66,8 @@ func fetchReplicaCommand(ctx context.Context, e *env) error {
 		setup, err = d.fetchSetup(ctx, remote)
 	}
 	if err != nil {
-		// This replica may be the one that has to bring the control plane back.
+		// The control plane may be down, and this replica may be needed to bring it back. So let the
+		// replica start with the files from an earlier fetch, if it has them.
 		if d.has("store.env") && d.has("musterd") {
 			fmt.Fprintf(e.err, "muster-host: starting the musterd replica with the files that it has: %v\n", err)
 			return nil
@@ -203,8 +204,8 @@ func (d replicaDir) installPackage(ctx context.Context, from *client.Client, ca 
 	}
 }
 
-// replaceProgram atomically replaces the file musterd with content. Unless digest is empty, content must
-// have that digest.
+// replaceProgram atomically replaces the file musterd with the given content. If a digest is given, the
+// content must match it.
 func (d replicaDir) replaceProgram(content io.Reader, digest string) error {
 	fresh := d.file("musterd.new")
 	os.Remove(fresh)

@@ -27,7 +27,8 @@ const stateDir = "/var/lib/muster-host"
 // starting. The unit uses the count to delay the next start.
 const shortRunsFile = "/run/muster-host.starts"
 
-// A stateRecoverer is a system on which the agent's state can move off a disk.
+// A stateRecoverer is a machine on which the agent can move its state directory off a disk that is
+// being removed.
 type stateRecoverer interface {
 	// RecoverState cleans up after an interrupted move.
 	RecoverState(state string) error
@@ -126,8 +127,8 @@ func ignoreIfCanceled(ctx context.Context, err error) error {
 }
 
 // runHeartbeat runs a node that applies no declarations. It only sends its inventory and heartbeats, until
-// ctx ends. state is the state directory, or "" if there is none. With stopIfRefused, it returns
-// agent.ErrRefused if the control plane rejects the credential from the start.
+// ctx ends. The argument state is the state directory, or "" if there is none. If stopIfRefused is true, it
+// returns agent.ErrRefused if the control plane rejects the credential from the start.
 func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential, stopIfRefused bool) error {
 	remote, err := e.newKeyClient(state, c)
 	if err != nil {
@@ -183,6 +184,7 @@ func (l *heartbeatClient) Refresh() error {
 		return err
 	}
 	_, err = l.remote.Refresh(l.ctx, r)
+	// Record whether the response shows that the node has left the fleet.
 	l.e.standing.Note(err)
 	if err != nil {
 		return err
@@ -191,8 +193,9 @@ func (l *heartbeatClient) Refresh() error {
 	return nil
 }
 
-// Beat sends a heartbeat. It first resends the inventory if the unmanaged workloads
-// have changed, because the safety check before a factory reset relies on them.
+// Beat sends a heartbeat, and returns the seconds until the next is due. It first resends the inventory
+// if the workloads that muster does not manage have changed, because the safety check before a factory
+// reset relies on the list of those workloads.
 func (l *heartbeatClient) Beat() (int, error) {
 	if time.Since(l.checkedAt) >= inventoryInterval {
 		foreign := l.e.machine.Foreign() // nil if unknown
@@ -206,6 +209,7 @@ func (l *heartbeatClient) Beat() (int, error) {
 		l.checkedAt = time.Now()
 	}
 	r, err := l.remote.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
+	// Record whether the response shows that the node has left the fleet.
 	l.e.standing.Note(err)
 	return r.NextSeconds, err
 }

@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// sharedRecord returns the name of the record that holds a shared.Set.
+// sharedRecord returns the name under which the state directory stores the named shared.Set, which is
+// the DNS zone or the overlay's peer list.
 func sharedRecord(name string) string { return "shared-" + name }
 
 // loadShared returns the node's copy of a shared set (the DNS zone or the overlay's peers). A missing or
@@ -24,8 +25,8 @@ func loadShared(d *state.Dir, name string) (set shared.Set, err error) {
 	return set, err
 }
 
-// dropShared deletes the node's copies of all shared sets. That is needed when the machine becomes another
-// node, because their version numbers may come from a different control plane.
+// dropShared deletes the node's copies of the DNS zone and the overlay's peer list. That is needed when the
+// machine becomes another node, because their version numbers may come from a different control plane.
 func dropShared(d *state.Dir) (err error) {
 	for _, name := range resource.SharedSets {
 		err = errors.Join(err, d.Drop(sharedRecord(name)))
@@ -33,7 +34,8 @@ func dropShared(d *state.Dir) (err error) {
 	return err
 }
 
-// addShared adds the text of each shared set that w's declaration uses to the template variables in w.Names.
+// addShared adds the text of the DNS zone and of the overlay's peer list to the template variables in
+// w.Names, each only if w's declaration uses it.
 func (s *store) addShared(w agent.Work) error {
 	for _, name := range resource.SharedSets {
 		if !w.Declaration.NamesSharedSet(name) {
@@ -44,7 +46,8 @@ func (s *store) addShared(w agent.Work) error {
 			return err
 		}
 		if s.shared != nil {
-			// If the copy was lost or damaged, the next poll thus reports version 0 and gets a new one.
+			// Record the version on disk, which the next poll reports. If the copy was lost or damaged,
+			// the version is 0, and the control plane sends a new copy.
 			s.shared[name] = set.SharedVersion
 		}
 		if set.Version > 0 {
@@ -54,8 +57,8 @@ func (s *store) addShared(w agent.Work) error {
 	return nil
 }
 
-// loadSharedVersions fills l.shared with the versions of the shared sets on disk. The contents are not kept
-// in memory, because the peers of a large fleet take megabytes.
+// loadSharedVersions fills l.shared with the versions of the DNS zone and the overlay's peer list on disk.
+// The contents are not kept in memory, because the peers of a large fleet take megabytes.
 func (l *link) loadSharedVersions(d *state.Dir) error {
 	l.shared = map[string]api.SharedVersion{}
 	for _, name := range resource.SharedSets {
@@ -94,8 +97,8 @@ func (l *link) ApplyShared(d *resource.Declaration, name string) error {
 	// Reloading a workload may hang, so keep the control plane informed, as during a full apply.
 	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
 	defer stopKeepalives()
-	stopVerdicts := l.sendVerdicts(busyHealthInterval)
-	defer stopVerdicts()
+	stopHealthReports := l.sendVerdicts(busyHealthInterval)
+	defer stopHealthReports()
 	return l.withStore(func(s *store) error {
 		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d)}
 		if err := errors.Join(l.checkLedger(s), s.addShared(w)); err != nil {

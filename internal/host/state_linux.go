@@ -47,7 +47,8 @@ const (
 	formerServicesRecord = "former-services" // the result of agent.FormerServices
 )
 
-// A store is a locked state directory with its ledger of owned resources open.
+// A store is the agent's state directory, locked, with its ledger open. The ledger records the resources
+// that the agent manages.
 type store struct {
 	path   string
 	dir    *state.Dir
@@ -55,7 +56,8 @@ type store struct {
 	// stateDisk is set by an apply that could not remove a disk because the agent's state is on it. It
 	// holds that disk's mount point.
 	stateDisk string
-	// shared, unless nil, receives the version of each shared set that is read.
+	// shared, unless nil, is where addShared records the versions of the DNS zone and the overlay's peer
+	// list that it reads from disk.
 	shared map[string]api.SharedVersion
 }
 
@@ -88,8 +90,8 @@ func (s *store) loadState() (h agent.PersistedState, err error) {
 	return h, err
 }
 
-// apply completes w with what the state directory and the machine know, applies it with the real drivers,
-// and saves the report.
+// apply applies the declaration in w to this machine, and saves the report unless w is a dry run. It first
+// fills in the fields of w that come from the state directory or from the machine.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
 	if err != nil {
@@ -102,6 +104,7 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
 		e.logf("%v", err) // continue as if the file were missing
 	}
+	// List the state directory under its own path, and with symbolic links resolved.
 	if dir, err := filepath.Abs(s.path); err == nil {
 		w.StateDirs = []string{dir}
 		if target, err := filepath.EvalSymlinks(dir); err == nil {
@@ -149,7 +152,7 @@ func writeMOTD(file string, r resource.Report) error {
 }
 
 // deleteIdentity completes a retirement by deleting the node's credential, keys and saved state. The saved
-// state, which records the retirement, goes after the credential. An agent that is interrupted while it still
+// state, which records the retirement, is deleted after the credential. An agent that is interrupted while it still
 // has the credential therefore resumes the retirement.
 func deleteIdentity(dir string, d *state.Dir) error {
 	// The agent will not connect again, so it has no use for the files that roll back an update.
@@ -164,7 +167,7 @@ func deleteIdentity(dir string, d *state.Dir) error {
 	return deleteNodeState(dir, d)
 }
 
-// replaceIdentity deletes the previous node's state and calls store to save the new
+// replaceIdentity deletes the previous node's state and calls the function store to save the new
 // credential. It holds the state lock, because another muster-host could otherwise
 // write the old state back or sweep away a half-written file.
 func replaceIdentity(dir string, logf func(string), store func() error) error {

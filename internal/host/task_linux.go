@@ -20,7 +20,7 @@ const (
 )
 
 // A taskRunner runs the evacuate, cancel, forget and ok_to_stop commands of modules in the
-// background. It sets no timer while the declaration has none.
+// background. It sets no timer while the declaration has no such commands.
 type taskRunner struct {
 	monitor *monitor
 	wake    chan struct{}
@@ -41,7 +41,7 @@ func (l *link) runModuleCommand(ctx context.Context, command, environment []stri
 	return o
 }
 
-// start runs tasks until stop is called.
+// start runs tasks in the background until the returned function is called.
 func (r *taskRunner) start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
@@ -61,8 +61,8 @@ func (r *taskRunner) start(ctx context.Context) (stop func()) {
 	return func() { cancel(); work.Wait() }
 }
 
-// startDue wakes the main loop if a task's result has changed, and starts the tasks that are due, as
-// goroutines of work. It reports whether the declaration has no tasks at all.
+// startDue wakes the main loop if a task's result has changed, and starts each task that is due in a
+// goroutine of the given wait group. It reports whether the declaration has no tasks at all.
 func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (idle bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -89,7 +89,8 @@ func (r *taskRunner) finish(task *agent.Task, o agent.TaskOutcome) {
 	notify(r.wake)
 }
 
-// setDeclaration switches to the tasks of d, which has just been applied.
+// setDeclaration switches to the tasks of d, which has just been applied. It kills running tasks that d no
+// longer has, after withdrawnTaskGrace.
 func (r *taskRunner) setDeclaration(d *resource.Declaration, trigger string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -89,7 +89,8 @@ func firstExisting(root string, names ...string) (string, error) {
 
 // findHost locates or compiles the muster-host binary for an image.
 func findHost(ctx context.Context, o Options, logf func(string, ...any)) (string, error) {
-	// In a multi-architecture build, o.Host matches only one architecture.
+	// o.Host is a binary that the user has supplied. In a build for several architectures, it is used
+	// only for the architecture that it was compiled for.
 	if o.Host != "" && (len(o.Arches) < 2 || checkStatic(o.Host, o.arch) == nil) {
 		return o.Host, nil
 	}

@@ -371,7 +371,7 @@ func ReadEnvFile(t testing.TB, file string) map[string]string {
 	return vars
 }
 
-// WaitForMetrics scrapes the control plane until the result has all the lines. On a busy machine a
+// WaitForMetrics scrapes the control plane's metrics until they contain the given lines. Under load, a
 // single scrape may reach its time limit, and then omits the metrics that come from the database.
 func (f *Fleet) WaitForMetrics(lines ...string) {
 	f.T.Helper()

@@ -98,7 +98,8 @@ func (f *Fleet) Await(s Step) {
 	})
 }
 
-// Compare returns an error unless the page shows what was printed.
+// Compare returns an error if the command's actual output, given as printed, differs from s.Output.
+// An empty s.Output matches anything.
 func (s Step) Compare(printed string) error {
 	if s.Output == "" {
 		return nil
@@ -135,8 +136,8 @@ func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
 	return code, out.String(), all.String()
 }
 
-// FollowPage runs a page's sh blocks, and then its console blocks, whose output must
-// match.
+// FollowPage runs the "sh" code blocks of a documentation page, and then the command on the first
+// line of each "console" block. That command must print exactly the rest of its block.
 func (f *Fleet) FollowPage(page testbed.Page) {
 	f.T.Helper()
 	for _, script := range page.Blocks("sh") {

@@ -59,9 +59,10 @@ func hasRemovalCommand(c *cobra.Command) bool {
 	return trait.Has(c, trait.Removal) || slices.ContainsFunc(c.Commands(), hasRemovalCommand)
 }
 
-// suggestions returns the commands that a user may have meant by typing word, an unknown subcommand
-// of c. It prefers up to three commands that declare word with SuggestEverywhere, or that have this
-// name in a subgroup of c. If there are none, it returns c's subcommands with a similar name.
+// suggestions returns the commands that a user may have meant by typing the given word, which is
+// not a subcommand of c. It prefers up to three commands that have registered the word with
+// SuggestEverywhere, or that have the word as their name and are two levels below c. If there are
+// none, it returns c's subcommands with a similar name.
 func suggestions(c *cobra.Command, word string) (found []string) {
 	found = suggestedFor(c.Root(), c, word)
 	for _, group := range c.Commands() {
@@ -146,7 +147,7 @@ func ExactArgs(want ...string) cobra.PositionalArgs {
 // usageArgs validates the number of arguments against c's usage line, in which brackets mark an
 // optional argument, and "..." marks an argument that may be repeated.
 func usageArgs(c *cobra.Command, args []string) error {
-	use, _, _ := strings.Cut(c.Use, " --")
+	use, _, _ := strings.Cut(c.Use, " --") // drop any flags at the end of the usage line
 	required, optional, _ := strings.Cut(use, " [")
 	want := strings.Fields(strings.ReplaceAll(required, "...", ""))[1:] // without the command's name
 	maxArgs := len(want) + len(strings.Fields(optional))

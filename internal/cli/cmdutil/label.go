@@ -39,8 +39,8 @@ func FormatLabels(labels map[string]string) string {
 	return strings.Join(display.LabelPairs(labels), " ")
 }
 
-// splitLabelArgs separates the names at the start of a label command's arguments from the changes.
-// The last argument is always a change.
+// splitLabelArgs splits a label command's arguments into the names of the objects to label, which
+// come first, and the label changes (key=value or key-). The last argument is always a change.
 func splitLabelArgs(args []string) (names, changes []string) {
 	n := 0
 	for n < len(args)-1 && !strings.Contains(args[n], "=") && !strings.HasSuffix(args[n], "-") {
@@ -62,7 +62,7 @@ func labelArgs(placeholder string) cobra.PositionalArgs {
 		case len(args) < 2:
 			return ExactArgs(placeholder, "KEY=VALUE")(c, args)
 		case len(names) == 0:
-			return ExactArgs(placeholder)(c, names)
+			return ExactArgs(placeholder)(c, names) // always fails, and says that the object is missing
 		}
 		return ErrorOf(parseLabelChanges(changes))
 	}
@@ -80,6 +80,7 @@ type Labeler[T any] struct {
 // request, so that the control plane judges the impact of the whole change.
 func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 	c.Args = labelArgs(l.Argument)
+	// The variable is not kept, because parseChange reads the value of --selector from c.
 	SelectorVar(c, new(string), "instead of "+l.Argument+": select")
 	c.RunE = a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
 		change, err := l.parseChange(a, c, f, args)

@@ -92,7 +92,8 @@ With --dir, a cloud image or a platform is written to an image directory, and no
 
 // importAndAdd converts a cloud image or a SmartOS platform in a temporary directory, and uploads it.
 func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source string, o importFlags) error {
-	// Find out before a long download whether this caller can upload.
+	// Find out before a long download whether this caller can upload. Only the error matters, so
+	// the request asks about an arbitrary blob, the empty one.
 	if _, err := f.HasBlob(ctx, image.DigestOf(nil)); err != nil {
 		return err
 	}
@@ -107,7 +108,8 @@ func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source strin
 	return addImage(ctx, a, f, dir, o)
 }
 
-// importImage converts source to an image directory.
+// importImage converts the cloud image or SmartOS platform at source, a path or URL, and writes the
+// result to the image directory dir.
 func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
 	if !cloud.IsURL(source) {
 		source = a.Abs(source)

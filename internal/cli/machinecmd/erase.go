@@ -90,6 +90,7 @@ func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.
 	for _, s := range p.Skipped {
 		warning += "; " + s.Disk.Describe() + " is NOT erased: " + s.Reason
 	}
+	// Put the new warning in front of any that the caller has set.
 	change.Warning = strings.TrimSuffix(warning+"; "+change.Warning, "; ")
 	change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	change.Hardware.SerialOnly = true
@@ -117,6 +118,7 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 			return "", nil // The machine has no erasure to wait for.
 		}
 		*d = current
+		// Note the command that cancels the erasure, as a hint for a user who gives up waiting.
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return !e.State.Ended() }); i >= 0 {
 			cmdutil.NoteExit(ctx, work.ErasureExit(&d.Erasure.Erasures[i]))
 		}

@@ -53,8 +53,8 @@ The reset is refused, with instructions, if:
 	return c
 }
 
-// resetMachine asks for confirmation, and then resets the machine r. With restart, the control plane
-// also restarts the machine into enrollment.
+// resetMachine asks for confirmation, and then resets the machine r. If restart is true, the control
+// plane also reboots the machine into the enrollment image.
 func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Registration, restart bool) error {
 	plan, err := f.PlanReset(c.Context(), r.ServerUUID)
 	if err != nil {
@@ -121,7 +121,8 @@ func printResetFates(w io.Writer, r api.Registration, plan api.ResetPlan) {
 }
 
 // followReset prints the next steps after a factory reset. If the machine is being restarted through its
-// BMC, it first waits for that restart.
+// BMC, it first waits for that restart. The argument method is the restart that was requested, or
+// empty for none, while plan.Restart is the kind of restart that is possible.
 func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.Registration, plan api.ResetPlan, method api.RestartMethod) error {
 	name := find.Argument(ctx, f, r)
 	var next string

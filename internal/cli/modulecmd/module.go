@@ -242,7 +242,7 @@ With --shipped, print a built-in module, with its scripts included.`,
 			// Above the definition, comments list the versions and any warnings that the placements report.
 			var header strings.Builder
 			printModules(a, &header, vs)
-			if vs[i].Document.Commands().Warnings != nil {
+			if vs[i].Document.Commands().Warnings != nil { // the module has a command that reports warnings
 				health, err := f.FleetHealth(c.Context())
 				if err != nil {
 					a.Warn(a.Stderr, "the module's warnings are unknown: %s", err.Error())
@@ -381,6 +381,7 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 		if len(left) > 0 {
 			return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
 		}
+		// A removed placement stays in the blueprint until its agent has confirmed the removal.
 		target, err := f.Blueprint(ctx, "target")
 		if api.IsCode(err, api.CodeNotFound) { // no blueprint has ever been created
 			return "", nil

@@ -18,8 +18,8 @@ const (
 	Prompting
 	// SerialRequired commands accept --serial, and need it with --yes.
 	SerialRequired
-	// SerialConditional commands accept --serial, and need it with --yes only for a
-	// change that names the hardware.
+	// SerialConditional commands accept --serial. They need it with --yes only in the cases in which
+	// they would prompt for a serial number, that is, if they set cmdutil.Change.Hardware.
 	SerialConditional
 	// Async commands accept --wait and --timeout. They call PrintResultAndWait.
 	Async
@@ -28,8 +28,8 @@ const (
 	// ImpactChecked commands prompt if the control plane refuses their change until its impact on
 	// modules is confirmed. They accept --yes and --abandon-data.
 	ImpactChecked
-	// Paced commands by default wait for each match of --selector before they change the next match,
-	// because the disruption budget does not limit their changes.
+	// Paced commands change the objects that --selector matches one at a time. By default they wait
+	// for each change to finish, because the disruption budget does not limit their changes.
 	Paced
 	// ReadOnly commands only display data, so their shell completion also offers decommissioned objects.
 	// They also accept the name of a related object of another kind; see find.OtherKind.
@@ -42,8 +42,8 @@ const (
 	// showsImpact is the bit that distinguishes Disruptive from Previewable.
 	showsImpact
 
-	// Disruptive commands can stop, move or remove workloads. They print their impact, for the
-	// whole selection, before they ask.
+	// Disruptive commands can stop, move or remove workloads. Before they ask for confirmation, they
+	// print the combined impact of changing all the selected objects.
 	Disruptive = Previewable | showsImpact
 	// Destructive commands ask before they change anything. They also refuse a machine's name if an
 	// unapproved machine reports the same name.

@@ -15,17 +15,18 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// Each check reads the newest logWindow entries of a log. An event's condition remains after its entry has
-// left that window. Up to maxNewLogEntries older entries are read once, so that a flood of entries cannot
-// hide a critical event.
+// Each health check reads the newest logWindow entries of a BMC's log. A fault stays reported after its
+// entry is no longer among those. If more entries were logged since the previous check, up to
+// maxNewLogEntries are read once, so that a flood of entries cannot hide a critical event.
 const (
 	logWindow        = 100
-	maxLogCursors    = 16
+	maxLogCursors    = 16 // if a read position is stored for more logs of one BMC, all are forgotten
 	maxLinkedEntries = 32 // replaces logWindow for a log that needs one request per entry
 )
 
-// The names that vendors give to the logs of hardware events. "log1" is not among the manager's logs,
-// because Supermicro's manager records only logins and settings there.
+// The names that vendors give to the logs of hardware events, under Redfish's Manager (the BMC) and
+// under its ComputerSystem (the machine). "log1" is not in managerLogs, because Supermicro's Manager
+// records only logins and settings there.
 var (
 	managerLogs = []string{"sel", "eventlog"}
 	systemLogs  = []string{"sel", "eventlog", "iml", "platformlog", "log1"}
@@ -50,13 +51,15 @@ func (e logEntry) isOnlyLink() bool { return e.ID == "" && e.Message == "" }
 // number returns the number in the entry's ID, by which the entries of a log are ordered. Their
 // timestamps are useless for that, because a BMC's clock can be reset.
 func (e logEntry) number() uint64 {
+	// Anything from the first "_" on is ignored. An ID that is not a number yields 0.
 	digits, _, _ := strings.Cut(cmp.Or(e.ID, baseName(e.Path)), "_")
 	n, _ := strconv.ParseUint(digits, 10, 64)
 	return n
 }
 
-// checkLogs reports the faults in the event logs of the system and of its manager, and advances
-// h.LogCursor. ofSystem links to the system's collection of logs.
+// checkLogs adds to h the faults in the event logs of the machine (Redfish's ComputerSystem) and of
+// its BMC (Redfish's Manager), and records in h.LogCursor how far each log was read. ofSystem links
+// to the ComputerSystem's collection of logs.
 func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	services, err := w.logServices(ofSystem, systemLogs)
 	manager, managerErr := w.manager()
@@ -111,7 +114,7 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	}
 }
 
-// logServices returns the logs in collection that have one of the names. It leaves out a log whose
+// logServices returns the logs in the collection that have one of the given names. It omits a log whose
 // entries are not available over Redfish, such as Lenovo's SEL.
 func (w *walk) logServices(collection link, names []string) ([]resource, error) {
 	all, err := w.members(collection, func(path string) bool {
@@ -164,12 +167,14 @@ func (w *walk) newestEntries(path string) (_ []logEntry, count int, err error) {
 	return entries, count, nil
 }
 
-// olderEvents returns the critical events that were logged since the previous check, but before the entries
-// in newest. last is the number of the last entry that the previous check read, or "" on the first check.
-// count is the length of the log. If a later check cannot read all those entries, it adds a warning to h.
+// olderEvents returns the critical events that were logged since the previous health check, but before
+// the entries in the argument newest. The argument last is the number of the last entry that the previous
+// check read, or "" on the first check, and count is the length of the log. If some entries in that gap
+// cannot be read, olderEvents adds a warning to h, except on the first check.
 func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count int, last string) ([]event, error) {
 	var first uint64
-	// If last is above the newest number, the log was cleared, and is read from its start.
+	// If the last entry read has a higher number than the newest entry, the log has been cleared, and
+	// is read from its start.
 	if n, err := strconv.ParseUint(last, 10, 64); err == nil && n <= newest[len(newest)-1].number() {
 		first = n + 1
 	}
@@ -190,8 +195,9 @@ func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count
 	return slices.DeleteFunc(w.findEvents(older), func(e event) bool { return !e.isCritical() }), nil
 }
 
-// entriesBetween returns the entries of the log at path whose numbers are at least first and less than
-// before, oldest first. count is the length of the log. complete is false if some could not be read.
+// entriesBetween returns the entries of the log at path whose numbers are in the range [first, before),
+// oldest first. The argument count is the length of the log. The result complete is false if some
+// entries in the range could not be read.
 func (w *walk) entriesBetween(path string, count int, first, before uint64) (found []logEntry, complete bool) {
 	seen := map[uint64]bool{}
 	var page logPage
@@ -279,8 +285,9 @@ func eventKey(sensorType, message string) string {
 	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", words)))
 }
 
-// findEvents returns the faults that entries report about this machine. An entry that deasserts a sensor
-// yields an ending event for each of that sensor's earlier faults.
+// findEvents returns the faults that the log entries report about this machine. A "Deassert" entry says
+// that a sensor is back to normal. It yields a copy of each of that sensor's earlier faults, with the
+// field ends set.
 func (w *walk) findEvents(entries []logEntry) (events []event) {
 	asserted := map[int][]event{} // by sensor number
 	for _, e := range entries {

@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// verbCommand returns the arguments of the command for a lifecycle verb.
+// verbCommand returns the words of the muster command that applies a lifecycle verb, such as
+// "expunge", to the given kind of object, followed by args.
 func verbCommand(on lifecycle.Subject, verb string, args ...string) []string {
 	return append(strings.Fields(lifecycle.Command(on, verb)), args...)
 }
@@ -38,7 +39,7 @@ func option[S ~string](name string, v S) string {
 	return "--" + name + "=" + string(v)
 }
 
-// numberOption is like option, for the result of dialog.optionalNumber.
+// numberOption returns the argument --name=N, or "" if n is nil.
 func numberOption(name string, n *int) string {
 	if n == nil {
 		return ""
@@ -54,7 +55,7 @@ func repeatedOption(name string, values []string) (args []string) {
 	return args
 }
 
-// toggle returns the argument --name, or "" if on is false.
+// toggle returns the command-line flag --name if it is switched on, and otherwise "".
 func toggle(name string, on bool) string {
 	if on {
 		return "--" + name
@@ -70,5 +71,5 @@ func shellQuote(s string) string {
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
-// orPlaceholder returns arg, or a placeholder such as NAME while its field is empty.
+// orPlaceholder returns arg, or a placeholder such as NAME while the form field that supplies arg is empty.
 func orPlaceholder(arg, placeholder string) string { return cmp.Or(arg, placeholder) }

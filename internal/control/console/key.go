@@ -65,8 +65,9 @@ func keyExpiry(r *request, k api.APIKey) value {
 	return v
 }
 
-// keySubject shows the API key in the URL parameter "id", or fails if there is no such key. The
-// dialog has to check that itself, because the API reports success for revoking an unknown key.
+// keySubject makes d describe the API key whose ID is in the URL parameter "id", or fails if there is
+// no such key. The dialog must check that the key exists, because the API reports success for
+// revoking an unknown key.
 func keySubject(d *dialog) error {
 	r := d.request
 	d.Subject = r.query("id")

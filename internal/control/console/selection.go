@@ -21,7 +21,8 @@ type source[T any] struct {
 	find     func(id string) (T, error)
 	// all lists every object. It is used instead of find if more than a page of objects is selected.
 	all iter.Seq2[T, error]
-	// blocker returns why an object cannot take the action, or "" if it can. blocker may be nil.
+	// blocker returns why the dialog's action cannot be applied to an object, or "" if it can. blocker
+	// may be nil.
 	blocker func(T) string
 	// refusals asks the API which of several objects cannot take the action, and returns the reasons
 	// by object ID. refusals may be nil.
@@ -36,7 +37,8 @@ type selection[T any] struct {
 	items  []T
 }
 
-// maxSelection is the longest list that the API accepts. That many IDs also fit into a form.
+// maxSelection is the most objects that one action can apply to. It equals the length of the longest
+// list that the API accepts in a request. That many IDs also fit into a form.
 const maxSelection = api.DefaultValueLimit
 
 // Parameters and form fields of a bulk action.
@@ -93,8 +95,8 @@ func (d *dialog) selectedIDs() []string {
 	return slices.Compact(ids)
 }
 
-// withSelection returns the URL of another action on the objects of the current dialog. from is the
-// ID of the action to which the new dialog's Back button leads, or "" for no such button.
+// withSelection returns the URL of another action on the objects of the current dialog. The argument
+// from is the ID of the action to which the new dialog's Back button leads, or "" for no such button.
 func (r *request) withSelection(actionID, from string) string {
 	pairs := []string{fromParam, from, listParam, r.query(listParam)}
 	for _, id := range r.URL.Query()["id"] {
@@ -232,8 +234,9 @@ func abbreviate(items []string) []string {
 	return append(shown, fmt.Sprintf("and %d more", len(items)-len(shown)))
 }
 
-// show names the selected objects in the dialog, and lists the skipped ones, which are given by
-// reason. A long list of names is abbreviated, unless the action is destructive.
+// show names the selected objects in the dialog, and lists those that the action will skip. The
+// argument skipped maps each reason for skipping to the names of the objects that it applies to. A
+// long list of names is abbreviated, unless the action is destructive.
 func (s selection[T]) show(skipped map[string][]string) {
 	d := s.dialog
 	if len(s.ids) == 1 {
@@ -266,7 +269,7 @@ func (s selection[T]) show(skipped map[string][]string) {
 	}
 }
 
-// setCommand sets the dialog's command to one line per object.
+// setCommand sets the equivalent muster commands that the dialog shows, one line per object.
 func (s selection[T]) setCommand(args func(T) []string) {
 	var lines []string
 	for _, item := range s.items {
@@ -275,9 +278,9 @@ func (s selection[T]) setCommand(args func(T) []string) {
 	s.dialog.commands, s.dialog.Command = lines, strings.Join(lines, "\n")
 }
 
-// setRun makes the dialog call request for each object. With several objects, a failure
-// does not stop the others, and the dialog lists the failures afterwards. done is a verb
-// in the past tense.
+// setRun makes the dialog, when it is submitted, call the function request for each object. With
+// several objects, a failure does not stop the others, and the dialog lists the failures afterwards.
+// The argument done is the past-tense verb that begins the message about the result.
 func (s selection[T]) setRun(done string, request func(context.Context, T) error) {
 	d := s.dialog
 	d.Done = done + " " + d.Subject
@@ -307,8 +310,9 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 	}
 }
 
-// recordRequests is the dry run of an action on several objects. It calls request for each object
-// only if ctx records the requests for the impact preview, and it never reports a refusal.
+// recordRequests is the dry run of an action on several objects. If the dry run serves to collect
+// the API requests for a preview of their impact, it calls the function request for each object.
+// Otherwise it does nothing. It always returns api.ErrDryRun, even if a request is refused.
 func (s selection[T]) recordRequests(ctx context.Context, request func(context.Context, T) error) error {
 	if onlyChecks(ctx) {
 		return api.ErrDryRun
@@ -320,8 +324,9 @@ func (s selection[T]) recordRequests(ctx context.Context, request func(context.C
 	return api.ErrDryRun
 }
 
-// labelChange adds the fields that set and remove labels, and returns the change and its
-// command-line arguments. It shows the current labels if only one object is selected.
+// labelChange adds the form fields that set and remove labels to the dialog. It returns the change
+// that the operator has entered, and the equivalent command-line arguments. If only one object is
+// selected, the dialog also shows that object's labels, which the caller passes as current.
 func (s selection[T]) labelChange(current map[string]string) (c api.LabelChange, args []string) {
 	d := s.dialog
 	d.Submit = "Save"

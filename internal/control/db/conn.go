@@ -57,7 +57,8 @@ func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, e
 	if err != nil {
 		return 0, err
 	}
-	// Shrink SQLite's page cache meanwhile, so that a huge value does not fill it; see smallCache.
+	// Shrink SQLite's page cache while a statement writes a huge value, so that the value's pages do
+	// not stay in memory; see smallCache. SQLite is the engine that is not shared.
 	if !c.engine.isShared() && slices.ContainsFunc(args, isHugeValue) {
 		if err := c.execSimple(ctx, "PRAGMA "+smallCache); err != nil {
 			return 0, err

@@ -34,16 +34,19 @@ UPDATE log_streams SET seq = $2, batch = $3 WHERE stream_id = $1 AND seq < $2 AN
 // the fleet. Each stream makes up to ten writes a second.
 const MaxLogStreamsPerNode = 4
 
-// LogStreamLease is how long a stream outlives a replica that crashed while serving its
-// reader.
+// LogStreamLease is how long a log stream stays in the database unless it is renewed. The replica
+// that sends the logs to the client renews it, so a stream expires only if that replica fails.
 const LogStreamLease = time.Minute
 
+// logRequestOwner returns the label to which a stream's encrypted request is bound. Decryption
+// needs the same label.
 func logRequestOwner(id string) string { return "log request " + id }
 
 func logBatchOwner(id string) string { return "log batch " + id }
 
-// OpenLogStream audits a request for a node's logs, issues its log ticket and queues
-// it for the agent. placementID may be empty. The caller must call closeLogStream.
+// OpenLogStream queues a request for a node's logs for the node's agent, with a signed ticket that
+// authorizes it, and records the request in the audit log. It returns the stream's ID, which the
+// caller must pass to closeLogStream. placementID is only for the audit log, and may be empty.
 func (s *Service) OpenLogStream(
 	ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest,
 ) (id string, err error) {
@@ -130,8 +133,9 @@ func (s *Service) PendingLogRequests(ctx context.Context, now time.Time, nodeID 
 	return all, err
 }
 
-// PutLogBatch stores a batch from the caller's agent, unless the reader has not taken
-// the previous batch yet. A repeated batch counts as accepted. It returns CodeGone if the node has no such stream.
+// PutLogBatch stores a batch of log lines that an agent uploads. A stream holds one batch at a time,
+// so the batch is not accepted while the previous one has yet to be passed to the client. A batch
+// that was stored before counts as accepted. The error is CodeGone if the agent's node has no such stream.
 func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller, u api.LogUpload) (accepted bool, err error) {
 	var seq int64
 	var found, full bool
@@ -161,8 +165,8 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 	return accepted, err
 }
 
-// takeLogBatch removes and returns a stream's batch and renews its lease. It returns nil
-// if no batch is waiting.
+// takeLogBatch removes and returns the batch of log lines that waits in a stream, and postpones the
+// stream's expiry. It returns nil if no batch is waiting.
 func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*api.LogUpload, error) {
 	var sealed []byte
 	if err := s.Read(ctx, "reading log lines", func(r *db.ReadTx) error {
@@ -198,7 +202,7 @@ func (s *Service) closeLogStream(ctx context.Context, n api.Node, id string) {
 // writeWithoutPlanning runs a transaction that does not wake the planner.
 func (s *Service) writeWithoutPlanning(ctx context.Context, name string, now time.Time, f func(*store.Tx) error) error {
 	return s.Write(ctx, name, now, api.SystemCaller, func(t *store.Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // marks the write as one that cannot affect planning
 		return f(t)
 	})
 }
@@ -215,7 +219,8 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 const actionReadLogs = "read_logs"
 
 // findLogKey returns the key with which a machine's agent verifies the tickets of log requests. A machine
-// receives that key during its setup. If it was enrolled without a setup, the key is derived from its agent key.
+// receives that key during its setup. For a machine that was enrolled without a setup, the key is derived
+// from the hash of its agent's API key.
 func (s *Service) findLogKey(from db.Querier, serverUUID string) ([]byte, error) {
 	key, err := s.FindTicketKey(from, serverUUID, api.TicketLog)
 	if err != nil {

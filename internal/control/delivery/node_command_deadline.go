@@ -45,6 +45,7 @@ func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// Attribute the cancellation in the audit log to whoever requested the reboot.
 	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the machine did not restart in time"})()
 	return true, t.CancelCommand(&n, *c)
 }
@@ -63,9 +64,10 @@ func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error)
 	if err != nil {
 		return false, err
 	}
-	if n.Policy == api.PolicyQuiesce {
+	if n.Policy == api.PolicyQuiesce { // the drain is still in force
 		return false, nil
 	}
+	// Attribute the cancellation in the audit log to whoever requested the reboot.
 	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the drain ended before the machine restarted"})()
 	return true, t.CancelCommand(&n, *c)
 }

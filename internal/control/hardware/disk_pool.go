@@ -13,7 +13,7 @@ import (
 const reasonCloudImage = "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it"
 
 // FindPool returns the storage pool that a node's agent last reported. If the node has no pool or the
-// pool is not known, p is nil and unknown gives the reason.
+// pool is not known, p is nil and the result named unknown holds the reason.
 func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
 	isCloudImage, err := hasCloudImage(from, nodeID)
 	if err != nil {
@@ -40,6 +40,7 @@ func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 
 // findReportedPool returns the pool in a node's stored profile, or nil.
 func findReportedPool(from db.Querier, nodeID string) (*inventory.Pool, error) {
+	// Of the row that stores the agent's last profile, only the JSON document is needed.
 	document := ""
 	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
 		return nil, err
@@ -91,8 +92,9 @@ func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err er
 	return p.RemovalBlocker(d.Disk.Identity(), leaving), nil
 }
 
-// explainPoolRejection extends a conflict error with the reason why the storage pool
-// needs a disk, and the alternatives.
+// explainPoolRejection extends err, the refusal to remove a disk, with the reason why the storage pool
+// needs that disk, and corrects the actions that err lists as allowed. It changes nothing unless err
+// is a conflict and there is a reason.
 func explainPoolRejection(err error, reason string, canReplace bool) error {
 	p, ok := err.(*api.Problem)
 	if ok && p.Code == api.CodeConflict && reason != "" {

@@ -43,8 +43,8 @@ func bindPrometheusTargets(a *API, o *api.Operation) {
 // allows.
 var prometheusName = strings.NewReplacer(".", "_", "/", "_", "-", "_")
 
-// metaLabels returns a node's labels for Prometheus's relabeling rules. Prometheus discards labels with
-// this prefix after relabeling.
+// metaLabels returns a node's labels for Prometheus's relabeling rules. Their names begin with "__",
+// so Prometheus discards them after relabeling.
 func metaLabels(n api.NodeEndpoint) map[string]string {
 	const prefix = "__meta_muster_"
 	labels := map[string]string{

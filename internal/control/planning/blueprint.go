@@ -50,14 +50,14 @@ func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUU
 // placements, moves and rollouts to match. If b rolls back a module whose old version cannot be
 // restored, that rollout is changed in b to halted. b must not be modified afterwards.
 //
-// expires is when the health evidence that the plan relies on becomes too old, or zero if the plan
-// relies on none.
+// The argument expires is when the nodes' health reports that the plan relies on become too old, or
+// zero if the plan relies on none.
 //
 // The error is a conflict, and the caller should plan again, if:
 //   - b's parent is no longer the target;
 //   - planning is stopped;
 //   - a node that gains a placement has since been expunged or decommissioned; or
-//   - the evidence expires before the commit.
+//   - those health reports become too old before the commit.
 //
 // The conflict's State is the ID of the current target.
 func (s *Service) AdvanceTarget(
@@ -65,6 +65,7 @@ func (s *Service) AdvanceTarget(
 ) (e api.BlueprintEntry, err error) {
 	for {
 		e, err = s.setTarget(ctx, now, by, b, report, targetTerms{expires: expires})
+		// If a module's rollback was refused, halt that rollout in b and try again.
 		if !haltRefusedRollback(b, err) {
 			return e, err
 		}
@@ -120,7 +121,7 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 }
 
 // SetTargetManually is like AdvanceTarget, but requires planning to be stopped. Operators use it to
-// restore an older blueprint. The impacts in o must be confirmed.
+// restore an older blueprint. It fails unless o.Confirm accepts the effects on modules in o.Impacts.
 func (s *Service) SetTargetManually(
 	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override,
 ) (api.BlueprintEntry, error) {
@@ -139,7 +140,7 @@ func (s *Service) setRevocationTarget(
 type targetTerms struct {
 	override    *Override // set for an operator's blueprint, and nil for the planner's
 	onlyRevokes bool      // the blueprint only revokes access, so planning may be stopped
-	expires     time.Time // when the plan's health evidence becomes too old, or zero if it uses none
+	expires     time.Time // when the health reports that the plan relies on become too old, or zero if there are none
 }
 
 // setTarget makes b the target by compare-and-swap: it returns a conflict if b's parent is no longer
@@ -147,7 +148,8 @@ type targetTerms struct {
 func (s *Service) setTarget(
 	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, terms targetTerms,
 ) (e api.BlueprintEntry, err error) {
-	// Encoding is slow for a large fleet, so it is done before the transaction. It needs the parent.
+	// Encoding b for storage is slow for a large fleet, so it is done before the transaction. It needs
+	// b's parent blueprint, which is usually the cached target.
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
 		parent = nil
@@ -193,7 +195,8 @@ func (s *Service) setTarget(
 		if e, err = replaceTarget(t, prev, parent, encoded); err != nil {
 			return err
 		}
-		// This check comes last, so that the time spent in the transaction counts toward the evidence's age.
+		// This check comes last, so that the time spent in the transaction counts toward the age of
+		// the health reports.
 		if !terms.expires.IsZero() && s.Now().After(terms.expires) {
 			p := api.Problemf(api.CodeConflict, "the evidence for blueprint %s expired before it was stored; nothing was changed", b.ID)
 			p.State = prev.ID
@@ -331,7 +334,7 @@ func (s *Service) LoadTarget(ctx context.Context) (target api.BlueprintTarget, b
 }
 
 // Blueprint returns a blueprint. For a caller who may not change the plan, the modules are redacted
-// and the nodes' own values are hidden.
+// and the template values that were declared directly on nodes are hidden.
 func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
 	d, err := op.LoadBlueprint(ctx, ref)
 	if err != nil {
@@ -482,8 +485,8 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 	return pruned, err
 }
 
-// HideValues returns a copy of a node's template variables in which the values that the node's own
-// declaration supplies are replaced by a placeholder. Modules may use those values in secrets.
+// HideValues returns a copy of a node's template variables in which the values that were declared
+// directly on the node are replaced by a placeholder, because modules may use those values in secrets.
 func HideValues(variables map[string]string) map[string]string {
 	variables = maps.Clone(variables)
 	for name, v := range variables {

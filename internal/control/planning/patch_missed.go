@@ -46,6 +46,7 @@ func (p patchSchedule) findUnstarted() *api.MissedPatch {
 	isOver := p.window.Closed || gaveUpCurrent
 	last := p.window.OpenedAt
 	if !isOver {
+		// A second before the current window opened, the most recent window was the previous one.
 		last = windowStatus(p.Windows, last.Add(-time.Second)).OpenedAt
 	}
 	started := !p.patchedAt.Before(last) && !p.gaveUp
@@ -62,7 +63,7 @@ func (p patchSchedule) findUnstarted() *api.MissedPatch {
 }
 
 // findUnfinished returns the last maintenance window, with the cause, if a recurring patch has nodes that
-// still wait for their turn. Otherwise it returns nil. The caller has checked that the window has closed.
+// it has not begun to patch. Otherwise it returns nil. The caller has checked that the window has closed.
 func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api.Rollout) *api.MissedPatch {
 	for _, r := range rollouts {
 		waiting := 0
@@ -91,7 +92,7 @@ func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api
 
 // makeUpForMissedPatch stops reporting a maintenance window as missed once an operator has made up for it.
 // That is the case when r, a manual patch of all packages, completes and has covered every node that the
-// recurring patch selects. old is the same rollout in the previous target.
+// recurring patch selects. The argument old is the same rollout in the previous target blueprint.
 func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	completes := r.State == api.RolloutCompleted && old.State != api.RolloutCompleted
 	isFullPatch := r.Patch != nil && len(r.Patch.Packages) == 0
@@ -124,7 +125,8 @@ func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	if len(selected) == 0 || slices.ContainsFunc(selected, func(id string) bool { return !patched[id] }) {
 		return nil
 	}
-	// Windows that opened before dueFrom owe no patch.
+	// Move the schedule's dueFrom past the missed window. A window that opened before dueFrom is never
+	// reported as missed.
 	_, err = t.Exec(setDueFromQuery, missed.Window.Add(time.Second))
 	return err
 }

@@ -19,13 +19,16 @@ import (
 const (
 	// serialCheckInterval is how often a session checks whether it was taken over, or its BMC was removed.
 	serialCheckInterval = time.Second
-	// serialKeepalive is how often an idle stream sends an empty event, and how often the lease is renewed.
+	// serialKeepalive is how often an idle stream sends an empty event, and how often the
+	// session's expiry time in the database is extended.
 	serialKeepalive = 10 * time.Second
-	// serialOpenTimeout is below the time for which a client waits for a stream's first event.
+	// serialOpenTimeout limits how long the BMC may take to open the console. It is shorter than a
+	// client's wait for a stream's first event, so that the client receives the error.
 	serialOpenTimeout = 45 * time.Second
 )
 
-// serialSubject is the key under which a session's relay is woken.
+// serialSubject returns the notification key that wakes the goroutine which passes the operator's input
+// to the console of the session with the given ID.
 func serialSubject(id string) string { return "serial/" + id }
 
 func (op Operations) OpenSerialConsole(
@@ -34,7 +37,7 @@ func (op Operations) OpenSerialConsole(
 	if err := core.CheckText("id", machine); err != nil {
 		return err
 	}
-	// The write ignores cancellation. Otherwise it could commit and still return an error, and the session
+	// Storing the session ignores cancellation. Otherwise it could commit and still return an error, and the session
 	// would never be closed.
 	serial, err := op.OpenSerialSession(context.WithoutCancel(ctx), op.Now(), op.by, machine, r)
 	if err != nil {
@@ -80,8 +83,8 @@ func serialProblem(serial SerialSession, err error) error {
 	return api.Problemf(api.CodeConflict, "cannot use the serial console of machine %s: %s", serial.BMC.Name(), describeBMCError(err))
 }
 
-// activateConsole opens the console. After a takeover, it waits for the other session to
-// notice and release it.
+// activateConsole opens the BMC's serial console. If this session has taken the console over from
+// another (tookOver), it retries until the other session notices and releases the console.
 func activateConsole(ctx context.Context, c bmc.Controller, tookOver bool) (io.ReadWriteCloser, error) {
 	for {
 		console, err := c.Console(ctx)
@@ -127,8 +130,8 @@ func sendSerialOutput(ctx context.Context, id string, output <-chan []byte, f fu
 	}
 }
 
-// relaySerialInput writes the operator's input to console until the session must end. keep is the result of
-// KeepSerialSession.
+// relaySerialInput writes the operator's input to console until the session must end. The function
+// keep, from KeepSerialSession, extends the session's expiry time, and fails once the session must end.
 func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, keep func(context.Context) error, console io.Writer) error {
 	updates, unsubscribe, err := s.Watcher.Subscribe(ctx, serialSubject(serial.ID))
 	if err != nil {
@@ -136,7 +139,7 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, ke
 	}
 	defer unsubscribe()
 	var backlog []byte
-	var typed int64
+	var typed int64 // bytes of input written to the console so far
 	for {
 		if err := keep(ctx); err != nil {
 			return err

@@ -25,13 +25,13 @@ type Queue struct {
 
 // A queueKey is the state of one caller.
 type queueKey struct {
-	running int
+	running int           // slots that the caller holds
 	waiters list.List     // of chan struct{}
-	turn    *list.Element // in Queue.ready, or nil
+	turn    *list.Element // this key's element of Queue.ready, or nil if it is not in that list
 	readyAt time.Time     // when the key was added to Queue.ready
 }
 
-// NewQueue returns a queue with the given number of slots, of which one key may hold perKey.
+// NewQueue returns a queue with the given number of slots. One caller may hold at most perKey of them.
 func NewQueue(slots, perKey int) *Queue {
 	return &Queue{slots: slots, free: slots, perKey: perKey, keys: map[string]*queueKey{}}
 }
@@ -114,7 +114,8 @@ func (q *Queue) Release(key string) {
 	q.schedule(next)
 }
 
-// schedule adds k to the end of q.ready, or removes it, as its state requires.
+// schedule makes sure that k is in q.ready exactly if it has a waiting request and holds fewer slots
+// than its limit. A key that is added goes to the end.
 func (q *Queue) schedule(k *queueKey) {
 	switch ready := k.waiters.Len() > 0 && k.running < q.perKey; {
 	case ready && k.turn == nil:

@@ -5,7 +5,7 @@
 // start only so many series. Refusals beyond that are counted in one summary per class, so a
 // flood in one class does not affect another.
 //
-// The package does no I/O and is given the time.
+// The package does no I/O and reads no clock; callers pass in the current time.
 package refusal
 
 import (
@@ -44,7 +44,8 @@ type Refusal struct {
 	Reason    string
 }
 
-// owner returns the name under which r is limited within its class.
+// owner returns the name of the caller against whose limit r counts: the source network of an
+// anonymous request, the operator that a failed login named, or else the proven identity.
 func (r Refusal) owner() string {
 	switch r.Class {
 	case Anonymous:
@@ -55,12 +56,14 @@ func (r Refusal) owner() string {
 	return r.Actor
 }
 
-// An Entry counts the refusals of a series, or of a summary, since its previous entry.
+// An Entry is one record for the audit log. It counts the repetitions of one refusal since the
+// previous Entry about that refusal, or else the refusals of a class that exceeded its limits.
 type Entry struct {
 	Refusal
 	Count       int64
 	First, Last time.Time
-	// Summary is set if the refusals were over the budget. Refusal then has only its Class.
+	// Summary is set if the entry counts different refusals that exceeded the limit on audit entries.
+	// Refusal then has only its Class.
 	Summary *Summary
 }
 
@@ -68,7 +71,7 @@ type Entry struct {
 // the key "other".
 type Summary struct{ Actors, Sources, Operations map[string]int64 }
 
-// A limit bounds how fast series may start, and how many may exist.
+// A limit bounds how fast new series of identical refusals may start, and how many may exist at once.
 type limit struct {
 	rate   ratelimit.Rate
 	series int
@@ -91,7 +94,7 @@ const (
 	maxSummaryKeys = 20
 )
 
-// usage is the state of one limit.
+// usage is how much of its limit one caller or one class of callers has used.
 type usage struct {
 	arrival ratelimit.ArrivalTime
 	series  int
@@ -172,7 +175,8 @@ func countUnder(counts map[string]int64, key string) {
 	counts[key]++
 }
 
-// admit reports whether r may start a series, and if so charges its owner and class.
+// admit reports whether r may start a new series of identical refusals. If so, it counts that series
+// against the limits of r's caller and of the caller's class.
 func (a *Aggregator) admit(now time.Time, r Refusal) bool {
 	l, owner := limits[r.Class], ownerKey{r.Class, r.owner()}
 	if !a.owners[owner].allows(l.perOwner, now) || !a.classes[r.Class].allows(l.total, now) {
@@ -186,7 +190,7 @@ func (a *Aggregator) admit(now time.Time, r Refusal) bool {
 // TakeDue removes and returns the entries that are due, oldest first.
 func (a *Aggregator) TakeDue(now time.Time) []Entry { return a.take(now, false) }
 
-// TakeAll is like TakeDue, but does not wait for the end of intervals.
+// TakeAll is like TakeDue, but also returns the entries that are not due yet.
 func (a *Aggregator) TakeAll(now time.Time) []Entry { return a.take(now, true) }
 
 func (a *Aggregator) take(now time.Time, all bool) (entries []Entry) {
@@ -206,6 +210,7 @@ func (a *Aggregator) take(now time.Time, all bool) (entries []Entry) {
 			s.pending, s.due = Entry{}, now.Add(s.interval)
 		}
 	}
+	// Forget the callers that have no series left, and whose rate limit has fully recovered.
 	maps.DeleteFunc(a.owners, func(_ ownerKey, u usage) bool { return u.series == 0 && !u.arrival.After(now) })
 	slices.SortFunc(entries, func(x, y Entry) int { return x.First.Compare(y.First) })
 	return entries

@@ -43,6 +43,7 @@ func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks)
 		return api.BooterToken{}, err
 	}
 	token.ID = k.ID
+	// The token stores the key's ID and random bytes separately, so take the key's text apart.
 	randomPart := strings.TrimPrefix(k.Secret, api.KeyPrefix+k.ID+"_")
 	if token.Secret, err = base64.RawURLEncoding.DecodeString(randomPart); err != nil {
 		return api.BooterToken{}, err
@@ -52,7 +53,7 @@ func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks)
 }
 
 // JoinBooter creates a booter, and returns its keys in exchange for the caller's single-use join key. The
-// join key is spent in the same transaction, so only one of several concurrent calls succeeds.
+// join key is revoked in the same transaction, so only one of several concurrent calls succeeds.
 func (op Operations) JoinBooter(ctx context.Context, r api.JoinRequest) (keys api.BooterKeys, err error) {
 	if !api.ValidStamp(r.Booter) {
 		return keys, api.Invalid("booter", "a booter's name must be 1 to 64 letters, digits, dots, hyphens or underscores")

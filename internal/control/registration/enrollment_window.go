@@ -36,7 +36,7 @@ const maxWindowSeconds = int(api.MaxWindowDuration / time.Second)
 // WindowSubject returns the audit subject of a kind of window.
 func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
-// findWindow returns an enrollment window's state at now. A window past its closing
+// findWindow returns an enrollment window's state at the given time. A window past its closing
 // time is closed, even if the expiry loop has not processed it yet.
 func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, error) {
 	w := api.Window{Kind: k}
@@ -157,7 +157,7 @@ func (op Operations) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	})
 }
 
-// endWindow records how an enrollment window ended, and audits that as action.
+// endWindow records how an enrollment window ended, and writes an audit entry with the given action.
 func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) error {
 	seq, err := t.Audit(action, WindowSubject(w.Kind), db.Detail{
 		"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Used, "remaining": w.Remaining,

@@ -11,9 +11,9 @@ import (
 
 const actionIssueToken = "issue_token"
 
-// checkOldMachineStopped refuses a takeover if the node has a placement that must not run twice, and
-// nothing shows that the node's old machine is off. That machine would keep running its workloads until
-// its agent receives a tombstone.
+// checkOldMachineStopped refuses to let new hardware take over a node if the node has a placement that
+// must not run twice, and nothing shows that the node's old machine is off. The old machine would keep
+// running its workloads until its agent learns that it was expunged.
 func checkOldMachineStopped(t *store.Tx, old *store.Machine, token enrollmentToken) error {
 	_, target, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
@@ -45,8 +45,8 @@ func checkOldMachineStopped(t *store.Tx, old *store.Machine, token enrollmentTok
 		old.Node.Title(), name, old.UUID, old.Node.ID)
 }
 
-// confirmsOff reports whether the operator who issued the token asserted that its node's old machine is
-// off. That assertion is stored only in the audit entry of the token.
+// confirmsOff reports whether the operator who issued the token confirmed that the old machine of the
+// node to be taken over is off. That confirmation is stored only in the audit entry of the token.
 func confirmsOff(t *store.Tx, token enrollmentToken) (bool, error) {
 	var text string
 	found, err := t.Get(db.LastAuditEntryQuery, []any{TokenSubject(token.ID), actionIssueToken}, new(int64), new(string), &text)
@@ -75,9 +75,9 @@ func markReplaced(t *store.Tx, keyID, nodeID string) error {
 	return err
 }
 
-// cutOffReplaced marks the keys of the former machines of m's node as expunged. Their agents then receive
-// a tombstone, and stop the node's workloads. Call it only once m uses its own key: m may have the old
-// machine's disks, and an agent that started with the old key would stop the workloads on m.
+// cutOffReplaced marks the revoked API keys of the machines that m has replaced as expunged. An agent that
+// uses such a key is told so, and stops the node's workloads. Call it only once m uses its own key: m may
+// have the old machine's disks, and an agent that started with the old key would stop the workloads on m.
 func cutOffReplaced(t *store.Tx, m *store.Machine) error {
 	if m.Node.ID == "" {
 		return nil

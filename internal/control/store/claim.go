@@ -9,7 +9,7 @@ import (
 const ClaimColumns = `c.claim_id AS id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended,
  c.created_at, c.created_by, c.lease_seconds AS lease, c.expires_at`
 
-// SelectClaims selects workload claims.
+// SelectClaims selects workload claims, with which other schedulers reserve a node or a disk.
 const SelectClaims = `SELECT ` + ClaimColumns + ` FROM claims c`
 
 var (
@@ -19,8 +19,8 @@ var (
 	diskPoliciesQuery = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
 )
 
-// Audit actions for workload claims. Renewals are not audited, because no watcher
-// depends on them.
+// Audit actions for workload claims. Renewing a claim's lease is not audited, because
+// nothing that follows the audit log needs to learn of it.
 const (
 	actionClaimDrain       = "drain_claim"
 	actionClaimCancelDrain = "keep_claim" // the drain request was withdrawn
@@ -152,8 +152,9 @@ func (t *Tx) syncClaims(nodeID string) error {
 	return nil
 }
 
-// BlockingClaims returns the workload claims that block the removal of a disk, or of the node if
-// diskID is empty. If removed is set, it also returns the claims that the removal has ended.
+// BlockingClaims returns those of the given workload claims that block the removal of a disk, or of
+// the node if diskID is empty. If the argument removed is true, it also returns the claims that ended
+// because that disk or node left the fleet.
 func BlockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {

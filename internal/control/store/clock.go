@@ -17,7 +17,8 @@ var (
 	newestTimeQuery = db.Define("clock/newest-entry", `SELECT at FROM audit WHERE seq = (SELECT seq FROM audit_head WHERE id = 1)`)
 )
 
-// FindClockRecord returns the record in which the replicas share their readings of the time.
+// FindClockRecord returns the stored record against which each replica checks its clock. It holds the
+// last time that a trusted clock showed.
 func FindClockRecord(from db.Querier) (r clock.Record, err error) {
 	document := "{}"
 	if _, err := from.Get(getClockQuery, nil, &document); err != nil {
@@ -62,11 +63,12 @@ func (t *Tx) PutClockRecord(r clock.Record) error {
 	return err
 }
 
-// A passedTime is a time that is known to have passed, and the moment at which that was learned.
+// A passedTime holds a time that is known to be in the past (at), and the local clock's reading when
+// this process found that out (learned).
 type passedTime struct{ at, learned time.Time }
 
-// SetPassedTime records that the time at has passed although the clock reads less; see CredentialTime.
-// The zero time clears the record.
+// SetPassedTime notes that the given time is known to be in the past, although the local clock shows
+// an earlier time; see CredentialTime. The zero time clears the note.
 func (s *Store) SetPassedTime(at time.Time) {
 	if at.IsZero() {
 		s.passed.Store(nil)
@@ -76,9 +78,9 @@ func (s *Store) SetPassedTime(at time.Time) {
 }
 
 // CredentialTime returns the time by which sessions, API keys and enrollment tokens are dated and
-// expire. Normally that is now. If the clock is behind a time that is known to have passed (see
-// SetPassedTime), it counts on from that time instead. An expired credential thus never becomes valid
-// again, and an admin can still sign in.
+// expire. Normally that is the argument now. If the clock is behind a time that is known to have passed
+// (see SetPassedTime), the result is that known time plus the time elapsed since it was set. A clock
+// that jumps back thus never makes an expired credential valid again, and an admin can still sign in.
 func (s *Store) CredentialTime(now time.Time) time.Time {
 	passed := s.passed.Load()
 	if passed == nil {

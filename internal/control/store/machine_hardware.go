@@ -45,8 +45,8 @@ UPDATE machines SET anomaly = $2, reason = $3, seq = $4 WHERE server_uuid = $1 A
 // MachineSubject returns the audit subject of a machine.
 func MachineSubject(id string) string { return "machine/" + id }
 
-// PutHardware writes a machine row and its hardware identifiers. isNew says that the row does not
-// exist yet.
+// PutHardware writes a machine row and its hardware identifiers. seq is the sequence number of
+// the change's audit entry. isNew says that the row does not exist yet.
 func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 	macs, err := json.Marshal(m.MACs)
 	if err != nil {
@@ -60,7 +60,8 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, m.FirstSeen, m.LastSeen, seq); err != nil {
 		return err
 	}
-	// A machine that was in conflict and no longer is stops counting against the storage budget.
+	// A machine whose identity conflicts with another's counts against a limit on the data that is
+	// stored about such machines. Once the conflict is resolved, it no longer counts.
 	if !isNew && m.State != api.MachineConflict {
 		if err := t.releaseStorage(m.ID); err != nil {
 			return err
@@ -96,7 +97,8 @@ func evidenceRows(m *api.Machine) []evidenceRow {
 	return all
 }
 
-// DeleteHardware deletes a machine's row and evidence, and releases its share of the storage budget.
+// DeleteHardware deletes a machine's row and its hardware identifiers. The machine then no longer
+// counts against the limits on stored data.
 func (t *Tx) DeleteHardware(id string) error {
 	if err := t.releaseStorage(id); err != nil {
 		return err
@@ -150,9 +152,10 @@ func MachineNotFound(id string) error {
 	return api.Problemf(api.CodeNotFound, "no machine has the ID %.64s; a conflicting machine loses its ID once it is admitted, forgotten or expired", id)
 }
 
-// RecordIdentityAnomaly stores and audits the identity anomaly that v describes for a registered
-// machine. A verdict without a case clears an anomaly about a duplicate NIC; other anomalies stay
-// until an operator resolves them.
+// RecordIdentityAnomaly stores and audits a problem with the hardware identifiers that a registered
+// machine reports, such as a NIC that another machine has too. v.Case names the problem. An empty
+// v.Case clears a stored problem about a duplicate NIC; other problems stay until an operator
+// resolves them.
 func (t *Tx) RecordIdentityAnomaly(uuid string, v inventory.Verdict, f inventory.Facts) error {
 	stored, err := FindHardware(t, HardwareByUUIDQuery, uuid)
 	if err != nil {

@@ -45,7 +45,7 @@ func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 // tombstones holds tombstones by machine UUID.
 type tombstones map[string]*api.Expunged
 
-// add reads a row of selectTombstones.
+// add scans a row of selectTombstones, and stores the tombstone in the map.
 func (all tombstones) add(scan db.Scan) error {
 	var uuid string
 	x := new(api.Expunged)
@@ -78,7 +78,8 @@ func (m *Machine) CheckConfirmation(confirmation string) error {
 	return nil
 }
 
-// saveTombstone adds or removes the machine's tombstone to match next.
+// saveTombstone adds or removes the record that keeps an expunged machine from enrolling (its
+// tombstone), to match the machine's next lifecycle state.
 func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 	switch {
 	case next.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
@@ -112,15 +113,15 @@ func (t *Tx) Readmit(m *Machine) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// BooterConfirmations reports, for each booter, whether it has followed the change feed
-// up to seq.
+// BooterConfirmations reports, for each booter, whether it has received all changes up to the one
+// with the sequence number seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
 	return db.OrEmpty(db.Collect(from, booterPositionsQuery, nil, func(scan db.Scan) (c api.BooterConfirmation, err error) {
 		var followed int64
 		if err := scan(&c.Booter, &followed, &c.LastSeen); err != nil {
 			return c, err
 		}
-		// This replica may have a newer position that it has not flushed yet.
+		// This replica may know that the booter has read further, and not have stored that yet.
 		if p, ok := s.Seen.BooterPosition(c.Booter); ok && (p.Seq > followed || p.At.After(*c.LastSeen)) {
 			followed, c.LastSeen = p.Seq, &p.At
 		}
@@ -129,11 +130,11 @@ func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterCon
 	}))
 }
 
-// CheckRepeatedExpunge answers a request to expunge a subject that is already expunged. It returns nil
-// if the reason is the same, since the first response may have been lost. A different reason would not
-// be stored, so it returns a conflict that says who expunged first. It also returns a conflict if a
-// factory reset or deletion ended the subject instead, because the caller must not assume that the
-// machine is locked out.
+// CheckRepeatedExpunge answers a request to expunge a node or disk that is already expunged, given as
+// its audit subject. It returns nil if the reason is the same as the first time, since the first
+// response may have been lost. A different reason would not be stored, so it returns a conflict that
+// says who expunged first. It also returns a conflict if a factory reset or deletion removed the node
+// or disk instead, because the caller must not assume that the machine is barred from enrolling.
 func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
 	var at time.Time
 	var by, text string

@@ -16,12 +16,13 @@ const (
 	EndedRetention = 30 * 24 * time.Hour
 	// TraceRetention is how long a boot trace is kept.
 	TraceRetention = 14 * 24 * time.Hour
-	// WebhookRetention is how long a delivery is kept after its last attempt. Pending ones are always kept.
+	// WebhookRetention is how long a webhook delivery is kept after its last attempt. Pending
+	// deliveries are always kept.
 	WebhookRetention = 7 * 24 * time.Hour
 	// HookRetention is how long a hook call is kept after it has ended.
 	HookRetention = 365 * 24 * time.Hour
-	// BlobGrace is how long an unreferenced blob is kept. Clients upload blobs before the
-	// manifest and skip those that the server already has.
+	// BlobGrace is how long an unreferenced blob is kept. It must not be deleted at once, because clients
+	// upload an image's blobs before its manifest, and skip the blobs that the server already has.
 	BlobGrace = 24 * time.Hour
 )
 
@@ -30,7 +31,7 @@ const (
 	MaxDeclarations = 10     // per node, for troubleshooting
 	MaxDelivered    = 10_000 // successful deliveries per webhook
 	MaxTraces       = 20_000 // boot traces of all booters
-	MaxBooterTraces = 5_000  // so that one booter cannot displace the traces of the others
+	MaxBooterTraces = 5_000  // boot traces per booter, so that one cannot displace the traces of the others
 	// MaxRolloutHistory is the number of rollouts that are kept for each module, and for
 	// reboots, besides those in the target blueprint.
 	MaxRolloutHistory = 20

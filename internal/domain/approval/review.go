@@ -16,7 +16,8 @@ import (
 
 // A Review holds the setup plans of several machines.
 type Review struct {
-	// Digest covers every plan, and so every disk. For one plan, it is that plan's digest.
+	// Digest is a hash of the digests of all plans, so it changes if any planned disk does. If there
+	// is only one plan, it is that plan's digest.
 	Digest  string    `json:"digest"`
 	Groups  []Group   `json:"groups"` // the largest first
 	Refused []Refusal `json:"refused,omitempty"`
@@ -81,7 +82,8 @@ func (e Entry) Offered() string {
 	return strings.Join(words, " ")
 }
 
-// HasOffers reports whether Offered describes something for any of the machines.
+// HasOffers reports whether the plan of any machine in g takes labels or a note from the machine's
+// own record; see Entry.Offered.
 func (g Group) HasOffers() bool {
 	return slices.ContainsFunc(g.Machines, func(e Entry) bool { return e.Offered() != "" })
 }
@@ -127,7 +129,8 @@ func (r Review) Title(i int) string {
 
 const digestPrefix = "sha256:"
 
-// Confirms reports whether the operator's input, given, matches digest in its full or its short form.
+// Confirms reports whether the text that the operator has given matches the digest, in its full or its
+// short form.
 func Confirms(given, digest string) bool {
 	digits := api.DigestDigits(given, len(display.ShortDigest(digest)))
 	return digits != "" && strings.HasPrefix(digest, digestPrefix+digits)
@@ -202,7 +205,7 @@ func describe(m api.MachineView, q api.SetupRequest, p api.SetupPlan) []Fact {
 	}
 
 	return []Fact{
-		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")},
+		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, // the vendor and product may be empty
 		{"erases", countEqual(erased)},
 		{"leaves", countEqual(untouched)},
 		{"pool", pool},
@@ -271,7 +274,7 @@ func group(entries []Entry) []Group {
 	return groups
 }
 
-// collectWarnings moves the warnings that every machine has to the group.
+// collectWarnings moves the warnings that all of g's machines share from the machines to g.Warnings.
 func (g *Group) collectWarnings() {
 	for _, w := range g.Machines[0].Warnings {
 		if !slices.ContainsFunc(g.Machines, func(e Entry) bool { return !slices.Contains(e.Warnings, w) }) {

@@ -11,8 +11,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Conflict is a pair of resources that cannot be on one node: Own from the node's own declaration,
-// and Theirs from the module.
+// A Conflict is a pair of resources that cannot be on one node. An operator has declared the resource
+// Own directly on the node, and the resource Theirs comes from the module that Module names.
 type Conflict struct {
 	Module      string
 	Own, Theirs resource.Ref
@@ -25,8 +25,8 @@ func (c *Conflict) Error() string {
 	return fmt.Sprintf("%s of module %s conflicts with the node's own %s", c.Theirs, c.Module, c.Own)
 }
 
-// FindConflict returns the first conflict between a node's own resources and the resources of the
-// named module, or nil. Identical resources do not conflict.
+// FindConflict returns the first conflict between the resources declared directly on a node (own) and
+// the resources of the named module, or nil. Identical resources do not conflict.
 func FindConflict(own []resource.Resource, moduleName string, moduleResources []resource.Resource) *Conflict {
 	taken := indexResources(moduleResources)
 	for i := range own {
@@ -37,8 +37,8 @@ func FindConflict(own []resource.Resource, moduleName string, moduleResources []
 	return nil
 }
 
-// OwnConflict returns the first conflict between a node's own resources and the given
-// placements on it, or nil. It skips a placement that cannot be rendered.
+// OwnConflict returns the first conflict between the resources declared directly on a node (own) and
+// the given placements on that node, or nil. It skips a placement that cannot be rendered.
 func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placements []api.BlueprintPlacement) *Conflict {
 	n := r.nodes[nodeID]
 	if n == nil || len(own) == 0 {
@@ -64,17 +64,18 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 	return nil
 }
 
-// Merge combines the two parts of a node's declaration: share, which is rendered from the node's
-// placements, and own, which an operator has declared for the node. version is the
-// resource.Part.Version of own.
+// Merge combines the two parts of a node's declaration. The argument share is the part that is rendered
+// from the node's placements. The argument own is the part that an operator has declared directly on
+// the node, and version is that part's resource.Part.Version.
 //
-// The own resources come last, except for directories that contain a module's resources. Conflicts
-// are refused before they get here. If one arises all the same, Merge leaves out the own resource
-// and its dependents, so that the modules are still delivered. The audit entry and plan previews
-// then report the conflict.
+// The operator's resources come last, except for directories that contain a module's resources.
+// Conflicts between the parts are refused before they get here. If one arises all the same, Merge
+// leaves out the operator's resource and its dependents, so that the modules are still delivered. The
+// audit entry and plan previews then report the conflict.
 func Merge(share, own resource.Declaration, version int64) resource.Declaration {
 	d := share
 	if len(own.Values) > 0 {
+		// Rename the operator's template values that could be mistaken for the modules' secrets.
 		own = own.WithoutShadowing(share.Secrets())
 		d.Values = own.Values // share has none, because a module's values are filled in when it is rendered
 	}
@@ -103,6 +104,7 @@ func Merge(share, own resource.Declaration, version int64) resource.Declaration 
 	for i := range own.Resources {
 		r := &own.Resources[i]
 		if k, isShared := positions[r.Ref()]; isShared {
+			// Both parts declare the resource. It is stopped or exclusive only if both say so.
 			shareWorkload(&d.Resources[k], r)
 			continue
 		}
@@ -116,7 +118,7 @@ func Merge(share, own resource.Declaration, version int64) resource.Declaration 
 	return d
 }
 
-// A resourceIndex holds what the resources of modules occupy on a node.
+// A resourceIndex holds the names, paths and host ports that the resources of modules use on a node.
 type resourceIndex struct {
 	byRef  map[resource.Ref]*resource.Resource
 	byPath map[string]resource.Ref

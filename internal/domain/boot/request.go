@@ -14,14 +14,16 @@ type Request struct {
 	MAC  dhcp.MAC
 	Want Stage // the requested stage, for TFTP and HTTP
 
-	// Arch is the client's architecture, as ArchOf reads it. For TFTP and HTTP it comes
-	// from other sources, and the boot record's is used if HasArch is false.
+	// Arch is the client's architecture code. For DHCP, ArchOf reads it from the packet. If a TFTP or
+	// HTTP request has HasArch false, the architecture in the machine's boot record is used.
 	Arch    uint16
 	HasArch bool
-	// Quirks holds, for TFTP and HTTP, the quirks of the machine's last DHCP request.
+	// Quirks holds, for TFTP and HTTP, the firmware workarounds that applied to the machine's last DHCP
+	// request.
 	Quirks Quirks
 
-	// The remaining fields are DHCP only. They are as parsed until quirks correct them.
+	// The remaining fields are DHCP only. They start with the packet's values, which workarounds
+	// for faulty firmware (quirks) may then correct.
 	Type     dhcp.MessageType // 0 for plain BOOTP
 	Class    dhcp.Class
 	IPXE     bool
@@ -133,13 +135,13 @@ type Env struct {
 	// Proxy is set if the site's DHCP server assigns addresses, so the booter offers
 	// none.
 	Proxy bool
-	// Staged returns the image with a manifest digest if it is fully downloaded and
+	// Staged returns the image with the given manifest digest if it is fully downloaded and
 	// verified, and nil otherwise.
 	Staged func(digest string) *api.Image
 	// HasLoader reports whether a loader file is available.
 	HasLoader func(name string) bool
-	// Loop returns the machine's boot loop for this mode and image, if any. A nil Loop
-	// disables detection.
+	// Loop reports whether the machine m keeps requesting the same boot stage for this mode and image,
+	// without progress. If the function is nil, such loops are not detected.
 	Loop func(m dhcp.MAC, mode Mode, image string, now time.Time) Loop
 }
 
@@ -147,6 +149,6 @@ type Env struct {
 // Count is 0 if there is no loop.
 type Loop struct {
 	Stage Stage
-	Count int       // times served before the pause
+	Count int       // how often the stage was served before the booter paused serving it
 	Until time.Time // when serving resumes
 }

@@ -1,7 +1,7 @@
 // Package comparison finds the machines that differ from others of their model. It needs no
-// configuration: the usual value of a property is the one that most of them have.
+// configuration: the usual value of a property is the one that most machines of the model have.
 //
-// Machines with equal values share one Set, and a set is judged once, however many machines have it.
+// Machines with equal values share one Set, which is checked for unusual values only once.
 // The cost of comparing a machine therefore depends only on the few values that it does not share.
 package comparison
 
@@ -18,16 +18,16 @@ import (
 type Machine struct {
 	UUID, Name string
 	IsNode     bool
-	Parts      *Set // from Describe
+	Parts      *Set // the machine's hardware, from Describe
 	Lists      []List
 	Accepted   map[string]Accepted // by property
-	Missing    []Part
+	Missing    []Part              // parts that have disappeared from the machine
 }
 
-// A List is a machine's BIOS settings or firmware versions from one source.
+// A List is a machine's BIOS settings or firmware versions, as either its agent or its BMC reports them.
 type List struct {
-	Shared *Set              // from NewList
-	Own    map[string]string // this machine's values that override Shared, by the source's names for them
+	Shared *Set              // the values that the machine has in common with others, from NewList
+	Own    map[string]string // this machine's values that override Shared, by the name under which they are reported
 }
 
 // Accepted is a value that an admin has declared to be deliberate.
@@ -48,7 +48,7 @@ type model struct {
 	name     string
 	machines []*result
 	tallies  map[key]*tally
-	compared map[*Set]bool // whether any value of a set can be judged
+	compared map[*Set]bool // whether a set has any property for which the model has a usual value
 }
 
 // A result is a machine with the unusual values that the comparison found in it.
@@ -163,8 +163,9 @@ func (m *Machine) vote() votes {
 	return votes{waiting: 1}
 }
 
-// find sets r.findings. odd holds the entries with unusual values in each set. The findings about the
-// machine's parts come first, followed by those about settings and firmware, sorted by name.
+// find stores the machine's unusual values in r.findings. The argument odd holds the entries with
+// unusual values in each Set. The findings about the machine's parts come first, followed by those
+// about settings and firmware, sorted by name.
 func (r *result) find(odd map[*Set][]*entry) {
 	tallies := r.model.tallies
 
@@ -215,8 +216,9 @@ func (r *result) find(odd map[*Set][]*entry) {
 }
 
 // mayFollowFrom reports whether f, a finding about a BIOS setting or firmware version, probably only
-// reflects the unusual part. A BIOS lists descriptions of the hardware, such as the amount of memory,
-// among its settings. Such a description usually contains digits, while most real settings do not.
+// reflects the hardware difference that the argument part describes. A BIOS lists descriptions of the
+// hardware, such as the amount of memory, among its settings. Such a description usually contains
+// digits, while most real settings do not.
 func (f finding) mayFollowFrom(part finding) bool {
 	name := strings.ToLower(f.sourceName)
 	if slices.ContainsFunc(part.restatedBy, func(word string) bool { return strings.Contains(name, word) }) {
@@ -256,12 +258,12 @@ func (f *Fleet) sortedModels() []*model {
 // Waiting machines and nodes have separate budgets, so that invented machines never keep a node from
 // being compared.
 type Allowance struct {
-	waiting, nodes int           // the cost so far of waiting machines, and of nodes
-	seen           map[*Set]bool // the sets that have been paid for
+	waiting, nodes int           // the cost charged so far for machines that await approval, and for nodes
+	seen           map[*Set]bool // the sets for which newValueCost has been charged
 }
 
 const (
-	// maxSpent is the budget of all waiting machines. It suffices for 2,000 machines with 500 settings
+	// maxSpent is the budget of all machines that await approval. It suffices for 2,000 with 500 settings
 	// each, and limits their memory to about 50 MB.
 	maxSpent = 1 << 20
 	// maxSpentByNodes is the budget of all nodes, and suffices for 400 different lists of settings. A node
@@ -270,11 +272,12 @@ const (
 	freeForNode     = 8 << 10
 	maxSpentByNodes = 8 << 20
 	// newValueCost is the cost of each value in a set that was not seen before, because the value may need
-	// its own tally. In addition, a waiting machine pays 1 for each value in any set.
+	// its own vote count. In addition, a machine that awaits approval is charged 1 for each value in any set.
 	newValueCost = 32
 )
 
-// These sets replace the parts of a machine that exceeds the Allowance.
+// One of these sets replaces Machine.Parts if a machine exceeds the Allowance. It has no values, and
+// gives the reason why the machine is not compared.
 var (
 	leftOut     = &Set{unchecked: "the machines that await approval report too much to compare them all"}
 	nodeLeftOut = &Set{unchecked: "it is among the nodes that report too much to compare them all"}

@@ -43,6 +43,8 @@ func HoldsOwnPool(d api.Disk, serverUUID string) bool {
 	return slices.ContainsFunc(d.Contents, func(c api.Content) bool { return isOwn(c, serverUUID) })
 }
 
+// isOwn reports whether c belongs to a pool that the machine with the given UUID created. muster stores
+// that UUID on the pool as its stamp.
 func isOwn(c api.Content, serverUUID string) bool { return c.Stamp != "" && c.Stamp == serverUUID }
 
 // DestroysData reports whether approving p erases a disk that holds data or could not be read.

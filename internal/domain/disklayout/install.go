@@ -42,6 +42,7 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
 		}
 	}
+	// Mark the unused disks that the request asks to clear, and fail if another one conflicts with the image.
 	if err := resolveConflicts(unused, identified, q, image, reserved); err != nil {
 		return api.SetupPlan{}, err
 	}
@@ -87,6 +88,7 @@ func checkInstallRequest(q api.SetupRequest) error {
 // worth keeping. hasOthers means that the machine has disks besides the candidates, and that the operator
 // selected no disk.
 func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (api.Disk, error) {
+	// A disk with a cloud-init seed holds an earlier installation. If there is any, consider only those.
 	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !HoldsSeed(d) }); len(seeded) > 0 {
 		candidates, hasOthers = seeded, false
 	}

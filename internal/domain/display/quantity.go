@@ -49,7 +49,7 @@ func Remaining(d time.Duration) string {
 }
 
 // oneUnit formats d, rounded down, with one of the four given unit suffixes. It switches from minutes to
-// hours at hoursFrom. A negative duration, which differing clocks can cause, is formatted as zero.
+// hours once d reaches hoursFrom. A negative duration, which differing clocks can cause, is formatted as zero.
 func oneUnit(d, hoursFrom time.Duration, seconds, minutes, hours, days string) string {
 	unit, name := 24*time.Hour, days
 	switch {

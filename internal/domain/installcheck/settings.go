@@ -55,7 +55,7 @@ var (
 	programPaths = []string{"/var/lib/cloud/instances", "/usr/local/bin"}
 )
 
-// contains reports whether name is in a directory, or is that directory.
+// contains reports whether the path name is the given directory, or lies below it.
 func contains(directory, name string) bool {
 	return directory != "" && strings.HasPrefix(name+"/", strings.TrimSuffix(directory, "/")+"/")
 }
@@ -73,8 +73,8 @@ var (
 	deviceName = regexp.MustCompile(`^/dev/(?:(?:[shv]|xv)d[a-z]+|nvme\d+n\d+p?)\d*$`)
 )
 
-// Describe adds to system the settings that would keep cloud-init from installing the agent, and those
-// that could not be checked.
+// Describe adds the settings that would keep cloud-init from installing the agent to system.Obstacles,
+// and the settings that could not be checked to system.Unchecked. It also sets system.NetworkDisabledBy.
 func (s Settings) Describe(system *api.ImageSystem) {
 	obstacle := func(format string, args ...any) {
 		system.Obstacles = append(system.Obstacles, fmt.Sprintf(format, args...))

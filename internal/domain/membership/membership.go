@@ -1,5 +1,7 @@
 // Package membership decides which nodes belong to which trust quorum, and when a quorum needs a
-// new epoch. Package quorum has the protocol that carries out a change.
+// new epoch. A trust quorum is a group of nodes that each hold a share of the secret that unlocks their
+// encrypted disks. An epoch is one version of that secret, with its list of members. Package quorum has
+// the protocol that carries out a change.
 //
 // A member stays in its quorum until its node leaves the fleet, whatever happens to its label or
 // to the policy, because only that quorum has the keys of its disks.
@@ -19,14 +21,16 @@ import (
 // minMembers is the smallest quorum that survives both the loss and the theft of a member.
 const minMembers = 3
 
-// MaxRejoins is how many times a node may rejoin with a new key without an operator. Each time
-// costs one of the quorum's limited number of epochs.
+// MaxRejoins is how many times a node may rejoin its quorum with a new member key before an operator has
+// to allow it. Each time costs one of the quorum's limited number of epochs.
 const MaxRejoins = 5
 
-// wholeFleet is the label value of every node if the policy has no label.
+// wholeFleet stands in for every node's label value if the policy does not group nodes by a label, so
+// that all nodes form one quorum.
 const wholeFleet = "fleet"
 
-// LabelValue returns the value that selects a node's quorum, or "" if it lacks the label.
+// LabelValue returns a node's value for the label by which the policy p groups nodes into quorums, or ""
+// if the node lacks that label.
 func LabelValue(p api.QuorumPolicy, labels map[string]string) string {
 	if p.Label == "" {
 		return wholeFleet
@@ -55,7 +59,8 @@ type Record struct {
 	LabelValue string           `json:"-"`
 	Peers      []api.QuorumPeer `json:"peers,omitempty"`
 	Closed     bool             `json:"-"`
-	// Restored is set from a restore of the database until the next proposal.
+	// Restored is set from a restore of the database until the next epoch is proposed, or until the record
+	// has caught up with the members' reports.
 	Restored bool `json:"-"`
 
 	// Machines has the UUID of the machine on which each committed member joined.
@@ -64,7 +69,7 @@ type Record struct {
 	// new member.
 	Successors map[quorum.MemberID]quorum.MemberID `json:"successors,omitempty"`
 
-	// Rotate, if set, requests a new epoch with this recovery key. The recovery key never changes merely
+	// Rotate, if set, is a recovery key, and requests a new epoch that uses it. The key never changes merely
 	// because the policy names another, since a policy from a restored database may name a withdrawn key.
 	Rotate string `json:"rotate,omitempty"`
 	// Failures counts the aborted epochs since the last commit. LastAbort is the reason for the last abort.
@@ -86,7 +91,8 @@ type Report struct {
 }
 
 // Claim returns the name of the quorum whose committed epoch the node says it follows, or "". r may be nil.
-// A claim never makes the node a member. The control plane only asks the node for that epoch's certificate.
+// Saying so never makes the node a member. It only makes the control plane ask the node for the signed
+// certificate of that epoch.
 func (r *Report) Claim() string {
 	if r == nil || r.State.Committed == 0 {
 		return ""
@@ -94,7 +100,8 @@ func (r *Report) Claim() string {
 	return r.Quorum
 }
 
-// A Standing is a node's relation to its quorum. The values are stored.
+// A Standing is how far a node has come in joining or leaving its quorum. The values are stored in the
+// database, and must not change.
 type Standing string
 
 // The standings, in the order in which a node passes through them.
@@ -125,7 +132,7 @@ func (n *Node) IsGone() bool {
 	return n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
 }
 
-// IsCovered reports whether the node should join a quorum.
+// IsCovered reports whether the node should be in a quorum under the policy p.
 func (n *Node) IsCovered(p api.QuorumPolicy) bool {
 	if n.IsGone() || n.Policy == api.PolicyGracefulRemove {
 		return false
@@ -134,7 +141,7 @@ func (n *Node) IsCovered(p api.QuorumPolicy) bool {
 }
 
 // isConnected reports whether the node can take part in a change of its quorum: its agent is connected
-// and has reported its member, and the node is not held.
+// and has reported its member ID, and its declarations are not withheld after a restore of the database.
 func (n *Node) isConnected() bool {
 	isLinked := n.Link != nil && n.Link.Linked
 	return isLinked && n.Report != nil && n.Held == ""
@@ -158,8 +165,8 @@ func (n *Node) Conflict(g quorum.Group) string {
 	return ""
 }
 
-// UnassignedReason returns why a node that should join a quorum is not assigned to one. full reports
-// whether the quorum for a label value has reached its limit of members.
+// UnassignedReason returns why a node that should join a quorum is not assigned to one. The function
+// full reports whether the quorum for a label value has reached its limit of members.
 func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
 	case value == "":
@@ -183,7 +190,7 @@ type Quorum struct {
 // Name returns the quorum's name.
 func (q *Quorum) Name() string { return q.Group.Quorum }
 
-// Node returns the assigned node with an ID, or nil.
+// Node returns the node with the given ID if it is assigned to q, and otherwise nil.
 func (q *Quorum) Node(id string) *Node {
 	i, found := slices.BinarySearchFunc(q.Nodes, id, func(n Node, id string) int { return strings.Compare(n.ID, id) })
 	if !found {
@@ -219,8 +226,8 @@ func (q *Quorum) mayRejoin(n *Node) bool {
 }
 
 // StrandedBy returns the names of the nodes whose encrypted disks could be opened only with the recovery
-// key once the node nodeID is gone, because fewer shares than the threshold would remain. The result is
-// empty if enough shares remain, or if that node holds no share anyway.
+// key once the node with the given ID is gone, because too few shares of the quorum's secret would remain.
+// The result is empty if enough shares remain, or if that node holds no share anyway.
 func (q *Quorum) StrandedBy(nodeID string) (names []string) {
 	c := q.Group.Committed
 	if q.Closed || c == nil {
@@ -281,7 +288,7 @@ func (q *Quorum) Reports() quorum.Reports {
 	return all
 }
 
-// withoutUnsignedEpochs returns the report r of member id without the epoch numbers that are ahead of
+// withoutUnsignedEpochs returns the given member's report r without the epoch numbers that are ahead of
 // the stored record. Those numbers are not signed, and can be true only after the database was restored.
 // If they were always believed, any node could cancel every pending epoch and block every proposal.
 func (q *Quorum) withoutUnsignedEpochs(id quorum.MemberID, r quorum.Report) quorum.Report {
@@ -302,8 +309,9 @@ func (q *Quorum) committedEpoch() quorum.Epoch {
 	return q.Group.Committed.Epoch
 }
 
-// Instructs reports whether the node is sent this quorum's quorum.Instruction. A candidate is not, unless
-// it already follows this quorum, so that a corrected label can still move it to another quorum.
+// Instructs reports whether the node is sent this quorum's quorum.Instruction. A node that has not been
+// proposed as a member gets none, so that a corrected label can still move it to another quorum. The
+// exception is a node that says that it already follows this quorum.
 func (q *Quorum) Instructs(n *Node) bool {
 	return n.Standing != Candidate || n.Report.Claim() == q.Name()
 }

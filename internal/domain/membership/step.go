@@ -41,7 +41,7 @@ type Event struct {
 	Detail map[string]any
 }
 
-// A Stepper changes one quorum, and collects the events.
+// A Stepper advances the state of one quorum, and collects its changes in Events for the audit log.
 type Stepper struct {
 	*Quorum
 	Policy api.QuorumPolicy
@@ -69,8 +69,8 @@ func (s *Stepper) Step() {
 }
 
 // StartRotation proposes a new epoch at an operator's request. It first revokes the members that the
-// request names, which must be nodes that a restore has lost. It returns an error if no epoch can be
-// proposed, or if the epoch could not commit.
+// request names, whose nodes must be missing from the database, as after a restore. It returns an
+// error if no epoch can be proposed, or if the epoch could not commit.
 func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
 	isOpen := s.observe()
 	for _, node := range r.Revoke {
@@ -183,7 +183,7 @@ func (s *Stepper) revoke(id quorum.MemberID) {
 // member's share stayed behind on the former machine. It records the node's new member as the successor.
 func (s *Stepper) revokeTakenOver(reports quorum.Reports) {
 	// Wait until enough other members are available to unlock, because otherwise the old share may still be
-	// needed. The old member has no report, so the margin does not count it.
+	// needed. status.Margin is the number of members to spare. It omits the old member, which has no report.
 	if status := s.Group.Status(reports); s.Closed || status.Standalone || status.Margin < 0 {
 		return
 	}
@@ -204,9 +204,9 @@ func (s *Stepper) revokeTakenOver(reports quorum.Reports) {
 	}
 }
 
-// seatHolder returns the member that stands for the committed member id in the next epoch. That is id
-// itself, or its successor if id was revoked because other hardware took over its node. The result is ""
-// for any other revoked member.
+// seatHolder returns the member that takes the place of the given committed member in the next epoch.
+// That is the member itself, or its successor if it was revoked because other hardware took over its
+// node. The result is "" for any other revoked member.
 func (s *Stepper) seatHolder(id quorum.MemberID) quorum.MemberID {
 	if !s.Group.Revoked.Has(id) {
 		return id
@@ -307,9 +307,10 @@ func (s *Stepper) isNewNode(n *Node) bool {
 }
 
 // propose proposes a new epoch if the membership must change or a rotation was requested. It returns an
-// error that says why a needed change cannot start. force allows a quorum of two members, and an epoch
-// that commits without a margin or depends on drained members.
+// error that says why a needed change cannot start. The argument force allows a quorum of two members,
+// and an epoch that commits with no member to spare or depends on drained members.
 func (s *Stepper) propose(force bool) error {
+	// Do not start the quorum afresh after a restore while a node says that it already has an epoch.
 	i := slices.IndexFunc(s.Nodes, func(n Node) bool { return !n.IsGone() && n.Report.Claim() == s.Name() })
 	if i >= 0 && s.Group.Committed == nil && s.Restored {
 		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; "+
@@ -415,8 +416,8 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 	return nil
 }
 
-// finish updates the fields that follow from the group: the nodes' standings, the machine of each member,
-// and the members' addresses.
+// finish updates the fields that are derived from s.Group: each node's Standing (whether it is joining,
+// a member or leaving), the machine of each member, and the members' addresses.
 func (s *Stepper) finish() {
 	for i := range s.Nodes {
 		n := &s.Nodes[i]

@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file is the gate for giving up data. A placement that has data is removed only on evidence of
-// a copy, or after an operator has abandoned it (abandon.go). blueprint.DataGivenUp checks the result.
+// This file keeps the planner from losing data. A placement that has data is removed only on evidence
+// that the data has a copy, or after an operator has abandoned the data (abandon.go).
+// blueprint.DataGivenUp checks the resulting blueprint.
 
 // dataBlocker returns why removing a module's placements at the given indexes of node n could give
 // up data that has no copy, or "". No override skips this check.
@@ -57,14 +58,14 @@ func (p *plan) isProtected(mod *moduleState, pl *api.BlueprintPlacement) bool {
 
 // lacksEvidence reports whether pl has protected data, and its module has neither an evacuate
 // command nor a caught_up check to show that another placement has a copy. A replacement would start
-// empty. The module must be desired.
+// empty. mod.desired must not be nil.
 func (p *plan) lacksEvidence(mod *moduleState, pl *api.BlueprintPlacement) bool {
 	return p.isProtected(mod, pl) && !p.needsEvacuation(pl) && !mod.desired.ChecksCatchUp()
 }
 
 // copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a
-// copy of the data of pl. Otherwise it returns what the removal of pl waits for. leaving holds the
-// indexes of the placements on node n that would be removed together; they do not count as copies.
+// copy of the data of pl. Otherwise it returns what the removal of pl waits for. The argument leaving
+// holds the indexes of the placements on node n that would be removed together; they do not count as copies.
 func (p *plan) copyBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
 	if isPinnedTo(mod.desired, n) {
 		return p.reportReleaseNeeded(n, pl, "it holds data and is pinned to this node; pin "+mod.name+" elsewhere")
@@ -117,7 +118,7 @@ func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejecti
 	return nil
 }
 
-// droppedData names data that pl would lose by changing from version old to m. It returns "" if
+// droppedData names data that pl would lose if its module version changed from old to m. It returns "" if
 // there is none, or if an operator has accepted the loss.
 func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	if pl.Version == m.Version || pl.AbandonedFor == m.Version || !blueprint.HasData(pl, old) {
@@ -126,8 +127,9 @@ func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	return m.DroppedData(pl.Inputs, old, pl.Inputs)
 }
 
-// movedData returns the pinned variables whose new value in inputs would change the path of the data
-// of pl, a placement of version m. data names an example of what would move.
+// movedData returns the template variables whose change, from the value recorded in pl.Inputs to the
+// value in the argument inputs, would change the path of pl's data. m is pl's module version. The
+// second result names an example of the data that would move.
 func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]string) (variables []string, data string) {
 	for name, old := range pl.Inputs {
 		if value, isUsed := inputs[name]; isUsed && value != old && blueprint.HasData(pl, m) {
@@ -143,9 +145,9 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 	return variables, data
 }
 
-// keepDataPath resets the variables in inputs whose new values would make placement r look for its
-// data in another place, unless an operator has accepted that. It also withdraws such an acceptance
-// once the path no longer changes.
+// keepDataPath takes inputs, the new values of placement r's template variables, and restores the old
+// value of each variable that would make r look for its data at another path. It does not if an operator
+// has accepted the move (AbandonedPath). It clears AbandonedPath once the path no longer changes.
 func (p *plan) keepDataPath(r placementRef, inputs map[string]string) {
 	n, pl := p.resolve(r)
 	variables, data := movedData(pl, p.versionOf(pl), inputs)
@@ -181,9 +183,9 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 	return first
 }
 
-// unpinnedData returns a placement of a pinned module that is on a node which is no longer pinned,
-// and whose data has no provable copy. A placement on the newly pinned node would start empty. It
-// returns nil if there is none.
+// unpinnedData applies to a module that lists its nodes by name (Place.Pinned). It returns a placement
+// whose node is no longer on that list and whose data has no provable copy, or nil if there is none. A
+// replacement on a newly listed node would start empty.
 func (p *plan) unpinnedData(mod *moduleState) (*node, *api.BlueprintPlacement) {
 	if len(mod.desired.Place.Pinned) == 0 {
 		return nil, nil
@@ -207,8 +209,8 @@ func (n *node) staleDataReason(name string) rejection {
 	return nil
 }
 
-// reuseData stops listing the abandoned data of an earlier placement as left behind, because the new
-// placement pl of the same module now uses it on the same node and disk. That data is not stale,
+// reuseData clears Abandoned on any ended placement of the same module, node and disk as the new
+// placement pl, because pl now uses the data that was left there. That data is not out of date,
 // since no placement elsewhere has replaced the earlier one.
 func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
 	for at := range n.planned.Placements {
@@ -221,8 +223,8 @@ func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
 	}
 }
 
-// dropLeftData stops listing the data that ended placements have left behind, once its node or disk
-// has left the fleet.
+// dropLeftData makes the blueprint forget the data that ended placements have left behind on node n,
+// once the node, or the disk with the data, has left the fleet.
 func (p *plan) dropLeftData(n *node) {
 	for at := range n.planned.Placements {
 		pl := &n.planned.Placements[at]

@@ -21,13 +21,13 @@ const (
 	// confirmInterval is how often the planner checks for the DNS servers' acknowledgements, because
 	// they do not trigger a plan.
 	confirmInterval = time.Second
-	// idleTimeout is how long a withdrawal lasts after the last request for its stop. The budget blocks
-	// a stop for a moment whenever it needs fresh probes, and that must not restart the wait for the
-	// TTL.
+	// idleTimeout is how long a placement stays out of DNS after the planner last tried to stop it. The
+	// disruption budget blocks a stop for a moment whenever it needs fresh health probes, and such a
+	// pause must not restart the wait for the DNS record's TTL.
 	idleTimeout = 2 * MaxEvidenceAge
 )
 
-// recordOf returns a placement's record, or nil.
+// recordOf returns a placement's DNS record, or nil.
 func (p *plan) recordOf(pl *api.BlueprintPlacement) *record {
 	if p.zone == nil {
 		return nil
@@ -35,7 +35,8 @@ func (p *plan) recordOf(pl *api.BlueprintPlacement) *record {
 	return p.zone.records[pl.ID]
 }
 
-// isLeavingDNS reports whether a placement has been withdrawn for a stop that has not happened yet.
+// isLeavingDNS reports whether a placement has been withdrawn from DNS for a stop that has not
+// happened yet.
 func (p *plan) isLeavingDNS(pl *api.BlueprintPlacement) bool {
 	r := p.recordOf(pl)
 	if r == nil || r.Withdrawal == nil {
@@ -50,8 +51,8 @@ func (p *plan) isWithdrawn(pl *api.BlueprintPlacement, cause api.WithdrawalCause
 	return p.isLeavingDNS(pl) && p.recordOf(pl).Withdrawal.Cause == cause
 }
 
-// isKeptOutOfDNS reports whether a placement is unpublished even if it is healthy, because it is
-// withdrawn or flapping.
+// isKeptOutOfDNS reports whether a placement is left out of DNS even if it is healthy, because it
+// was withdrawn for a stop, or because it keeps going up and down.
 func (p *plan) isKeptOutOfDNS(pl *api.BlueprintPlacement) bool {
 	r := p.recordOf(pl)
 	return r != nil && (r.Withdrawal != nil || p.isFlapping(r))
@@ -76,7 +77,8 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, indexes ...int) (f
 			first = cmp.Or(first, p.withdraw(r, cause))
 		}
 	}
-	// The node's drain has begun, so it uses the fleet's budget. A disconnected node never does.
+	// Once a drain has withdrawn a placement, the node counts against the fleet's disruption budget.
+	// A disconnected node is never marked here.
 	drainHasBegun := first != "" && cause == api.WithdrawForDrain
 	if drainHasBegun && n.input != nil && !n.input.Disconnected {
 		p.markUnavailable(n)
@@ -89,7 +91,8 @@ func (p *plan) waitsForDNS(n *node) bool {
 	if !p.zone.isServed() || n.isForced() || p.input.previewSkipsWaits {
 		return false
 	}
-	// A held node receives no declaration, so a stop in the blueprint does not reach it yet.
+	// A node is held if its agent has a declaration that a restore of the database has lost. It receives
+	// no new declaration, so a stop in the blueprint does not reach it yet.
 	return n.isUnapproved() || !n.input.Held
 }
 
@@ -104,6 +107,7 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		if !r.Published {
 			return ""
 		}
+		// If r is the module's last record in DNS, wait for another placement that is restarting.
 		records := p.zone.byModule[r.Module]
 		otherStaysLive := func(other *record) bool { return other != r && p.staysLive(other) }
 		if mod.desired != nil && !slices.ContainsFunc(records, otherStaysLive) {
@@ -129,7 +133,8 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 		r.Withdrawal = &api.Withdrawal{Cause: cause, At: p.input.CreatedAt}
 	}
 
-	// The first step of this pass that asks takes over a withdrawal that is idle or began for another cause.
+	// On the first call for r in this planning pass (r.needed is not set yet), mark the withdrawal as
+	// active again, and give it this call's cause.
 	if w := *r.Withdrawal; !r.needed && (w.Cause != cause || !w.IdleAt.IsZero()) {
 		if w.Cause != cause && cause == api.WithdrawForRemoval {
 			mod.countRemoval(n)
@@ -152,8 +157,8 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 	return ""
 }
 
-// staysLive reports whether a record is live, and this pass has neither stopped nor restarted its
-// placement.
+// staysLive reports whether the DNS record r is published for a placement that is believed to be
+// serving, and that this planning pass has neither stopped nor restarted.
 func (p *plan) staysLive(r *record) bool {
 	_, pl := p.resolve(r.placementRef)
 	return r.isLive() && pl.Declared() && !r.hasJustRestarted(pl)
@@ -183,7 +188,7 @@ func (p *plan) maxDNSWait() time.Duration {
 }
 
 // confirmDeadline returns when withdrawal w stops waiting for the DNS servers to acknowledge it. The
-// time does not run while the control plane is cut off from all nodes.
+// timeout starts over after a period in which the control plane was cut off from all nodes.
 func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	from := w.At
 	if z := &p.zone.next; z.Isolated {
@@ -239,8 +244,8 @@ func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 	return api.JoinList(names)
 }
 
-// confirmWithdrawals starts the wait for the TTL of each withdrawal that all DNS servers have
-// loaded, or whose confirmDeadline has passed.
+// confirmWithdrawals sets ConfirmedAt for each withdrawn record that all DNS servers have dropped, or
+// whose confirmDeadline has passed. That starts the wait for the record's TTL.
 func (p *plan) confirmWithdrawals() {
 	z := p.zone
 	for i := range z.previous.Records {
@@ -265,8 +270,9 @@ func (p *plan) confirmWithdrawals() {
 	}
 }
 
-// expireWithdrawals marks the withdrawals as idle that no step of this pass has requested, because
-// their stop was canceled or is blocked. It ends those that have been idle for long enough.
+// expireWithdrawals marks a withdrawal from DNS as idle if this planning pass has not tried to stop its
+// placement, because the stop was canceled or is blocked. It ends the withdrawals that have been idle
+// for long enough.
 func (p *plan) expireWithdrawals() {
 	z := p.zone
 	for i := range z.previous.Records {
@@ -284,10 +290,10 @@ func (p *plan) expireWithdrawals() {
 	}
 }
 
-// hasExpired reports whether the idle withdrawal of record r is over. The first time that
-// idleTimeout has passed, it counts an interruption of the placement. Repeated interruptions keep
-// the placement withdrawn for longer, so a stop that the budget allows only now and then gets past
-// the TTL in the end.
+// hasExpired reports whether the DNS record r, which was withdrawn for a stop that is no longer
+// requested, may be published again. When idleTimeout first passes, it counts a flap of the placement.
+// A placement that flaps repeatedly stays out of DNS for longer. So even if the disruption budget allows
+// a stop only now and then, the record eventually stays withdrawn for a whole TTL, and the stop happens.
 func (p *plan) hasExpired(r *record) bool {
 	expiredAt := r.Withdrawal.IdleAt.Add(idleTimeout)
 	if !p.hasMissed(r.Withdrawal.IdleAt, idleTimeout) {
@@ -303,7 +309,7 @@ func (p *plan) hasExpired(r *record) bool {
 
 // withdrawUnwanted withdraws the placements of the named modules from DNS, because the modules are
 // no longer desired. It returns, by name, why a module may not be removed yet. A module also waits
-// while a module that depends on it does.
+// for as long as a module that depends on it is still leaving DNS.
 func (p *plan) withdrawUnwanted(names []string) map[string]string {
 	if p.zone == nil {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// firstStartWait is how long the planner may wait before a module that has never run counts as down.
+// firstStartWait is how long the planner may delay a module's first start before the module counts as down.
 const firstStartWait = time.Minute
 
 // An outage says why a module that should run has no available placement.
@@ -19,13 +19,13 @@ type outage struct{ cause, command string }
 
 // A placementSummary summarizes the placements of a module that has no available placement.
 type placementSummary struct {
-	failed  *outage // the cause for the first placement that should be available and is not
-	lost    *outage // the cause for the first placement that was lost with its node or disk
+	failed  *outage // describes the first placement that should be available and is not
+	lost    *outage // describes the first placement that was lost with its node or disk
 	excused bool    // some placement is healthy, was stopped on purpose, or is starting within its deadline
 }
 
 // findOutages returns, by name, the modules that should run and have no available placement. A module's minimum
-// plays no part, because that limits only planned disruption.
+// number of available placements plays no part, because it limits only planned disruption.
 func (f *Fleet) findOutages() map[string]outage {
 	if f.Recovering {
 		return nil // recovery mode refuses the nodes' reports, so availability is unknown
@@ -113,7 +113,7 @@ func isStarting(p *api.BlueprintPlacement, health api.HealthStatus) bool {
 func (f *Fleet) findObstacle(module string) *outage {
 	for _, line := range f.Refused {
 		if line.Module == module {
-			return &outage{"none can be placed", "rollout plan"} // the refusal has its own item
+			return &outage{"none can be placed", "rollout plan"} // the status reports the planner's reason separately
 		}
 	}
 	m := f.Health.Modules[module]
@@ -132,7 +132,7 @@ func (f *Fleet) findObstacle(module string) *outage {
 	return nil
 }
 
-// checkOutages returns an item for each module that is down, and sets Down in the module's health.
+// checkOutages returns a status item for each module that is down, and sets Down in the module's health.
 func (f *Fleet) checkOutages() (l itemList) {
 	outages := f.findOutages()
 	f.Health.Modules = maps.Clone(f.Health.Modules) // the map that was passed to New must not be modified
@@ -145,8 +145,9 @@ func (f *Fleet) checkOutages() (l itemList) {
 	return l
 }
 
-// findLosses returns what is unavailable because a node is disconnected. down names the modules that have no
-// available placement left, and the node's virtual machines. others names the node's remaining placements.
+// findLosses returns what is unavailable because a node is disconnected. The first result names the node's
+// modules that have no available placement left, and the node's virtual machines. The second result names
+// the node's remaining placements.
 func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 	for i := range f.placements[nodeID] {
 		switch p := &f.placements[nodeID][i]; {

@@ -21,8 +21,8 @@ func (e *entry) setSoftware(s *api.SoftwareSummary) {
 	}
 }
 
-// checkSoftware returns the items about the nodes' package updates. There is at most one item of each kind, which
-// covers all its nodes, because a security advisory or a dead mirror affects many nodes at once.
+// checkSoftware returns the status items about the nodes' package updates. Each kind of problem gets one item for
+// all affected nodes, because a security advisory or an unreachable package mirror affects many nodes at once.
 func (s *Snapshot) checkSoftware() (l itemList) {
 	var (
 		pending   []*entry // have security updates to install
@@ -161,6 +161,7 @@ func (f *Fleet) imageRemedy(outdated api.Image) string {
 	for _, image := range f.Images {
 		u := f.ImageUpdates[image.Digest]
 		isUpToDate := !image.Replaced && len(u.Updates) == 0 && u.Unchecked == ""
+		// The build settings are equal if they print alike.
 		if isUpToDate && fmt.Sprint(image.Build) == fmt.Sprint(outdated.Build) {
 			return "change to its rebuilt version, " + image.Name
 		}

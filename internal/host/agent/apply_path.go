@@ -9,15 +9,17 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Remarker is a Resources that can add to the report line of a resource.
+// A Remarker is an implementation of Resources that can add remarks to a resource's line in the report
+// of an apply.
 type Remarker interface {
 	// Remarks returns facts about a resource that an operator might not expect, such as a parent
 	// directory that is a symbolic link, or a side effect of the last change.
 	Remarks(ref resource.Ref) []string
 }
 
-// withRemarks returns a report line with further explanations. It notes if the backup of an adopted
-// resource was lost. Unless the outcome is ok, it also adds the remarks of the resource's driver.
+// withRemarks returns a report line with further explanations. If the resource existed before
+// muster took it over, and the backup of the original was lost, it says so. Unless the outcome is ok,
+// it also adds the remarks of the resource's driver.
 func (a *applier) withRemarks(line resource.Line) resource.Line {
 	if o, _ := a.ledger.Get(line.Ref); o.OriginalLost && !line.Released() {
 		line.AddReason("its original was lost with the agent's state, and cannot be restored")
@@ -34,9 +36,10 @@ func (a *applier) withRemarks(line resource.Line) resource.Line {
 	return line
 }
 
-// keepUndeclaredPermissions makes an adopted file or directory keep the mode, owner and group that its
-// declaration leaves out. It returns a copy of r in which they are filled in from the existing path, and
-// a copy of want that does not require them. For any other resource it returns r and want unchanged.
+// keepUndeclaredPermissions makes a file or directory that existed before muster took it over (adopted
+// it) keep the mode, owner and group that its declaration leaves out. It returns a copy of r in which
+// they are filled in from the existing path, and a copy of the desired state, want, that does not
+// require them. For any other resource it returns r and want unchanged.
 func keepUndeclaredPermissions(r *resource.Resource, o resource.Owned, current, want resource.State) (*resource.Resource, resource.State) {
 	adopted := o.Origin == resource.OriginAdopted || (o.Origin == resource.OriginFound && r.Adopt)
 	hasPermissions := r.File != nil || r.Directory != nil
@@ -66,9 +69,9 @@ func keepUndeclaredPermissions(r *resource.Resource, o resource.Owned, current, 
 			return
 		}
 		*declared = value
-		// want has the field's default. If an earlier declaration set that same value and the path
-		// still has it, the field stays. Dropping it would change the ledger entry, and so restart the
-		// services that have the file as a trigger.
+		// want[field] holds the field's default value. If an earlier declaration set that same value and
+		// the path still has it, leave it in want. Deleting it would change the agent's record of what it
+		// has applied, and so restart the services that have the file as a trigger.
 		defaultStillHolds := !o.Conflict && o.Applied[field] == want[field] && existing[field] == want[field]
 		if !defaultStillHolds {
 			delete(want, field)
@@ -104,9 +107,10 @@ func inheritedMode(r *resource.Resource, existing, want resource.State) string {
 	return resource.FormatMode(mode)
 }
 
-// comparePathRemovals orders two undeclared paths for release. Directories that were declared absent
-// are restored first, parents before children, so that their contents can be restored too. Then come
-// files and links, and last the other directories and archives, children before parents.
+// comparePathRemovals gives the order in which the agent removes or restores the paths that are no
+// longer declared. Directories that were declared absent are restored first, parents before children,
+// so that their contents can be restored too. Then come files and links, and last the other
+// directories and archives, children before parents.
 func comparePathRemovals(x, y resource.Owned) int {
 	const absentDirectory, leaf, directory = 0, 1, 2
 	rank := func(o resource.Owned) int {

@@ -15,7 +15,7 @@ import (
 // NoPassword is the hash that matches no password.
 const NoPassword = "*"
 
-// SetRootPassword sets root's crypt(3) hash in the shadow file under etc. It leaves
+// SetRootPassword sets root's crypt(3) hash in the shadow file of the directory etc. It leaves
 // other accounts alone and keeps the file's owner, group and mode.
 func SetRootPassword(etc, hash string) error {
 	if hash == "" || strings.ContainsAny(hash, ": \t\r\n") {
@@ -38,6 +38,7 @@ func SetRootPassword(etc, hash string) error {
 		}
 	}
 	if !found {
+		// The password counts as changed on day 19000 (in 2022), and stays valid for 99999 days.
 		lines = append([]string{"root:" + hash + ":19000:0:99999:7:::"}, lines...)
 	}
 	text := strings.Join(lines, "\n") + "\n"

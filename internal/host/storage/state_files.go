@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// checkPersistent returns an error if the file system destination could not store the agent's state durably once
-// the disk with the file system source is removed. Both are descriptors of mounts.
+// checkPersistent returns an error if the agent's state would not be stored durably after moving from the source
+// file system, whose disk is being removed, to the destination. Both arguments are file descriptors of mounts.
 func checkPersistent(destination, source int) error {
 	var s unix.Statfs_t
 	var to, from unix.Stat_t

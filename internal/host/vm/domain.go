@@ -18,20 +18,21 @@ const (
 	cephConfig      = "/etc/ceph/ceph.conf"
 )
 
-// A layout is everything that determines a domain. Both ends of a migration build the domain
-// from their own declaration, so a source cannot make a destination open other files. Changing
-// the devices or their slots breaks migration from older agents.
+// A layout is everything that determines a libvirt domain (a virtual machine). Both nodes of a live
+// migration build the domain from their own declaration, so the source node cannot make the destination
+// open other files. Changing the devices or their PCI slots breaks migration from older agents.
 type layout struct {
 	VM          resource.VM `json:"vm"`
-	Directory   string      `json:"directory"` // of the disks
+	Directory   string      `json:"directory"` // holds the disk files
 	Accelerator string      `json:"-"`
 	Machine     string      `json:"-"`
 	HasSeed     bool        `json:"-"`
-	// CephUsers has this node's user for each disk on Ceph, by the disk's name.
+	// CephUsers has the Ceph user name with which this node opens each disk on Ceph, by the disk's name.
 	CephUsers map[string]string `json:"-"`
 }
 
-// PCI slots. The seed comes last, so that it does not change the guest's names for its disks.
+// PCI slots. The disk with cloud-init's seed comes last, so that its presence does not change the guest's
+// names for the other disks.
 const (
 	slotVideo = 2 + iota
 	slotNetwork
@@ -51,7 +52,7 @@ func diskFile(directory string, d resource.VMDisk) string {
 }
 
 // A marker in a domain's metadata shows that muster created it, and lets an agent that has lost
-// its state rebuild the record.
+// its state rebuild its record of the virtual machine. The field Layout holds the domain's layout as JSON.
 type marker struct {
 	XMLName xml.Name
 	Layout  string `xml:",chardata"`

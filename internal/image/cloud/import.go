@@ -34,7 +34,8 @@ type Source struct {
 	Checksum string
 	// Progress, if set, is told how many bytes of each step are done. total is -1 if unknown.
 	Progress func(step string, done, total int64)
-	// KeepReserve ends the import with a *diskspace.ReserveError before it uses the reserve of Out's disk.
+	// KeepReserve makes the import fail with a *diskspace.ReserveError rather than use up the space that
+	// must stay free on the disk that holds Out.
 	KeepReserve bool
 }
 
@@ -78,6 +79,7 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 	}
 	defer os.RemoveAll(scratch)
 	c := &conversion{Source: s, Size: size, Scratch: scratch}
+	// Convert the file in a child process.
 	c.From = sharedPath(file.Name())
 	if _, err := (job{Disk: c}).run(ctx, TimeLimit, s.Progress); err != nil {
 		return i, err
@@ -176,7 +178,7 @@ func (s conversion) compress(ctx context.Context, disk *io.SectionReader, raw *a
 	if s.KeepReserve {
 		out = diskspace.Writer(s.Out, tmp)
 	}
-	// The window bounds the memory that a machine needs to decompress.
+	// zstd's window size bounds the memory that a machine needs to decompress.
 	z, err := zstd.NewWriter(io.MultiWriter(out, fileHash), zstd.WithWindowSize(8<<20))
 	if err != nil {
 		return f, err
@@ -206,6 +208,7 @@ func (s Source) copyStep(ctx context.Context, step string, dst io.Writer, src io
 	total int64) (done int64, err error) {
 	buffer := make([]byte, 1<<20)
 	for {
+		// The wrapper hides any ReadFrom method of dst, so that CopyBuffer uses the buffer.
 		n, err := io.CopyBuffer(struct{ io.Writer }{dst}, io.LimitReader(src, int64(len(buffer))), buffer)
 		done += n
 		if err != nil {

@@ -55,7 +55,8 @@ func Value(text []byte, err error) (string, error) {
 }
 
 // ReadAll reads and decodes r. If r has more than limit bytes, it returns limit+1 of them
-// undecoded, so that truncated text cannot shrink to an acceptable size.
+// undecoded, so that the caller sees that the limit was exceeded. Decoding could shrink the truncated
+// text to below the limit.
 func ReadAll(r io.Reader, limit int64) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if int64(len(text)) > limit {

@@ -19,10 +19,12 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// This file carries out patch instructions. Preparing one saves a plan, with private copies of the
-// package lists and of the packages. Nothing that happens to the mirror changes what is installed later.
+// This file carries out the control plane's instructions to update packages. The first stage saves a plan,
+// with private copies of the package lists and of the packages. Later changes on the distribution's
+// package mirror therefore do not affect what is installed.
 
-// patchLockWait is long enough for the distribution's own automatic updates to finish.
+// patchLockWait is how long a patch waits for the package manager's lock. It is long enough for the
+// distribution's own automatic updates to finish.
 const patchLockWait = 10 * time.Minute
 
 // A patchPlan is what one rollout installs on this machine.
@@ -33,8 +35,8 @@ type patchPlan struct {
 	Updates    []api.PackageUpdate `json:"updates"`
 	Skipped    []string            `json:"skipped,omitempty"`
 
-	// Survivors holds the IDs of the causes for a reboot that were still there after an earlier reboot. They do
-	// not cause another reboot.
+	// Survivors holds the IDs of the reasons to reboot that an earlier reboot failed to clear. They do not
+	// cause another reboot.
 	Survivors []string `json:"survivors,omitempty"`
 	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
 }
@@ -47,7 +49,7 @@ type patchRun struct {
 	manager     *manager
 	declaration *resource.Declaration
 	dir         string // holds the plan, and the private copies of the package lists and packages
-	// kept holds the packages that must stay as they are, each with the reason.
+	// kept maps the name of each package that the patch must not change to the reason.
 	kept map[string]string
 	plan patchPlan // zero until it is prepared
 }
@@ -63,7 +65,7 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 	if patchers[p.name] == nil {
 		return api.PatchResult{Error: "it has neither apt nor dnf", Unsupported: true}
 	}
-	if p.wait != 0 { // a driver that must not wait for the lock stays that way
+	if p.wait != 0 { // 0 means that this driver must never wait for the package manager's lock
 		p.wait = patchLockWait
 	}
 	p.image = image
@@ -109,6 +111,7 @@ func keptPackages(d *resource.Declaration) map[string]string {
 		if r.Package == nil {
 			continue
 		}
+		// Remove the architecture from the name: Debian writes NAME:ARCH, and RPM writes NAME.ARCH.
 		name, _, _ := strings.Cut(r.Package.Name, ":")
 		name, _ = cutRPMArchitecture(name)
 		if r.Absent {
@@ -200,7 +203,7 @@ func (r *patchRun) makePlan() (err error) {
 	}
 	s := r.Collect()
 	if !s.UpdatesChecked {
-		// The last entry is "updates: " with the cause.
+		// Collect has appended "updates: CAUSE" to s.Unchecked, which completes this message.
 		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
 	}
 
@@ -392,7 +395,8 @@ func (r *patchRun) dropRemoved() error {
 }
 
 // adjustPlan changes the pending updates to the versions that the rollout has chosen for all nodes. It
-// also drops the updates of packages that the declaration has pinned since the plan was made.
+// also drops the updates of packages that have been declared absent, or at a fixed version, since the
+// plan was made.
 func (r *patchRun) adjustPlan() error {
 	pending, _, err := r.pendingUpdates()
 	if err != nil {
@@ -446,8 +450,8 @@ func (r *patchRun) runScripts(command []string) (string, error) {
 	return r.run(r.manager, command)
 }
 
-// verifyVersions checks that all planned updates are installed. If before is not nil, it holds the
-// versions from before the installation, and the packages in r.kept must still have those versions.
+// verifyVersions checks that all planned updates are installed. The argument before is nil, or holds
+// the versions from before the installation, which the packages in r.kept must then still have.
 func (r *patchRun) verifyVersions(before map[string]string) error {
 	pending, installed, err := r.pendingUpdates()
 	if err != nil {
@@ -468,7 +472,7 @@ func (r *patchRun) verifyVersions(before map[string]string) error {
 
 // updatedFiles returns the paths that belong to the updated packages and that may be configuration files.
 func (r *patchRun) updatedFiles() (paths []string, err error) {
-	// Ask for 20 packages at a time, because the output that is kept of one command is limited.
+	// Ask for 20 packages at a time, because only a limited amount of each command's output is captured.
 	for updates := range slices.Chunk(r.plan.Updates, 20) {
 		command := slices.Clone(r.listFiles)
 		for _, u := range updates {

@@ -26,7 +26,8 @@ func (p *Driver) Collect() api.Software {
 		Kernel:    system.Kernel,
 		BootID:    bootID(),
 	}}
-	// A kernel from one of muster's images is not unchecked, because the control plane checks the images.
+	// Say so if the package manager's updates do not cover the running kernel. That is no concern for a
+	// kernel from one of muster's images, because the control plane checks the images for updates.
 	if gap := p.kernelGap(s.Kernel); gap != "" && p.image == "" {
 		s.Unchecked = append(s.Unchecked, "the kernel: "+gap)
 	}
@@ -71,7 +72,8 @@ func (p *Driver) collectPackages(s *api.Software) error {
 
 var errNoLists = errors.New("the package lists have not been downloaded")
 
-// query runs a command that changes nothing, and passes the fields of each line of its output to use.
+// query runs a command that changes nothing, splits each line of its output at separator, and calls the
+// function use with the fields.
 func (p *Driver) query(m *manager, command []string, separator string, use func(fields []string)) error {
 	out, err := p.run(m, command)
 	if err != nil {
@@ -120,7 +122,7 @@ func (p *Driver) collectRPMs(m *manager, s *api.Software) (map[string]string, er
 	const format = rowMark + ` %{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE} %{SOURCERPM}\n`
 	newest := map[string]string{}
 	err := p.query(m, []string{"rpm", "-qa", "--qf", format}, " ", func(f []string) {
-		if len(f) != 5 || f[0] != rowMark || f[1] == "gpg-pubkey" {
+		if len(f) != 5 || f[0] != rowMark || f[1] == "gpg-pubkey" { // rpm lists its signing keys as packages
 			return
 		}
 		rpm := api.InstalledPackage{Name: f[1], Arch: f[2], Version: strings.TrimPrefix(f[3], "0:")}
@@ -201,7 +203,8 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 			continue
 		}
 		if u.Version != "" {
-			// The held version is a security update only if the allowed version lacks the latest fix.
+			// The newest version, which an exclude or version lock blocks, is a security update only if
+			// the allowed version lacks the latest security fix.
 			u.Security = u.Security && resource.CompareVersions("dnf", security[key], u.Version) > 0
 		}
 		u.Version = newest
@@ -216,12 +219,13 @@ func dnfDeclined(output string) bool { return strings.Contains(output, "Operatio
 
 // simulateDnfUpgrade returns the names of the packages that an upgrade of everything would change.
 func (p *Driver) simulateDnfUpgrade(m *manager) (map[string]bool, error) {
-	// With -q, dnf hides the transaction.
+	// Do not pass -q, because dnf would then not print the packages that it would change.
 	command := []string{"dnf", "--setopt=exit_on_lock=True", "--setopt=obsoletes=False", "--cacheonly", "--nobest", "--assumeno", "upgrade"}
 	out, err := p.run(m, command)
 	if err != nil && !dnfDeclined(out) {
 		return nil, fmt.Errorf("dnf: %w", explainFailure(err, out))
 	}
+	// dnf prints each package on an indented row. The rows after this heading are those that it skips.
 	transaction, _, _ := strings.Cut(out, "\nSkipping packages with")
 	names := map[string]bool{}
 	for _, row := range regexp.MustCompile(`(?m)^ (\S+)`).FindAllStringSubmatch(transaction, -1) {
