@@ -33,10 +33,11 @@ const (
 
 // An ErasureRequest asks an agent to erase one disk.
 type ErasureRequest struct {
-	// ID has 1 to 64 letters, digits and hyphens. An agent erases once per ID.
+	// ID has 1 to 64 letters, digits and hyphens. Repeating a request with the same ID does not erase
+	// the disk again.
 	ID string `json:"id"`
 	// Disk is the disk that a person approved. The agent requires exactly one attached disk
-	// with its Identity, serial number and size. It ignores the path and the contents.
+	// with the same Identity, serial number and size. Its device path and contents may differ.
 	Disk Disk `json:"disk"`
 	// Method is empty to let the agent choose. If the requested method fails, the agent does not
 	// try another.
@@ -56,7 +57,7 @@ const (
 type ErasureProgress struct {
 	ID     string        `json:"id"`
 	Phase  ErasurePhase  `json:"phase"`
-	Method ErasureMethod `json:"method,omitempty"` // empty until it is chosen
+	Method ErasureMethod `json:"method,omitempty"` // empty until the agent has chosen a method
 	// Done and Total count the bytes of this phase. Total is 0 if the drive reports no progress.
 	Done  int64 `json:"done,omitempty"`
 	Total int64 `json:"total,omitempty"`
@@ -80,7 +81,7 @@ type ErasureResult struct {
 	Tools []string `json:"tools,omitempty"`
 	// Notes say why stronger methods were not used, and what the erasure did not cover or check.
 	Notes   []string `json:"notes,omitempty"`
-	Resumed int      `json:"resumed,omitempty"` // see ErasureProgress
+	Resumed int      `json:"resumed,omitempty"` // how often the erasure was interrupted, as by a power cut
 	// StartedAt and FinishedAt are read from the machine's clock.
 	StartedAt  time.Time       `json:"started_at"`
 	FinishedAt time.Time       `json:"finished_at"`
@@ -94,7 +95,7 @@ type ErasureVerification struct {
 	Markers int `json:"markers"`
 	// BytesRead equals the disk's size if every block was read.
 	BytesRead int64 `json:"bytes_read"`
-	// Found describes the data, such as "zeros" or "random data".
+	// Found describes the data that was read back, such as "zeros" or "random data".
 	Found string `json:"found,omitempty"`
 }
 

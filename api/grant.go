@@ -30,7 +30,8 @@ type GrantService interface {
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
 	// RevokeGrant starts revoking a node's credential. The credential stops working once the
 	// grant's state is GrantRevoked. A revocation does not wait for the disruption budget, so
-	// confirm must name each module that uses the credential on the node.
+	// the caller must accept the disruption by listing, in the argument confirm, each module that
+	// uses the credential on the node.
 	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
 }
 
@@ -194,8 +195,8 @@ func isProviderName(name string) bool {
 	return startsWithLetter && strings.Trim(name, lowercaseLetters+digits+"_") == ""
 }
 
-// Validate checks the kind, the roles and the name. The name must be usable in the names of
-// template variables. The error is a CodeInvalid problem.
+// Validate returns a CodeInvalid problem if the provider's kind, roles or name are invalid. The
+// name is restricted because it becomes part of the names of template variables; see GrantValue.
 func (n AddProviderRequest) Validate() error {
 	switch {
 	case !isProviderName(n.Name):

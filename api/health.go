@@ -7,13 +7,13 @@ type HealthStatus string
 
 const (
 	Healthy        HealthStatus = "healthy"  // available
-	HealthPending  HealthStatus = "pending"  // reserved, and never started
+	HealthPending  HealthStatus = "pending"  // assigned to a node, but never started
 	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
 	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node or by an operator
 	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay
 	Unhealthy      HealthStatus = "unhealthy"
 	// HealthUnknown means that the placement's node is disconnected or has yet to report after a
-	// restart, or that the last result is outdated.
+	// restart, or that the placement's last reported health is outdated.
 	HealthUnknown HealthStatus = "unknown"
 )
 
@@ -25,8 +25,8 @@ type FleetHealth struct {
 	// HandOvers lists the placements for which the module's evacuate or forget command is in
 	// progress.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
-	// LeftBehind lists the data that ended placements have left, and that no operator has released
-	// yet.
+	// LeftBehind lists the data that ended placements have left on their nodes, and that no operator
+	// has given up yet with "muster module release".
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`
 	// Warnings lists what modules report about their applications, by module.
 	Warnings []ModuleWarning `json:"warnings,omitempty"`
@@ -38,7 +38,8 @@ type PlacementStatus struct {
 	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
 	// DNS is empty if the fleet has no DNS module, or the placement has no port or is stopped.
 	DNS DNSStatus `json:"dns,omitempty"`
-	// HandOver is the Summary of the placement's HandOverStatus, or empty if it has none.
+	// HandOver summarizes the progress of the module's evacuate or forget command for this placement
+	// (see HandOverStatus). It is empty if neither is in progress.
 	HandOver string `json:"hand_over,omitempty"`
 	// Warnings holds the Warning.Code of each current warning about the placement.
 	Warnings []string `json:"warnings,omitempty"`
@@ -46,10 +47,10 @@ type PlacementStatus struct {
 
 // A ModuleStatus counts the placements of a module.
 type ModuleStatus struct {
-	Desired int `json:"desired"` // placements that the module asks for, less the guests that operators have stopped
+	Desired int `json:"desired"` // placements that the module asks for, less the virtual machines that operators have stopped
 	Updated int `json:"updated"` // placements that have the desired version, and were verified with it
 	Healthy int `json:"healthy"` // healthy placements of any version
-	Minimum int `json:"minimum"`
+	Minimum int `json:"minimum"` // placements that must stay available during a change
 	// Down is set if the module should run and has no available placement, even if Minimum is 0.
 	Down bool `json:"down,omitempty"`
 	// Returning counts the placements that have yet to report, or to start, after a restart of their node or of musterd.
@@ -62,8 +63,9 @@ type ModuleStatus struct {
 type NodeStatus struct {
 	Placements int `json:"placements"`
 	Healthy    int `json:"healthy"` // how many of the placements are healthy
-	// Outcome is the outcome of the last apply, or empty if there was none. If it did not
-	// succeed, Cause is the first resource with that outcome.
+	// Outcome is the outcome of the agent's last attempt to apply the node's declaration, or empty
+	// if there was none. If the attempt did not succeed, Cause is the first resource whose own
+	// outcome equals Outcome.
 	Outcome         resource.Outcome `json:"outcome,omitempty"`
 	Cause           resource.Ref     `json:"cause,omitempty"`
 	FailedResources int              `json:"failed_resources,omitempty"`
@@ -73,8 +75,8 @@ type NodeStatus struct {
 	// the first resource that the agent cannot remove or stop.
 	Unenforced resource.Ref `json:"unenforced,omitempty"`
 	Unreleased resource.Ref `json:"unreleased,omitempty"`
-	// Withheld is the first user account from which the agent withholds access that the declaration
-	// in effect grants, because a later change revoked that access.
+	// Withheld is the first user account that has less access than the declaration in effect gives
+	// it. The agent withholds that access because a later change has revoked it.
 	Withheld resource.Ref `json:"withheld,omitempty"`
 	Pool     string       `json:"pool,omitempty"`  // health of the storage pool, if there is one
 	Scrub    *Scrub       `json:"scrub,omitempty"` // scrub of the storage pool
@@ -89,8 +91,8 @@ type HealthGap string
 
 const (
 	HealthDisconnected  HealthGap = "disconnected"
-	HealthUnconfirmed   HealthGap = "unconfirmed"    // see NodeLink.Unconfirmed
-	HealthBeforeRestart HealthGap = "before_restart" // the result is from an earlier boot of its node
+	HealthUnconfirmed   HealthGap = "unconfirmed"    // the musterd that the agent last polled has restarted or fallen silent
+	HealthBeforeRestart HealthGap = "before_restart" // the report is from an earlier boot of the node
 )
 
 // String describes the gap from the point of view of a placement.
@@ -108,7 +110,7 @@ func (g HealthGap) String() string {
 
 // WhyHealthIsUnknown returns the reason why the stored health results of a node may be out of date,
 // or "" if they are current. link is the node's connection status, and may be nil. All code that
-// shows or uses the results must call this function.
+// shows or uses stored health results must call this function, so as not to rely on outdated ones.
 func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 	switch {
 	case link == nil:
@@ -117,7 +119,7 @@ func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 		return HealthDisconnected
 	case link.Unconfirmed:
 		return HealthUnconfirmed
-	// A restart of the node marks all of its stored results, so checking the first is enough.
+	// When a node restarts, Unknown is set in all of its stored results, so checking the first is enough.
 	case len(stored) > 0 && stored[0].Unknown != "":
 		return HealthBeforeRestart
 	}

@@ -7,10 +7,12 @@ import "time"
 type CommandKind string
 
 const (
-	CommandReportNow CommandKind = "report_now" // apply and report, enforce every resource, and retry every revert
-	CommandRetire    CommandKind = "retire"     // remove all managed resources, then delete the node identity
-	CommandRekey     CommandKind = "rekey"      // generate a new key pair and get a new agent key
-	CommandReboot    CommandKind = "reboot"     // reboot the machine once
+	// CommandReportNow makes the agent apply its declaration and report the result. The agent also
+	// corrects the drift that it had stopped correcting, and retries the changes that it had reverted.
+	CommandReportNow CommandKind = "report_now"
+	CommandRetire    CommandKind = "retire" // remove all managed resources, then delete the node identity
+	CommandRekey     CommandKind = "rekey"  // generate a new key pair and get a new agent key
+	CommandReboot    CommandKind = "reboot" // reboot the machine once
 	// CommandRebootDrained is delivered once the node is drained, and the agent lets a running
 	// package manager finish first. The node returns to service afterwards.
 	CommandRebootDrained CommandKind = "reboot_drained"
@@ -62,14 +64,15 @@ type NodeCommand struct {
 	Turn *RebootTurn `json:"turn,omitempty"`
 }
 
-// A RebootTurn is what a node waits for in a reboot rollout.
+// A RebootTurn describes the reboot or patch that a rollout will carry out on a node when the
+// node's turn comes.
 type RebootTurn struct {
 	Rollout string `json:"rollout_id"`
 	Image   string `json:"image,omitempty"` // name of the image that the node will boot, if the rollout selects an image
 	Patch   bool   `json:"patch,omitempty"` // the node installs updates first
 }
 
-// Describe returns what the node is doing.
+// Describe returns a phrase that says what the node is waiting for.
 func (t RebootTurn) Describe() string {
 	if t.Patch {
 		return "waiting for its turn to be patched"

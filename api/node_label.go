@@ -9,7 +9,8 @@ import (
 type LabelChange struct {
 	Set    map[string]string `json:"set,omitempty"`
 	Remove []string          `json:"remove,omitempty"`
-	// Confirm names the modules whose Impact is accepted.
+	// Confirm names the modules for which the caller accepts the harm that the change would do, such
+	// as ending most of their placements. See Impact.
 	Confirm []string `json:"confirm,omitempty"`
 }
 
@@ -22,7 +23,7 @@ type BulkLabelChange struct {
 	LabelChange
 }
 
-// ByID returns a map from each of c.IDs to the change.
+// ByID returns a map from each of c.IDs to c.LabelChange.
 func (c BulkLabelChange) ByID() map[string]LabelChange {
 	all := make(map[string]LabelChange, len(c.IDs))
 	for _, id := range c.IDs {
@@ -43,8 +44,8 @@ const (
 	digits           = "0123456789"
 )
 
-// isLabel reports whether word has 1 to 63 characters from the sets alphanumerics and punctuation,
-// and both starts and ends with a character from alphanumerics.
+// isLabel reports whether word has 1 to 63 characters, each of which occurs in the argument
+// alphanumerics or the argument punctuation. The first and the last must occur in alphanumerics.
 func isLabel(word, alphanumerics, punctuation string) bool {
 	if word == "" || len(word) > 63 || strings.Trim(word, alphanumerics+punctuation) != "" {
 		return false

@@ -3,8 +3,8 @@ package api
 // Limits bound what the callers of one operation can make the control plane do.
 // docs/reference/limits.md lists them, together with the limits that apply to every request.
 type Limits struct {
-	Body   int64 // bytes of JSON; 0 means DefaultBodyLimit. Blobs have no limit; they are verified by digest.
-	Values int   // JSON values; 0 means DefaultValueLimit
+	Body   int64 // most bytes in a JSON request body; 0 means DefaultBodyLimit. Uploaded blobs have no size limit.
+	Values int   // most JSON values in the request body; 0 means DefaultValueLimit
 	// Objects is the most JSON objects in the body, or 0 if only Values limits them. Objects need a
 	// limit of their own because even an empty object can decode into a large struct, and fail
 	// validation once for each required field.
@@ -44,8 +44,8 @@ type Queue int
 
 const (
 	NoQueue        Queue = iota
-	NodeQueue            // one request per node at a time, because each loads the node's stored document
-	LargeReadQueue       // the response may be as large as the largest body
+	NodeQueue            // one request per node at a time, because each loads a document that the node uploaded earlier
+	LargeReadQueue       // a read whose response may need as much memory as the largest request body
 	ExpensiveQueue       // an operator's request that reads or plans the whole fleet
 )
 

@@ -9,8 +9,8 @@ import (
 
 // Limits of patch rollouts.
 const (
-	MaxPatchPackages = 100  // names in a Patch
-	MaxPatchUpdates  = 5000 // updates of one node, and versions that a rollout pins for one set of package sources
+	MaxPatchPackages = 100  // most names in Patch.Packages
+	MaxPatchUpdates  = 5000 // most entries in PatchInstruction.Versions or PatchResult.Versions
 )
 
 // A Patch selects the package updates that a rollout installs. The zero value selects the security updates.
@@ -65,7 +65,7 @@ func (p Patch) Select(l PackageList) (selected []PackageUpdate) {
 }
 
 // Missing returns a note for each package that p names and that is not installed according to l.
-// Without it, a misspelled name would look like a package that is up to date.
+// Without such a note, a misspelled name would look like a package that is up to date.
 func (p Patch) Missing(l PackageList) (notes []string) {
 	for _, name := range p.Packages {
 		if !slices.ContainsFunc(l.Packages, func(k InstalledPackage) bool { return k.Name == name || k.Source == name }) {
@@ -95,7 +95,8 @@ type PatchRequest struct {
 	// images reboot into that image instead of installing updates, which also updates their
 	// kernels.
 	Image string `json:"image,omitempty"`
-	// DeadlineSeconds replaces DefaultRebootDeadline, which also limits the download and the installation.
+	// DeadlineSeconds, if set, replaces DefaultRebootDeadline as the time limit for a node's reboot.
+	// The same limit applies to downloading the updates and to installing them.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
 	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot is accepted. See
 	// RebootRequest.GiveUp.
@@ -151,7 +152,7 @@ type NodePatch struct {
 	Skipped string `json:"skipped,omitempty"`
 }
 
-// Patches reports whether r updates the packages of its node n. It is false if r only reboots the
+// Patches reports whether rollout r updates the packages of node n. It is false if r only reboots the
 // node, or boots it into another image.
 func (r Rollout) Patches(n RolloutNode) bool { return r.Patch != nil && n.Image.Digest == "" }
 
@@ -178,9 +179,10 @@ type PatchInstruction struct {
 	// Repair lets PatchPrepare succeed on a node where an earlier run of dpkg was interrupted, so
 	// that PatchInstall can complete that run.
 	Repair bool `json:"repair,omitempty"`
-	// Versions holds, by package name, the versions that the rollout has pinned for all nodes with
-	// the same Sources. A pinned version replaces that of an update which the node has selected. It
-	// never makes the node update an additional package.
+	// Sources identifies a set of package sources; see PatchResult.Sources. Versions holds, by package
+	// name, the versions that the rollout has chosen for all nodes with those sources. If the node
+	// has selected a package for an update, it installs the version given here. An entry for any
+	// other package has no effect.
 	Sources  string            `json:"sources,omitempty"`
 	Versions map[string]string `json:"versions,omitempty"`
 }
@@ -206,7 +208,8 @@ type PatchResult struct {
 	// Sources identifies the node's release, architecture and package sources. Nodes with the same
 	// Sources get the same package versions.
 	Sources string `json:"sources,omitempty"`
-	// Versions holds the selected updates by package name, and Updates is their number.
+	// Versions maps each package that is selected for an update to its new version. Updates is the
+	// number of those packages.
 	Versions map[string]string `json:"versions,omitempty"`
 	Updates  int               `json:"updates,omitempty"`
 	// Skipped names the packages that were selected but are not updated, with the reasons.

@@ -12,8 +12,8 @@ type SetupService interface {
 	// PlanSetup returns the storage pool that approving the setup would build. It
 	// changes nothing.
 	PlanSetup(ctx context.Context, serverUUID string, r SetupRequest) (SetupPlan, error)
-	// ApproveSetup authorizes destroying the data on the planned disks. It is the only transition
-	// into setting_up.
+	// ApproveSetup authorizes destroying the data on the planned disks. It is the only way in
+	// which a machine's registration enters the state setting_up.
 	ApproveSetup(ctx context.Context, serverUUID string, a SetupApproval) (SetupGrant, error)
 	// InstallLog returns the log of a running or finished setup.
 	InstallLog(ctx context.Context, q InstallQuery) (InstallLog, error)
@@ -58,12 +58,12 @@ func DefaultPool(image ImageKind, layout string) PoolKind {
 	return Btrfs
 }
 
-// PoolName is the name of every node's storage pool. A server UUID recorded on the pool
-// (its stamp) identifies the owner.
+// PoolName is the name of every node's storage pool. The name therefore does not tell which machine
+// a pool belongs to. The server UUID that is recorded on the pool (its stamp) does.
 const PoolName = "zones"
 
-// StampProperty is the ZFS user property, on zones/var, that holds the server
-// UUID; a pool without it is foreign.
+// StampProperty is the ZFS user property, on the dataset zones/var, that holds the server UUID of
+// the machine that owns the pool. A pool without the property is not treated as the machine's own.
 const StampProperty = "org.smartos:server_uuid"
 
 // Compressions lists the supported pool compression settings. The first is the default.
@@ -97,16 +97,16 @@ type SetupRequest struct {
 	// Note replaces the machine's note when the setup is complete. An empty string removes the
 	// note.
 	Note *string `json:"note,omitempty"`
-	// Rebuild allows replacing an existing pool that is stamped with this machine's
-	// server UUID. Any other pool is never replaced.
+	// Rebuild allows replacing an existing pool on which this machine's server UUID is recorded as
+	// the owner. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
 
 	// Image names a cloud image to write to one disk, instead of building a pool. The fields below
 	// are valid only if Image is set.
 	Image string `json:"image,omitempty"`
 	// Clear names other disks whose file system and partition signatures the setup erases, because
-	// the installed system could mistake their volumes for its own. Disks are named as in Disks.
-	// Naming a disk that has no such conflict is an error.
+	// the installed system could mistake their volumes for its own. Each entry is a serial number,
+	// WWN or path. It is an error to name a disk whose volumes could not be mistaken in this way.
 	Clear []string `json:"clear,omitempty"`
 	// SSHKeys are OpenSSH public keys, in addition to those of the boot policy.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
@@ -138,7 +138,7 @@ type SetupPlan struct {
 	Booter string `json:"booter,omitempty"`
 	// Labels is the complete set of labels that the new node gets.
 	Labels map[string]string `json:"labels,omitempty"`
-	// NewNote is the Note of the request.
+	// NewNote is a copy of SetupRequest.Note. It is nil if the setup leaves the machine's note unchanged.
 	NewNote *string `json:"new_note,omitempty"`
 	// Note is the note that the machine will have. Digest does not cover it, and it is not sent to
 	// the machine.
@@ -153,8 +153,8 @@ type SetupPlan struct {
 	Warnings []string `json:"warnings,omitempty"`
 	// DataWarnings is the number of Warnings that are about destroyed data. They come first.
 	DataWarnings int `json:"data_warnings,omitempty"`
-	// Hold is set if the machine must be approved individually, not in a batch. It repeats the
-	// warning that is the reason.
+	// Hold is set if the machine must be approved individually, not in a batch. Its value is the
+	// warning that makes this necessary.
 	Hold string `json:"hold,omitempty"`
 	// Differences says how the machine differs from others of its model. Digest does not cover this
 	// field, because it can change whenever another machine arrives.
@@ -201,14 +201,15 @@ type SetupApproval struct {
 	SetupRequest
 	Plan    string `json:"plan"`
 	Confirm string `json:"confirm"`
-	// Review is set if the operator confirmed several plans together, and is the digest of that
-	// review. The audit log records it. If Review is set, Confirm may be empty, provided that all
-	// of the machine's disks were read and found empty.
+	// Review is set if the operator reviewed and confirmed several plans together. It is a digest that
+	// identifies that joint review in the audit log.
+	// If Review is set, Confirm may be empty, provided that all of the machine's disks were read and
+	// found empty.
 	Review string `json:"review,omitempty" pattern:"^sha256:[0-9a-f]{64}$"`
 }
 
-// A SetupGrant is the response to a setup approval. OperationID correlates the audit
-// entries, events and install log.
+// A SetupGrant is the response to a setup approval. OperationID identifies this setup in audit
+// entries, events and the install log.
 type SetupGrant struct {
 	Registration Registration `json:"registration"`
 	OperationID  string       `json:"operation_id"`
@@ -220,16 +221,16 @@ type SetupGrant struct {
 type Install struct {
 	ServerUUID  string    `json:"server_uuid"`
 	Attempt     int64     `json:"setup_attempt"`
-	Session     string    `json:"session"` // the boot bus session that the approval is bound to
-	Taken       bool      `json:"taken"`
+	Session     string    `json:"session"` // ID of the machine's connection to its booter; the approval holds only for it
+	Taken       bool      `json:"taken"`   // a booter has already fetched the setup's TakenBundle
 	Deadline    time.Time `json:"deadline"`
 	OperationID string    `json:"operation_id"`
 	// CloudImage is the image that the setup writes to a disk, if any.
 	CloudImage ImageRef `json:"cloud_image,omitzero"`
 }
 
-// A TakeRequest requests the credential bundle of an approved setup, which is delivered
-// only once.
+// A TakeRequest is a booter's request for the script and credentials of an approved setup (a
+// TakenBundle). The control plane delivers them only once.
 type TakeRequest struct {
 	Attempt int64  `json:"setup_attempt"`
 	Session string `json:"session"`

@@ -10,7 +10,7 @@ import (
 
 // IsControlOrFormat reports whether r is a Unicode control (Cc), format (Cf) or line or
 // paragraph separator (Zl, Zp) character. These can move the cursor, reverse the text
-// direction or hide, and so disguise a string.
+// direction or be invisible, and so disguise a string.
 func IsControlOrFormat(r rune) bool {
 	return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp)
 }
@@ -21,13 +21,13 @@ func Printable(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || IsControlOrFormat(r) })
 }
 
-// OneOf returns a CodeInvalid problem listing the allowed values if s is not one of
-// them.
-func OneOf[S ~string](field string, s S, of []S) error {
-	if slices.Contains(of, s) {
+// OneOf returns a CodeInvalid problem for the given field unless s is among the allowed values.
+// The problem lists those values.
+func OneOf[S ~string](field string, s S, allowed []S) error {
+	if slices.Contains(allowed, s) {
 		return nil
 	}
-	return Invalid(field, "%.40q is not one of %s", s, JoinList(of))
+	return Invalid(field, "%.40q is not one of %s", s, JoinList(allowed))
 }
 
 // JoinList joins values with commas.
@@ -35,8 +35,8 @@ func JoinList[S ~string](of []S) string {
 	return strings.Join(Strings(of), ", ")
 }
 
-// Count formats a quantity, as in "1 node" or "2 nodes". The optional many is an
-// irregular plural.
+// Count formats a quantity, as in "1 node" or "2 nodes". The argument one is the singular noun.
+// The plural adds an "s", unless the optional argument many gives an irregular form.
 func Count[N ~int | ~int64](n N, one string, many ...string) string {
 	switch {
 	case n == 1:
@@ -55,8 +55,8 @@ func Times[N ~int | ~int64](n N) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// Mask returns s with the rune mask in place of invalid UTF-8, and of each control or format
-// character that is not in keep. A negative mask removes these characters instead.
+// Mask replaces invalid UTF-8 and control or format characters in s with the given mask rune, or
+// removes them if that rune is negative. Characters that occur in the argument keep are left alone.
 func Mask(s string, mask rune, keep string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= ' ' && r <= '~' {

@@ -23,13 +23,13 @@ import (
 // and do not allocate. Returned values are shared and must not be modified.
 type Directory struct {
 	mu           sync.RWMutex
-	seq          int64 // the position in the change feed
+	seq          int64 // sequence number of the last change received from the control plane
 	machines     map[dhcp.MAC]*boot.Machine
 	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
 	installIndex map[string]int             // positions in installs, by machine UUID
-	burnIns      map[string]api.BurnInOrder // by boot bus session; replaced, never modified
+	burnIns      map[string]api.BurnInOrder // by ID of the machine's connection; the map is replaced, never modified
 	prefetch     []api.ImageRef             // images that rollouts will need
 	live         bool                       // the change feed has responded since this process started
 	changed      chan struct{}              // closed at the next change
@@ -77,7 +77,7 @@ func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 }
 
 // recordLease records the address that the site's DHCP server assigned to a machine, as
-// observed in a packet from either of them. An address belongs to the last machine that
+// observed in a packet from that server or machine. An address belongs to the last machine that
 // was seen with it.
 func (d *Directory) recordLease(m dhcp.MAC, a netip.Addr) {
 	if !d.proxy || !a.Is4() || a.IsUnspecified() {
@@ -131,15 +131,16 @@ func (d *Directory) install(uuid string) *api.Install {
 	return nil
 }
 
-// openBurnIns returns the burn-in orders for the machines on the boot bus, by session ID.
+// openBurnIns returns the orders to run a hardware test (burn-in) on new machines. The key is the
+// ID of the machine's connection to the booter.
 func (d *Directory) openBurnIns() map[string]api.BurnInOrder {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.burnIns
 }
 
-// Changed returns a channel that is closed at the next change. Call it before reading,
-// or a change may be missed.
+// Changed returns a channel that is closed at the next change. Call it before reading the
+// directory, or a change may be missed.
 func (d *Directory) Changed() <-chan struct{} {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -147,14 +148,14 @@ func (d *Directory) Changed() <-chan struct{} {
 }
 
 // Live reports whether the change feed has responded since this process started. Until
-// then, the directory holds cached data.
+// then, the directory holds only what was loaded from the booter's cache file.
 func (d *Directory) Live() bool {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.live
 }
 
-// Seq returns the position in the change feed.
+// Seq returns the sequence number up to which the directory has applied the control plane's change feed.
 func (d *Directory) Seq() int64 {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -174,8 +175,8 @@ func (d *Directory) lookup(m dhcp.MAC) *boot.Machine {
 	return r
 }
 
-// machineAndPolicy returns the inputs of a boot decision. It is called for every
-// packet.
+// machineAndPolicy returns the machine with MAC m, or nil if it is unknown, and the boot policy.
+// It is called for every packet, to decide whether and how to answer.
 func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	d.mu.RLock()
 	r, p := d.machines[m], d.policy
@@ -210,16 +211,17 @@ func (d *Directory) holderOf(a netip.Addr) dhcp.MAC {
 	return d.reservations[a]
 }
 
-// quirkLoaders returns the loader files that only the boot policy's quirks name.
+// quirkLoaders returns the boot loader files that are needed only because one of the boot policy's
+// firmware workarounds (quirks) names them.
 func (d *Directory) quirkLoaders() []string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.policy.QuirkLoaders()
 }
 
-// Apply applies the change feed's updates since position after. If after is 0, f is a
-// full snapshot and replaces all boot records. Apply skips records with an invalid MAC
-// and returns those MACs.
+// Apply updates the directory from f, a response of the change feed. The argument after is the
+// sequence number from which changes were requested. If it is 0, f is a full snapshot and replaces
+// all boot records. Apply skips records with an invalid MAC and returns those MACs.
 func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -227,7 +229,8 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	for _, b := range f.BurnIns {
 		burnIns[b.Session] = b.BurnInOrder
 	}
-	// Records and the policy are sent only when they change. The three lists are in every response.
+	// Records and the policy are sent only when they change. Installs, Prefetch and BurnIns are in
+	// every response, so they must be compared with their previous values.
 	hasUpdates := after == 0 || len(f.Records) > 0 || f.Policy != nil
 	sameLists := slices.Equal(d.installs, f.Installs) && slices.Equal(d.prefetch, f.Prefetch) && maps.Equal(d.burnIns, burnIns)
 	changed := hasUpdates || !sameLists || !d.live
@@ -259,8 +262,8 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	return invalid
 }
 
-// Learn stores the boot records that the control plane returned for reported boot
-// requests. These records arrive sooner than the change feed would deliver them.
+// Learn stores the boot records that the control plane returned when the booter reported the boot
+// requests it had seen. These records arrive sooner than the change feed would deliver them.
 func (d *Directory) Learn(records []api.BootRecord) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -281,6 +284,8 @@ func (d *Directory) putRecord(r *api.BootRecord) bool {
 	if old != nil && r.Seq < old.Seq {
 		return true
 	}
+	// Free the machine's former address, unless another machine has it by now. Reserved accepts a
+	// nil receiver.
 	if d.reservations[old.Reserved()] == m {
 		delete(d.reservations, old.Reserved())
 	}
@@ -311,13 +316,13 @@ func (d *Directory) snapshot() api.BooterFeed {
 	return f
 }
 
-// restore loads a snapshot from the cache file. The snapshot is unconfirmed, so its
-// approved setups are dropped: a script may be sent only to a boot bus session that the
-// control plane currently approves.
+// restore loads a snapshot from the cache file. It drops the snapshot's approved setups, because
+// they may be out of date, and a setup script may be sent to a machine only while the control plane
+// still approves the setup.
 func (d *Directory) restore(f api.BooterFeed) {
 	f.Installs = nil
 	d.Apply(0, f)
 	d.mu.Lock()
-	d.live = false
+	d.live = false // Apply has set it, but the data did not come from the control plane
 	d.mu.Unlock()
 }

@@ -118,8 +118,9 @@ var exportedCounters = map[string]counterSeries{
 	"install_journal_errors":   series(failedOps, "install_journal"),
 }
 
-// conflictWindow is how long a conflicting DHCP server counts after it was last seen, so
-// that the alert ends without a restart of the booter.
+// conflictWindow is how long after it was last seen a DHCP server that contradicts the boot records
+// is still counted in the conflictingDHCP gauge. The limit lets an alert on that gauge end without
+// a restart of the booter.
 const conflictWindow = time.Hour
 
 // collectMetrics reads the counters that the booter keeps anyway, so that metrics add no
@@ -129,6 +130,7 @@ func (b *Booter) collectMetrics(s metrics.Scrape) {
 	for name, c := range exportedCounters {
 		s.Add(c.family, float64(status.Counters[name]), c.labels...)
 	}
+	// Export the requests that the booter left unanswered, by protocol and reason.
 	for via, protocol := range map[boot.Via]string{boot.DHCP: "dhcp", boot.TFTP: "tftp", boot.HTTP: "http"} {
 		for _, r := range boot.Reasons() {
 			s.Add(ignored, float64(b.counters.silent[via][r].Load()), protocol, r.String())

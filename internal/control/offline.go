@@ -20,7 +20,7 @@ import (
 )
 
 // Local is the caller recorded for offline commands, which the host's owner runs
-// directly on the database. It is not a valid operator name.
+// directly on the database. Its name is not a valid operator name, so no account can have it.
 var Local = api.Caller{Operator: "local:owner", Role: api.Admin}
 
 // ReadCA returns the PEM-encoded CA certificate and its hex SHA-256 fingerprint from
@@ -56,8 +56,8 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	return password, removeFirstLogin(cfg.Dir, name)
 }
 
-// CreateKey creates an API key directly in the database. Before the first start, it creates
-// the database.
+// CreateKey creates an API key directly in the database. If musterd has never been started, it
+// creates the database too.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
 	err = withAnyDatabase(ctx, cfg, func(f *Features) error {
 		k, err = f.Auth.As(Local).CreateKey(ctx, n)
@@ -67,8 +67,8 @@ func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.C
 }
 
 // AdoptMasterKey switches the database to the configured master key, creating the key if
-// needed. Use it when the original key is lost. The CA's key is lost with it, so it adds a new
-// CA, and reports whether it did.
+// needed. Use it when the original key is lost. The CA's private key was encrypted with the lost
+// key, so AdoptMasterKey also adds a new CA, and reports whether it did.
 func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 	if err := cfg.checkDatabaseExists(); err != nil {
 		return false, err
@@ -99,7 +99,7 @@ func (c Config) checkDatabaseExists() error {
 }
 
 // withDatabase opens an existing database and calls f. It works whether or not a control plane
-// is running, and never migrates.
+// is running, and never migrates the schema.
 func withDatabase(ctx context.Context, cfg Config, f func(*Features) error) error {
 	if err := cfg.checkDatabaseExists(); err != nil {
 		return err
@@ -107,7 +107,7 @@ func withDatabase(ctx context.Context, cfg Config, f func(*Features) error) erro
 	return withAnyDatabase(ctx, cfg, f)
 }
 
-// withAnyDatabase is like withDatabase, but creates the database of a new installation.
+// withAnyDatabase is like withDatabase, but creates the database if it does not exist yet.
 func withAnyDatabase(ctx context.Context, cfg Config, f func(*Features) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err

@@ -49,9 +49,10 @@ func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
 	return r, nil
 }
 
-// bootClockStep returns how far to move a clock that reads now, on a machine that has been up for uptime.
-// It compares the clock with the booter's reply r. If r is zero, it falls back to the time on the kernel
-// command line, which is less exact because loading the kernel may have taken long.
+// bootClockStep returns how far to move this machine's clock, given its current reading and the
+// machine's uptime. It compares the clock with the booter's reply r.
+// If r is zero, it falls back to the time on the kernel command line, which is less exact because
+// loading the kernel may have taken long.
 func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r booterReply) time.Duration {
 	if r.date.IsZero() && args.Local {
 		return 0
@@ -59,6 +60,8 @@ func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r boote
 	if r.date.IsZero() {
 		return agent.ClockStep(now, args.Time.Add(uptime), agent.MaxLoaderTime)
 	}
+	// The booter's date is uncertain by the time since the request, plus a second because it has no
+	// fraction.
 	return agent.ClockStep(now, r.date, now.Sub(r.sent)+time.Second)
 }
 

@@ -17,9 +17,9 @@ import (
 // only when asked about it, because most of them are of no use in an initrd.
 type modules struct {
 	dir     string            // lib/modules/VERSION
-	path    map[string]string // by name, with underscores
+	path    map[string]string // each module's file, by moduleName
 	builtin map[string]bool
-	alias   map[string][]string // only for ciphers and checksums, which softdeps refer to by alias
+	alias   map[string][]string // module names by alias; only for ciphers and checksums, which soft dependencies name by alias
 	infos   map[string]map[string][]string
 }
 
@@ -90,6 +90,7 @@ func (m *modules) addExternal(dir string) error {
 		if err != nil {
 			return err
 		}
+		// The first word of vermagic is the version of the kernel that the module was built for.
 		if built, _, _ := strings.Cut(strings.Join(info["vermagic"], ""), " "); built != filepath.Base(m.dir) {
 			return fmt.Errorf("%s is built for kernel %q, but the image uses %s", m.path[name], built, filepath.Base(m.dir))
 		}

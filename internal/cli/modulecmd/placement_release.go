@@ -59,7 +59,7 @@ You must type the module's name, or pass it with --abandon-data.`,
 // findDataToRelease returns the data that "muster module release" gives up: the data of one placement, or
 // all data that a module's ended placements have left behind. It returns an error if there is no such data.
 func findDataToRelease(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([]api.PlacementData, error) {
-	if p := w.Placement; w.Module == "" {
+	if p := w.Placement; w.Module == "" { // the user named a placement
 		return []api.PlacementData{{
 			Placement: p.ID,
 			Name:      p.Name,

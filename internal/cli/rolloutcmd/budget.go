@@ -159,8 +159,9 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 	return c
 }
 
-// warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. It ignores an error
-// in listing the nodes, because the budget has already been set and the command has succeeded.
+// warnAboutUnlabeledNodes warns if any nodes lack the given label, by which the disruption budget
+// groups nodes (--domain). It ignores an error in listing the nodes, because the budget has already
+// been set and the command has succeeded.
 func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, label string) {
 	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	if err != nil {

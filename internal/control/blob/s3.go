@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// partSize is the memory that one upload takes. With S3's 10,000 parts, it allows blobs of 156 GiB.
+	// partSize is the size of each part of a multipart upload, and so the memory that one upload
+	// takes. S3 allows 10,000 parts, which limits a blob to 156 GiB.
 	partSize = 16 << 20
 	// requestTimeout bounds an operation that transfers no content.
 	requestTimeout = 30 * time.Second
@@ -105,7 +106,7 @@ func (b *bucket) key(digest string) (string, error) {
 // classify wraps an error of the S3 client in this package's errors.
 func (b *bucket) classify(err error) error {
 	var reply minio.ErrorResponse
-	errors.As(err, &reply)
+	errors.As(err, &reply) // reply stays zero unless err is a response from the server
 	switch {
 	case err == nil:
 		return nil
@@ -122,8 +123,8 @@ func (b *bucket) Put(ctx context.Context, digest string, size int64, r io.Reader
 	if err != nil {
 		return err
 	}
-	// After a failure, the S3 client deletes the uploaded parts using the upload's own context. That
-	// context therefore ends only abortTimeout after ctx does.
+	// After a failure, the S3 client deletes the uploaded parts using the upload's own context. To
+	// leave time for the deletion, that context is canceled abortTimeout later than ctx.
 	upload, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	unregister := safego.OnDone(ctx, func() { safego.After(abortTimeout, cancel) })
@@ -134,7 +135,8 @@ func (b *bucket) Put(ctx context.Context, digest string, size int64, r io.Reader
 			return err
 		}
 	}
-	// Content-MD5 protects each part on its way. Unlike signed chunks, every server supports it.
+	// Content-MD5 detects corruption of a part in transit. Every server supports it, which is not true
+	// of the alternative, chunks signed with SHA-256.
 	options := minio.PutObjectOptions{PartSize: partSize, SendContentMd5: true, DisableContentSha256: true}
 	_, err = b.client.PutObject(upload, b.name, key, content, size, options)
 	if content.Err() != nil {

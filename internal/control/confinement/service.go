@@ -1,5 +1,6 @@
-// Package confinement is the gate that keeps an operator with a selector to their own nodes. Every request
-// of such an operator passes Confine, which does what the operation's api.Limited declares.
+// Package confinement restricts limited operators. A limited operator has a label selector, and may
+// see and change only the nodes that it matches (the operator's limit). Every request of such an
+// operator passes through Confine, which restricts it as the operation's Limited field specifies.
 package confinement
 
 import (
@@ -25,7 +26,7 @@ type Service struct {
 	planning *planning.Service
 
 	mu     sync.Mutex // guards latest, latest.limits and seq
-	latest *directory // nil until a limited operator calls
+	latest *directory // cached labels and names of all nodes; nil until a limited operator calls
 	seq    int64      // audit sequence number of the last change to a node that latest includes
 }
 
@@ -34,7 +35,7 @@ func New(c *core.Core, planning *planning.Service) *Service {
 	return &Service{Core: c, planning: planning}
 }
 
-// A request is one request of a limited operator.
+// A request is one request of an operator who is limited to the nodes that a label selector matches.
 type request struct {
 	*Service
 	ctx       context.Context
@@ -42,12 +43,13 @@ type request struct {
 	operation *api.Operation
 	input     any
 
-	directory *directory
-	limit     *db.Limit
+	directory *directory // the labels and names of all nodes
+	limit     *db.Limit  // the nodes that the selector matches
 }
 
-// Confine checks that a request names only objects of the nodes that the selector matches. It returns
-// the context to run the request in, and a filter for the response. It implements httpapi.ConfineFunc.
+// Confine checks that a request names only objects that belong to nodes that the selector matches.
+// It returns the context to run the request in, and a filter that removes other nodes from the
+// response. It implements httpapi.ConfineFunc.
 func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation, input any) (_ context.Context, _ httpapi.Filter, err error) {
 	r := &request{Service: s, ctx: ctx, selector: selector, operation: o, input: input}
 	if r.directory, r.limit, err = s.limitOf(ctx, selector); err != nil {
@@ -57,14 +59,14 @@ func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation
 		return nil, nil, err
 	}
 	if o.Limited == api.LimitedFiltered || o.Limited == api.LimitedToMachine || o.Limited == api.LimitedToBootRecord {
-		ctx = db.WithLimit(ctx, r.limit)
+		ctx = db.WithLimit(ctx, r.limit) // the operation's queries then see only the caller's nodes
 	}
 	return ctx, r.filter, nil
 }
 
-// admit returns an error unless every object that the request names is within the caller's limit. An
-// object that does not exist gets the same error as an object of another node, so that the caller
-// cannot tell the two apart.
+// admit returns an error unless every object that the request names belongs to a node that the
+// caller's selector matches. An object that does not exist gets the same error as an object of
+// another node, so that the caller cannot tell the two apart.
 func (r *request) admit() error {
 	var named arguments
 	named.collect(reflect.ValueOf(r.input).Elem())
@@ -104,12 +106,12 @@ func (r *request) require(kind, id string) error {
 
 // arguments holds the objects and nodes that a request's parameters name.
 type arguments struct {
-	kind, object string // from the path
+	kind, object string // the type and the ID of the object that the URL path names
 	nodes        []string
 	refused      string // a parameter that limited operators may not use
 }
 
-// collect finds the arguments in a decoded request by the tags of its fields.
+// collect fills in a from v, a decoded request. It recognizes the relevant fields by their struct tags.
 func (a *arguments) collect(v reflect.Value) {
 	for i := range v.NumField() {
 		f, value := v.Type().Field(i), v.Field(i)
@@ -135,12 +137,13 @@ func jsonName(f reflect.StructField) string {
 	return name
 }
 
-// filter removes the nodes outside the caller's limit from a response. It fails if the whole response
-// is about such a node, or if the limit has changed during a read. It implements httpapi.Filter.
+// filter removes from a response the nodes that the caller's selector does not match. It fails if
+// the whole response is about such a node, or if the set of matching nodes has changed while a read
+// operation ran. It implements httpapi.Filter.
 func (r *request) filter(response any) error {
-	// Most events are about other nodes, so reject those before reading the directory again. If the
-	// event's node has just joined the limit, the stream notices the changed limit at its next
-	// checkpoint, and fails.
+	// Most events are about other nodes, so reject those before reloading the nodes' labels. This
+	// wrongly drops an event whose node has only just begun to match the selector. The client finds
+	// out, because the stream's next position marker reaches the check below and ends the stream.
 	if e, isEvent := response.(*api.FeedEvent); isEvent {
 		if own, err := r.ownsEntry(e.Subject, e.ID); !own {
 			return cmp.Or(err, r.notFound())
@@ -152,7 +155,8 @@ func (r *request) filter(response any) error {
 	}
 	c := censor{request: r}
 	if _, isError := response.(*api.Problem); isError {
-		// Hiding an ID that the caller sent would confirm that a node has it.
+		// Leave the IDs that the caller sent visible in the error. Only the IDs of existing nodes get
+		// hidden, so hiding one would reveal that the node exists.
 		c.known = fmt.Sprint(r.input)
 	} else if r.operation.IsRead() && limit != r.limit && !maps.Equal(limit.Nodes, r.limit.Nodes) {
 		p := api.Problemf(api.CodeUnavailable, "the nodes that match your limit, %s, have changed; repeat the request", r.selector)

@@ -58,7 +58,8 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 	return t
 }
 
-// claimedObject links to the node of a workload claim, and names the disk if only a disk is claimed.
+// claimedObject returns a link to the node that another scheduler, such as Kubernetes, has claimed
+// in c. If c covers only one disk of the node, the link also names that disk.
 func claimedObject(r *request, c api.Claim) value {
 	v := nodeLink(c.NodeID, c.NodeName)
 	if c.DiskID == "" {

@@ -44,20 +44,21 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: display.Busy, Text: "The agent has not applied the newest declaration yet."})
 	}
-	briefing := card{
+	reportCard := card{
 		Title:   "Apply report",
 		Buttons: []button{machineButton(r, "node-apply", m.MachineView)},
 		Body:    []component{briefingTable(r, m, owned.Owned, last)},
 	}
 	if !last.Finished.IsZero() {
-		briefing.Note = "applied " + relativeTime(last.Finished, r.now)
+		reportCard.Note = "applied " + relativeTime(last.Finished, r.now)
 	}
-	p.add(briefing)
+	p.add(reportCard)
 	for _, l := range last.Lines {
 		if len(l.Log) > 0 {
 			p.add(newCard("Last log lines of "+string(l.Ref), code{Text: strings.Join(l.Log, "\n")}))
 		}
 	}
+	// This card shows the resources that are declared directly on the node, not by a module.
 	own := card{
 		Title:   "Own declaration",
 		Note:    "in addition to its modules",
@@ -68,6 +69,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 		own.Note = "declared " + relativeTime(o.DeclaredAt, r.now) + " by " + o.DeclaredBy
 		own.Body = []component{code{Text: formatDeclaration(o.Declaration)}}
 	}
+	// Drift is taken from the newest report in which not everything was OK, if there is one.
 	p.add(columns{own, driftCard(r, cmp.Or(report.Notable, &last))})
 	if err := addSoftwareCard(r, p, m); err != nil {
 		return err
@@ -186,6 +188,7 @@ var declarationActions = []machineAction{{
 		was := orZero(current.Own)
 		d.Wide = true
 		d.Submit = "Save"
+		// Refuse the form if someone else changes the declaration while the dialog is open.
 		d.Revision += strconv.FormatInt(was.Generation, 10)
 		d.Text = "Resources that the agent created are removed when they are no longer declared. " +
 			"A hash keeps its secret unchanged."

@@ -184,7 +184,7 @@ func identityProperties(m api.MachineDetail) properties {
 		hardware = append(hardware, display.Size(m.DiskBytes)+" on "+api.Count(m.DiskCount, "disk"))
 	}
 	registration := orZero(m.RegistrationRecord)
-	incumbent := orZero(m.Identity).Incumbent
+	incumbent := orZero(m.Identity).Incumbent // the known machine whose identity this one also reports, if any
 	return properties{
 		{"Model", text(machineModel(m.MachineView))},
 		{"Serial number", mono(m.Serial)},
@@ -202,7 +202,8 @@ func identityProperties(m api.MachineDetail) properties {
 	}.withoutEmpty()
 }
 
-// stateProperties lists the states from which a machine's status is computed, spelled as in the API.
+// stateProperties lists the underlying states, such as those of power and registration, from which
+// a machine's status is computed.
 func stateProperties(m api.MachineDetail) properties {
 	states := properties{
 		{"Power", badge(m.Power)},

@@ -129,8 +129,8 @@ var registrationActions = []machineAction{
 }
 
 // registrationTransition returns an action that sends lifecycle event e to a machine's registration.
-// verb names the equivalent command, done begins the message that reports success, and effect is the
-// dialog's text.
+// The argument verb names the equivalent CLI subcommand. The success message is the argument done
+// followed by the machine's name. The argument effect is the text of the dialog.
 func registrationTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
 		action: action{

@@ -1,8 +1,9 @@
 // Package controltest is the fixture that the tests of the control plane and its features share.
 //
-// ForEachEngine gives a test the features over a new database of each engine. The test calls them
-// directly, and chooses the current time for each call. ForEachServer gives a test a running control
-// plane, with a client for each kind of caller. A package that uses either function must call Main.
+// ForEachEngine gives a test the control plane's services (control.Features) on a new database of
+// each engine, SQLite and PostgreSQL. The test calls the services directly, and chooses the current
+// time for each call. ForEachServer gives a test a running control plane, with a client for each
+// kind of caller. A package that uses either function must call Main.
 package controltest
 
 import (
@@ -41,8 +42,8 @@ func runChild(dir string) int {
 
 var alwaysOnBothEngines bool
 
-// MainOnBothEngines is Main for a package whose subject is the database, so that "make test" runs its
-// tests on PostgreSQL too.
+// MainOnBothEngines is like Main, but runs the tests on PostgreSQL as well as SQLite even under a
+// plain "make test". It is for packages that test the database itself.
 func MainOnBothEngines(m *testing.M) {
 	alwaysOnBothEngines = true
 	Main(m)
@@ -54,7 +55,7 @@ func Main(m *testing.M) {
 	testbed.UseMemoryTempDir()
 	auth.UseMinimumPasswordCost()
 	if dir := os.Getenv("MUSTERD_TEST_DIR"); dir != "" {
-		os.Exit(runChild(dir))
+		os.Exit(runChild(dir)) // a test has started this binary again, to run a control plane
 	}
 	code := m.Run()
 	stopCluster()

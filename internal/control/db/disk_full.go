@@ -22,11 +22,11 @@ const (
 	// commit instead of growing to its usual 16 MiB.
 	tightBelow = 32 << 20
 	// logHeadroom is the number of bytes that are preallocated beyond the end of the write-ahead log.
-	// The ballast alone is not enough: on ext4, root can fill the disk so far that deleting a file
+	// Filler files (the ballast) alone are not enough: on ext4, root can fill the disk so far that deleting a file
 	// gives other users no space.
 	logHeadroom = 1 << 20
 	// maxFullAttempts limits the attempts to commit one batch on a full disk. Several are needed,
-	// because another program may take the space that a piece of the ballast has freed.
+	// because another program may take the space that deleting a filler file has freed.
 	maxFullAttempts = 4
 )
 
@@ -36,7 +36,7 @@ func (e *sqlite) ballast() diskspace.Ballast {
 	return diskspace.Ballast(filepath.Join(filepath.Dir(e.path), "emergency-room"))
 }
 
-// onDisk returns the engine of a SQLite database on disk, or nil.
+// onDisk returns d's engine if d is a SQLite database that is stored in a file, and otherwise nil.
 func (d *DB) onDisk() *sqlite {
 	if e, is := d.engine.(*sqlite); is && e.file != nil {
 		return e
@@ -44,9 +44,9 @@ func (d *DB) onDisk() *sqlite {
 	return nil
 }
 
-// KeepEmergencyRoom creates the ballast, which reserves disk space for essential transactions, if the
-// database is a SQLite file. Every process that writes to the database then uses and refills the
-// ballast.
+// KeepEmergencyRoom creates a directory of filler files (the ballast) if the database is a SQLite
+// file. From then on, every process that writes to the database deletes filler files when an
+// essential transaction needs space on a full disk, and recreates them when space is free again.
 func (d *DB) KeepEmergencyRoom() error {
 	e := d.onDisk()
 	if e == nil {
@@ -97,11 +97,11 @@ func (t *Tx) checkEssential() error {
 type diskState struct {
 	tight    bool // less than tightBelow is free
 	full     bool // only essential transactions are committed
-	released bool // the transaction has used the ballast
+	released bool // a filler file was deleted to make space for the transaction
 }
 
-// checkDisk measures the disk before each transaction. Unless the disk is full, it also refills the
-// ballast and preallocates space for the write-ahead log.
+// checkDisk measures the disk before each transaction. Unless the disk is full, it also recreates
+// missing filler files (the ballast) and preallocates space for the write-ahead log.
 func (w *groupWriter) checkDisk() {
 	u, known := w.db.DiskUsage()
 	w.disk = diskState{tight: known && u.Free < tightBelow, full: known && u.IsFull()}
@@ -118,10 +118,12 @@ func (w *groupWriter) checkDisk() {
 	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // if this fails, the ballast still reserves space
 }
 
-// makeRoom frees a piece of the ballast before a commit on a full disk, where only essential jobs get
-// this far. A batch of logins first tries to fit in the space that the write-ahead log already has,
-// because another program may take whatever is freed. Other actions always get a piece, since they
-// also write to the journal of revocations.
+// makeRoom deletes a filler file before a commit on a full disk. All but essential transactions
+// have been refused by then.
+//
+// For a batch that has only logins, it deletes nothing until a commit has failed: the batch may fit
+// in the space that the write-ahead log already has, and another program may take whatever is freed.
+// Other actions always need new space, since they also write to the journal of revocations.
 func (w *groupWriter) makeRoom() {
 	onlyLogins := !slices.ContainsFunc(w.audited, func(e api.AuditEntry) bool { return e.Action != "login" })
 	mayFit := onlyLogins && !w.failedOnFullDisk
@@ -146,7 +148,9 @@ func (w *groupWriter) reuseLog(ctx context.Context) {
 	if errors.Join(sizeErr, statErr) != nil || !known {
 		return
 	}
-	// A checkpoint grows the database file by this many bytes, which must come from the ballast.
+	// A checkpoint grows the database file by this many bytes. Make that space by deleting filler
+	// files (the ballast), but count on no more than half of them. On a full disk, delete them only
+	// if this transaction has already had to.
 	growth := size - file.Size()
 	if growth > 0 {
 		mayRelease := w.disk.released || !w.disk.full

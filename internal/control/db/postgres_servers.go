@@ -31,7 +31,7 @@ type Servers struct {
 	Cluster string
 }
 
-// Servers returns where the database was at the last connection.
+// Servers returns the location of the database, as of the last time that d connected to it.
 func (d *DB) Servers() Servers {
 	p, is := d.engine.(*postgres)
 	if !is {
@@ -65,7 +65,8 @@ func IsOwnAddress(a netip.Addr) bool {
 }
 
 // withSettings appends settings to the PostgreSQL connection string text, where they override earlier
-// settings of the same name. The values must need no quoting in the keyword form.
+// settings of the same name. It does not quote values if text has the form "name=value name=value"
+// instead of being a URL, so they must need no quoting.
 func withSettings(text string, settings url.Values) string {
 	text = strings.TrimSpace(text)
 	if !postgresURI.MatchString(text) {
@@ -86,7 +87,7 @@ func WithHosts(text string, hosts []string) string {
 	return withSettings(text, url.Values{"host": {strings.Join(hosts, ",")}, "port": {strconv.Itoa(DefaultPort)}})
 }
 
-// SetHosts makes new connections to a shared database go to other hosts, at DefaultPort.
+// SetHosts makes new connections go to the given hosts, at DefaultPort. d must be a PostgreSQL database.
 func (d *DB) SetHosts(hosts []string) error {
 	m := d.engine.(*postgres).monitor
 	config, err := parsePostgres(WithHosts(m.config.ConnString(), hosts))
@@ -103,13 +104,13 @@ func (d *DB) SetHosts(hosts []string) error {
 // on another machine, except sslrootcert, which RemoteURL replaces with the file's content.
 var portableSetting = regexp.MustCompile(`(?:^|[?&\s])(sslmode|sslrootcert|channel_binding|require_auth|connect_timeout)\s*=\s*'?([^\s&']+)`)
 
-// loginURL returns a URL for another login at the servers of config. It has none of config's
-// credentials.
+// loginURL returns a URL that connects to the servers in config as the given user, and to the given
+// database. The URL contains none of config's credentials.
 func loginURL(config *pgx.ConnConfig, user *url.Userinfo, database string) (u url.URL) {
 	var hosts []string
 	settings := url.Values{}
 	for _, s := range servers(&config.Config) {
-		if strings.HasPrefix(s.Host, "/") {
+		if strings.HasPrefix(s.Host, "/") { // the directory of a UNIX socket
 			settings.Set("host", s.Host)
 			settings.Set("port", strconv.Itoa(int(s.Port)))
 		} else {
@@ -124,7 +125,8 @@ func loginURL(config *pgx.ConnConfig, user *url.Userinfo, database string) (u ur
 	return url.URL{Scheme: "postgres", User: user, Host: strings.Join(slices.Compact(hosts), ","), Path: "/" + database, RawQuery: settings.Encode()}
 }
 
-// RemoteURL returns the URL with which another replica reaches the PostgreSQL database as login.
+// RemoteURL returns the URL with which another replica reaches the PostgreSQL database, using the
+// given login and password.
 // sameMachine says that the other replica runs on this machine, and so can use a local address. If
 // this process verifies the server with a file of CA certificates, rootCA is the content of that file,
 // and the URL omits its path.

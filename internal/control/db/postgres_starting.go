@@ -20,19 +20,20 @@ SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_da
  AND pid NOT IN (SELECT pid FROM pg_stat_activity WHERE usesysid IS NOT NULL OR backend_type <> 'client backend')) s`
 
 	startingPollInterval = 100 * time.Millisecond
-	// startingPolls is how often a session may be found starting before it is terminated.
+	// startingPolls is the number of polls after which a session that is still starting is terminated.
 	startingPolls = 30
 )
 
 // SettleStartingSessions waits until the sessions that are now starting at a PostgreSQL server show
-// their user. It terminates any session that takes seconds to do so, whoever it belongs to, because a
-// client can hide in that state for half an hour with the option post_auth_delay. Call it after
-// disabling a login, and before the last search for that login's sessions.
+// their user in pg_stat_activity. It terminates any session that takes more than about three seconds
+// to do so, whoever it belongs to, because a client can stay anonymous there for half an hour with
+// the option post_auth_delay. Call it after disabling a login and before the last search for that
+// login's sessions, so that the search misses none.
 func SettleStartingSessions(ctx context.Context, queryRow func(sql, arg string) pgx.Row) error {
 	pids := ""
 	for i := range 2 * startingPolls {
-		// Sleep before the first query too, because a session takes its lock a moment after it was
-		// authenticated.
+		// Sleep before the first query too, because the query finds a session by its lock on the
+		// database, which the session takes only a moment after it was authenticated.
 		if err := ctxtime.Sleep(ctx, startingPollInterval); err != nil {
 			return err
 		}

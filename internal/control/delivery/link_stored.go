@@ -8,9 +8,10 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// storedDigestsQuery selects each stored document's api.Document name and its digest. The digest of the last
-// refresh request is left out once the registration has changed, because the same request may then have
-// another effect.
+// storedDigestsQuery selects the name (an api.Document) and the digest of each document that a
+// node's agent has uploaded. The agent does not send a document again if its digest is listed.
+// The agent's last request to refresh its registration counts as such a document, but only until the
+// registration changes, because repeating the request may then have another effect.
 var storedDigestsQuery = db.Define("links/stored", `
 SELECT kind, digest FROM node_mirrors WHERE node_id = $1
 UNION ALL SELECT 'report', digest FROM node_reports WHERE node_id = $1 AND slot = 'newest'
@@ -32,7 +33,8 @@ func (op Operations) LinkStored(ctx context.Context, q api.StoredQuery) (stored 
 	if err != nil {
 		return stored, err
 	}
-	// A starting agent skips its refresh request if that is stored, so record here that the machine was seen.
+	// A starting agent does not refresh its registration if the same refresh request is already
+	// stored. The refresh would have recorded that the machine was seen, so record that here.
 	if q.Starting && stored.Digests[api.RefreshDocument] != "" {
 		op.RecordHeartbeat(op.Now(), op.by.ServerUUID)
 	}

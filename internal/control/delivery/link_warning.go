@@ -15,17 +15,20 @@ import (
 // maxEventWarnings limits the number of warnings in one audit entry.
 const maxEventWarnings = 8
 
-// A placementWarning is a warning in an event.
+// A placementWarning is a warning about one placement, in the form in which audit entries list it.
 type placementWarning struct {
 	Module    string `json:"module,omitempty"`
 	Placement string `json:"placement"`
 	api.Warning
 }
 
-// amendWarnings compares the warnings in the reported health with those in prev, which is the decoded
-// document of stored, and returns the changes. It rewrites next so that each warning says since when it has
-// lasted. A placement that could not be checked keeps its old warnings, so that neither a restart of the
-// agent nor a failing check command clears a warning.
+// amendWarnings returns the warnings that a node's new health report raises and clears, compared
+// with its previous report. The arguments stored and next are the database copies of the previous
+// and the new report, and prev and reported are the same two reports decoded.
+//
+// It rewrites next so that each warning has the time at which it first appeared. A placement that
+// could not be checked keeps its old warnings, so that neither a restart of the agent nor a failing
+// check command clears a warning.
 func amendWarnings(
 	now time.Time, prev, reported []api.PlacementHealth, stored mirror, next *mirror,
 ) (raised, cleared []placementWarning, err error) {
@@ -99,7 +102,8 @@ func (s *Service) emitWarningEvent(t *store.Tx, action string, all []placementWa
 	return err
 }
 
-// describeWarnings returns the most severe of a node's warnings, with the names of their modules.
+// describeWarnings returns up to maxEventWarnings of the given warnings, the most severe first, with
+// the names of their modules filled in.
 func (s *Service) describeWarnings(t *store.Tx, nodeID string, all []placementWarning) ([]placementWarning, error) {
 	slices.SortStableFunc(all, func(a, b placementWarning) int { return a.Compare(b.Warning) })
 	all = all[:min(len(all), maxEventWarnings)]

@@ -30,7 +30,7 @@ type eventHub struct {
 
 	mu   sync.Mutex
 	subs map[*subscriber]struct{}
-	pos  int64 // last feed entry broadcast
+	pos  int64 // sequence number of the last audit entry that was broadcast
 	stop context.CancelFunc
 	seen map[string]int64 // last log line broadcast for each running install, by operation ID
 	work sync.WaitGroup
@@ -172,9 +172,10 @@ func approvedOperation(e api.AuditEntry) string {
 	return d.Operation
 }
 
-// broadcast sends events to every subscriber without blocking, and stores pos and seen as the hub's
-// progress. A subscriber whose buffer is full is dropped and must resume from its last event. If ctx
-// has ended, broadcast does nothing, because a new goroutine may already be serving the subscribers.
+// broadcast sends events to every subscriber without blocking, and records in h.pos and h.seen how
+// far the audit log and the install logs have been sent. A subscriber whose buffer is full is dropped
+// and must resume from its last event. If ctx has ended, broadcast does nothing, because the hub was
+// stopped and may since have been restarted in a new goroutine.
 func (h *eventHub) broadcast(ctx context.Context, events []api.FeedEvent, pos int64, seen map[string]int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -189,8 +190,8 @@ func (h *eventHub) broadcast(ctx context.Context, events []api.FeedEvent, pos in
 	}
 }
 
-// send queues events without blocking, and reports whether all of them fit. A subscriber whose buffer
-// is empty receives as many as fit.
+// send queues events without blocking, and reports whether all of them fit. If they do not all fit,
+// it queues none, unless the buffer is empty. In that case it queues as many as fit.
 func (s *subscriber) send(events []api.FeedEvent) bool {
 	free := cap(s.in) - len(s.in)
 	if free < len(events) && len(s.in) > 0 {
@@ -274,10 +275,10 @@ type eventReader struct {
 	deliver        func(api.FeedEvent) error
 	maySeeChanges  bool  // the caller may see audit entries
 	maySeeProgress bool  // the caller may see the lines of install logs
-	pos            int64 // the last audit entry that was delivered or skipped
+	pos            int64 // sequence number of the last audit entry that was delivered or skipped
 }
 
-// replay emits stored events up to position to.
+// replay emits the audit entries after r.pos, up to and including the given sequence number.
 func (r *eventReader) replay(ctx context.Context, to int64) error {
 	if !r.maySeeChanges {
 		r.pos = max(r.pos, to)
@@ -347,8 +348,7 @@ func errTooSlow(pos int64) error {
 	return p
 }
 
-// emit passes an event to the callback if it matches the query and the caller may see
-// it.
+// emit passes e to r.deliver if e matches r.query and the caller may see it.
 func (r *eventReader) emit(e api.FeedEvent) error {
 	maySee := r.maySeeProgress
 	if e.ID != 0 { // only audit entries have an ID

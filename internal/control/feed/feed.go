@@ -19,7 +19,7 @@ import (
 const PageSize = 200 // audit entries read per query
 
 // A Watcher reads the change feed once for all long polls in this process and wakes
-// those that a change concerns. It runs only while it has users.
+// those that a change concerns. It runs only while it has a subscriber or a caller of Retain.
 type Watcher struct {
 	db        *db.DB
 	log       *slog.Logger
@@ -71,8 +71,9 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 // anySubject subscribes to entries of every subject.
 const anySubject = ""
 
-// WaitUntil calls check now and after each change to subject, until check returns true
-// or an error. Reaching the timeout or the end of ctx is not an error.
+// WaitUntil calls check now and after each audit entry with the given subject, until check returns
+// true or an error. It gives up without an error when ctx ends, or after the duration wait and one
+// last call of check.
 func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Duration, check func() (done bool, err error)) error {
 	if wait <= 0 {
 		_, err := check()

@@ -19,8 +19,8 @@ var erasedAfterUseQuery = db.Define("erasures/after-use", `
 SELECT COUNT(*) FROM erasures
 WHERE identity = $1 AND state = 'erased' AND created_at > (SELECT created_at FROM disks WHERE disk_id = $2)`)
 
-// findErasedAfterUse tells, for each failing disk that was once in service, whether it has been erased
-// since. The result is keyed by the ID that the disk had then.
+// findErasedAfterUse reports, for each failing disk that was once in service, whether it has been
+// erased since it was adopted. The result is keyed by the disk's PreviousDiskID.
 func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]bool, error) {
 	erased := map[string]bool{}
 	for _, u := range disks {
@@ -36,8 +36,8 @@ func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]boo
 	return erased, nil
 }
 
-// DescribeErasures finds those of the disks that have an open erasure anywhere in the fleet. It maps the
-// precise identity of each to a message that says why the disk cannot be used.
+// DescribeErasures finds which of the given disks have an unfinished erasure on any node. It maps the
+// PreciseIdentity of each such disk to a message that says why the disk cannot be used.
 func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]string, error) {
 	reasons := map[string]string{}
 	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan db.Scan) error {

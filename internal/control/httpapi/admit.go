@@ -10,7 +10,8 @@ import (
 
 // An Admitter checks the messages of nodes and booters.
 type Admitter interface {
-	// Admit checks a node's message, to which message points. It applies the size limits, and removes
+	// Admit checks the decoded body of a node's request, which is passed as a pointer.
+	// It applies the size limits, and removes
 	// what the node has no right to report. If Admit returns an error, the message must have no effect.
 	Admit(ctx context.Context, message any) error
 	// AdmitBooter is like Admit, for a booter's request. *name is the booter's name as the request gives
@@ -30,7 +31,7 @@ func (r *route) isForNodes() bool {
 func (a *API) admitMessage(ctx context.Context, message any) error {
 	switch m := message.(type) {
 	case *ownedRequest:
-		return nil // decodeList has already checked each entry against the limits
+		return nil // ownedRequest.decodeList has already checked each entry against the limits
 	case *healthList:
 		message = &m.Health
 	}

@@ -33,7 +33,8 @@ type ownedList struct {
 	Owned []resource.Owned `json:"owned" nullable:"false"`
 }
 
-// An ownedRequest is an ownedList whose entries have been checked and encoded again.
+// An ownedRequest is an agent's upload of the list of resources that it manages. It holds the list
+// as JSON, which was encoded anew after each entry had been checked.
 type ownedRequest struct {
 	list  string
 	count int
@@ -63,7 +64,8 @@ func marshalBody(w io.Writer, v any) error {
 	return nil
 }
 
-// emptyEntrySize is how much an entry can grow when its missing fields are added.
+// emptyEntrySize is the most bytes by which the JSON of a resource.Owned can grow when it is decoded
+// and encoded again, which adds the fields that the sender left out.
 const emptyEntrySize = len(`"ref":"","origin":"","since":"0001-01-01T00:00:00Z","generation":0,`)
 
 // maxOwnedFields limits the number of fields in the object around the list. The JSON reader keeps every
@@ -88,7 +90,8 @@ func (o *ownedRequest) decode(data []byte) error {
 			return in.Decode(new(json.RawMessage)).First()
 		}
 		if seen {
-			// The name was repeated in another case. Each such list would allocate room for the whole body.
+			// The field was repeated with other capitalization, such as "Owned". Refuse that, because
+			// each repetition would allocate a buffer as large as the whole body.
 			return markedError("owned", strictjson.RepeatedMessage)
 		}
 		seen = true
@@ -119,8 +122,8 @@ func (o *ownedRequest) decodeList(in *strictjson.Reader, size int) error {
 		if path, found := findBadTime(reflect.ValueOf(entry)); found {
 			return markedError(fmt.Sprintf("owned[%d]%s", o.count, path), timeRule)
 		}
-		// Only the reference is bounded. The other fields are just sent back to the node, which needs them
-		// unchanged.
+		// Apply the size limits only to Ref. The other fields are just sent back to the node, which
+		// needs them unchanged.
 		if err := messages.Bound(&entry.Ref); err != nil {
 			return err
 		}

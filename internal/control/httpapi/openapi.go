@@ -9,7 +9,8 @@ import (
 )
 
 // documentResponses adds the responses that huma cannot derive from the handler's types. It
-// runs after registration, because huma omits the error response if an operation lists several.
+// runs after the operation has been registered with huma, because huma omits its default error
+// response from an operation that already lists several responses.
 func (r *route) documentResponses(path *huma.PathItem) {
 	h := map[string]*huma.Operation{
 		"GET":    path.Get,

@@ -58,7 +58,8 @@ func (r *route) isRefusal(q *requestInfo, p *api.Problem) bool {
 	case api.CodeUnauthenticated, api.CodeForbidden:
 		return true
 	case api.CodeTooMany:
-		// This code throttles someone who guesses credentials. For a machine it is only flow control.
+		// For a person or an anonymous caller, this code may mean that they were throttled for guessing
+		// credentials. For a machine it is only flow control.
 		return !q.caller.IsMachine()
 	case api.CodeGone:
 		return p.Type == api.TypeExpunged
@@ -72,9 +73,9 @@ func (r *route) isRefusal(q *requestInfo, p *api.Problem) bool {
 	return false
 }
 
-// changes reports whether the operation can change something. Its method alone does not tell, because
-// previews are POST requests too. So an operation that needs credentials and that a viewer may call
-// counts as a preview.
+// changes reports whether the operation can change something. The HTTP method alone does not tell,
+// because previews, which change nothing, are POST requests too. An operation is taken to be a
+// preview if it needs credentials, but the read-only viewer role is enough to call it.
 func (r *route) changes() bool {
 	viewer := api.Caller{Operator: "viewer", Role: api.Viewer}
 	return !r.IsRead() && (r.Permits(api.Caller{}) || !r.Permits(viewer))

@@ -35,7 +35,8 @@ func (op Operations) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.B
 		return api.BootPolicy{}, err
 	}
 	var set api.BootPolicy
-	// Seq is the request's precondition. It is cleared so that the audit entry does not record it.
+	// p.Seq is the sequence number that the caller expects the stored policy to have. It is not part
+	// of the new policy, so it is cleared to keep it out of the audit entry.
 	expected := p.Seq
 	p.Seq = 0
 	err := op.Write(ctx, "setting the boot policy", op.Now(), op.by, func(t *store.Tx) (err error) {
@@ -122,9 +123,10 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	return writePolicy(t, old, p)
 }
 
-// RestrictBootPolicy repeats on the current boot policy the part of an earlier change, from was to next,
-// that took access away: it removes the SSH keys that the change removed, and turns off automatic
-// enrollment if the change did. It reports whether the current policy had to be modified.
+// RestrictBootPolicy repeats on the current boot policy the part of an earlier change that took
+// access away. The arguments was and next are the policy before and after that change. It removes
+// the SSH keys that the change removed, and turns off automatic enrollment if the change turned it
+// off. It reports whether the current policy had to be modified.
 func RestrictBootPolicy(t *store.Tx, was, next api.BootPolicy) (bool, error) {
 	old, err := store.FindBootPolicy(t)
 	if err != nil {
@@ -149,7 +151,8 @@ func RestrictBootPolicy(t *store.Tx, was, next api.BootPolicy) (bool, error) {
 	return true, writePolicy(t, old, &p)
 }
 
-// writePolicy audits and stores p in place of old without any checks, and sets its sequence number.
+// writePolicy replaces the boot policy with p without any checks, and sets p.Seq. It writes an audit
+// entry with both p and the old policy.
 func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error) {
 	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject(), db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
@@ -164,8 +167,8 @@ func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error)
 	return updateNetworkNames(t, old.Networks, p)
 }
 
-// authorizePolicyChange checks that by may change the boot policy from old to next. It requires the
-// permission for the most sensitive field that differs.
+// authorizePolicyChange checks that the given caller may change the boot policy from old to next. It
+// requires the permission for the most sensitive field that differs.
 func authorizePolicyChange(by api.Caller, old, next api.BootPolicy) error {
 	if !slices.Equal(old.SSHKeys, next.SSHKeys) {
 		return by.Require(api.ActRootPassword, "change the boot policy's SSH keys, which give root access to every node")
@@ -237,14 +240,15 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 }
 
 // rejectSharedTags refuses a new allowlist entry whose service tag many machines share. Existing entries
-// are not checked: one whose tag was declared shared later matches no machine, and must not block other
-// changes to the policy.
+// are not checked. If an entry's tag has been declared shared since the entry was added, the entry
+// merely matches no machine, and must not block other changes to the policy.
 func rejectSharedTags(t *store.Tx, old, next []api.AllowEntry) error {
 	shared, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
 	for i, e := range next {
+		// shared.Serial returns "" for a serial number that does not identify one machine.
 		if e.ServiceTag != "" && shared.Serial(e.ServiceTag) == "" && !slices.Contains(old, e) {
 			return api.Invalid(fmt.Sprintf("allow[%d].service_tag", i),
 				"%q is a placeholder shared by many machines; allow the board's serial number or the MAC address instead", e.ServiceTag)

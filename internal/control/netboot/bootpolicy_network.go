@@ -22,8 +22,8 @@ func networkAt(networks []api.AdminNetwork, address string) *api.AdminNetwork {
 	return nil
 }
 
-// newNames maps the name of each network in old to the name of the network in next that has the same
-// prefix. It leaves out a network whose prefix next lacks.
+// newNames maps the name of each old network to the name of the new network that has the same
+// prefix. It leaves out an old network whose prefix is not among the new networks (the argument next).
 func newNames(old, next []api.AdminNetwork) map[string]string {
 	newName := map[string]string{}
 	for _, was := range old {
@@ -58,8 +58,8 @@ func authorizeBooterNetworks(t *store.Tx, old, next []api.AdminNetwork) error {
 }
 
 // updateNetworkNames updates the names by which booters and boot records refer to networks, after the
-// policy's networks have changed from old. A network is identified by its prefix, so it keeps its booters
-// and NICs when it is renamed.
+// old networks have been replaced by p.Networks. A network is identified by its prefix, so it keeps its
+// booters and NICs when it is renamed.
 func updateNetworkNames(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) error {
 	isSame := func(a, b api.AdminNetwork) bool { return a.Name == b.Name && a.Prefix == b.Prefix }
 	if slices.EqualFunc(old, p.Networks, isSame) {
@@ -76,7 +76,7 @@ func updateNetworkNames(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) 
 	for _, r := range records {
 		name := r.Network
 		if r.Address == "" {
-			name = newName[r.Network] // "" if the network was removed; the next sighting then selects one
+			name = newName[r.Network] // "" if the network was removed; the NIC's next boot request then selects one
 		} else if n := networkAt(p.Networks, r.Address); n != nil {
 			name = n.Name
 		}

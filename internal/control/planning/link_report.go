@@ -16,8 +16,9 @@ import (
 var getReportQuery = db.Define("reports/get", `
 SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
 
-// Keys under which agents' documents are stored. A slot is a key of node_reports, which holds the
-// reports on applying a declaration. A mirror is a key of node_mirrors, which holds the other documents.
+// Keys under which the documents that an agent uploads are stored. NewestReportSlot selects, in the
+// table node_reports, the agent's latest report on applying a declaration. HealthMirror selects, in
+// the table node_mirrors, its latest report on the health of its placements.
 const (
 	NewestReportSlot = "newest"
 	HealthMirror     = "health"
@@ -25,8 +26,8 @@ const (
 
 // Limits for detecting reordered apply reports. A report older than the stored one was
 // either delayed in transit or made after the machine's clock was set back. It counts
-// as delayed only if it is slightly older and arrives soon after; otherwise it is
-// accepted.
+// as delayed only if it is less than maxLateReportAge older than the stored report, and arrives
+// within LateReportWindow of it. Otherwise it is accepted.
 const (
 	maxLateReportAge = time.Hour
 	LateReportWindow = 2 * time.Minute
@@ -58,11 +59,11 @@ func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
 		if len(document) <= maxDetailedReport {
 			return json.Unmarshal(document, r)
 		}
-		// Request handlers free the garbage of a huge document themselves, but the planner calls this
-		// outside any request.
+		// Free the memory that decoding a huge document leaves behind. Request handlers do so
+		// themselves, but the planner calls this function outside any request.
 		defer ratelimit.Reclaim(len(document))
-		// The outer Lines field hides that of the embedded report from the decoder.
-		lineCount := bytes.Count(document, []byte(`{"ref":`))
+		lineCount := bytes.Count(document, []byte(`{"ref":`)) // an estimate, used only as a capacity
+		// The outer Lines field hides the embedded report's Lines field from the decoder.
 		outline := struct {
 			*resource.Report
 			Lines []lineOutline `json:"lines"`
@@ -88,8 +89,8 @@ type skippedJSON struct{}
 
 func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
 
-// FindReport returns the report in one of a node's slots, decoded with decode. Found is false if the
-// slot is empty.
+// FindReport returns the node's apply report that is stored under the key slot, such as
+// NewestReportSlot. It decodes the report with the given function. Found is false if there is none.
 func FindReport(
 	from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error,
 ) (stored StoredReport, err error) {
@@ -109,7 +110,8 @@ func FindReport(
 }
 
 // IsLate reports whether r seems to have been delayed in transit, and overtaken by the stored report.
-// A report for a newer generation is never late. If its time is earlier, the machine's clock was set back.
+// A report for a newer generation of the declaration is never late: if it is dated before the stored
+// report, then the machine's clock was set back.
 func (s StoredReport) IsLate(r resource.Report, now time.Time) bool {
 	if !s.Found || r.Generation > s.generation {
 		return false

@@ -22,8 +22,9 @@ func findNewestSecrets(from db.Querier) (map[string]int64, error) {
 	return newest, err
 }
 
-// checkSecretVersionsExist rejects a plan that starts to use a version of a secret that
-// was replaced and deleted during planning.
+// checkSecretVersionsExist returns a conflict if blueprint b uses a version of a secret that its
+// parent did not use, and that no longer exists. This happens if the secret was replaced, and the old
+// version deleted, while b was being planned.
 func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
 	pinned := store.PinnedSecrets(b)
 	if len(pinned) == 0 {

@@ -15,8 +15,9 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// withTimeToSave returns a context that ends five seconds after ctx. A result can then still be
-// saved while musterd shuts down, and at other times no fixed timeout loses it when the database is slow.
+// withTimeToSave returns a context that ends five seconds after ctx. It lets the result of a call
+// to a BMC be saved while musterd shuts down. Unlike a fixed timeout, it does not end, and so lose
+// the result, merely because the database is slow.
 func withTimeToSave(ctx context.Context) (context.Context, context.CancelFunc) {
 	saving, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := safego.OnDone(ctx, func() { safego.After(5*time.Second, cancel) })
@@ -40,7 +41,7 @@ func (s *Service) callDueBMCs(ctx context.Context) error {
 }
 
 // A heldLease shares a lease between the goroutine that calls the BMC and the one that renews the lease.
-// Each renewal replaces current, because a lease is identified by its expiry time.
+// Each renewal replaces the field current, because a lease is identified by its expiry time.
 type heldLease struct {
 	mu      sync.Mutex
 	current BMCLease
@@ -76,11 +77,14 @@ func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()
 	}
 }
 
-// useBMCLease carries out the poll or operation of lease l, renews the lease meanwhile, and saves the result.
+// useBMCLease carries out the poll or power action for which lease l was taken, and saves the result.
+// It keeps renewing the lease while the call to the BMC lasts.
 func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
 	if l.Run == nil {
+		// This is only a poll. Register it for the duration of the call, so that
+		// stopConflictingPolls can cancel it.
 		defer s.addPoll(l.ID, stop)()
 	}
 	var renewal sync.WaitGroup
@@ -173,9 +177,10 @@ func (s *Service) runPowerAction(ctx context.Context, controller bmc.Controller,
 
 var errLeftOff = errors.New("the machine was powered off and may still be off")
 
-// cyclePower powers the machine off and on. In between it checks that the cycle is still
-// allowed, because the machine may have been expunged meanwhile. It does not use the protocols'
-// own cycle commands: several vendors lack them, and their off phase can pass between two readings.
+// cyclePower powers the machine off and on. Before powering on, it checks that the cycle is still
+// allowed, because the machine may have been expunged since the cycle began. It does not use the BMC
+// protocols' own cycle commands: several vendors lack them, and they can switch the machine off so
+// briefly that no reading of the power state confirms it.
 func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l BMCLease, h *heldLease) error {
 	if l.Run.OffAt.IsZero() {
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {

@@ -26,6 +26,8 @@ func ExpireConflict(t *store.Tx, id string) (bool, error) {
 		return false, nil
 	}
 	f := lifecycle.Facts{Overdue: !t.Now.Before(hw.LastSeen.Add(lifecycle.ConflictDeadline))}
+	// Ask the lifecycle rules only whether the machine may expire now. Its new state is not needed,
+	// because the machine is deleted.
 	if _, err := lifecycle.Apply(lifecycle.State{Machine: hw.State}, lifecycle.ExpireConflict, -1, f); err != nil {
 		return false, store.RefusalProblem(err, "machine "+id)
 	}
@@ -102,8 +104,9 @@ DELETE FROM enrollment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, ex
 	dropWindowQuery = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
 )
 
-// PurgeToken deletes an ended enrollment token that is past retention.
+// PurgeToken deletes an enrollment token that was used, was revoked or expired longer ago than the
+// retention period.
 func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropTokenQuery, id) }
 
-// PurgeWindow deletes an ended enrollment window that is past retention.
+// PurgeWindow deletes an enrollment window that ended longer ago than the retention period.
 func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindowQuery, kind) }

@@ -66,7 +66,8 @@ func (c *Client) authorizeDevice(ctx context.Context, p *provider) (_ api.SSOLog
 		return api.SSOLogin{}, "", api.Problemf(api.CodeNotFound, "cannot start a device login: the identity provider does not offer the device flow; "+
 			"enable it there, or log in with a password")
 	}
-	// DeviceAuth does not authenticate the client, which RFC 8628, section 3.1 requires.
+	// RFC 8628, section 3.1 requires the client to authenticate itself, but DeviceAuth sends no
+	// client secret. Add the secret here.
 	var options []oauth2.AuthCodeOption
 	if p.oauth.Endpoint.AuthStyle == oauth2.AuthStyleInHeader {
 		ctx = oidc.ClientContext(ctx, c.withBasicAuth())
@@ -124,7 +125,7 @@ func (c *Client) Finish(ctx context.Context, r api.FinishSSORequest) (Identity, 
 
 var errDenied = loginFailed("the request was denied at the identity provider")
 
-// checkRedirect checks the parameters of the provider's redirect. It checks the state first,
+// checkRedirect checks the parameters of the provider's redirect. It checks the OAuth state first,
 // because unless that matches, anyone could have written the other parameters.
 func checkRedirect(pending pendingLogin, r api.FinishSSORequest) error {
 	switch {
@@ -138,12 +139,14 @@ func checkRedirect(pending pendingLogin, r api.FinishSSORequest) error {
 	return nil
 }
 
-// redeem makes one request to the token endpoint.
+// redeem asks the provider's token endpoint, once, to exchange a login's authorization code or device
+// code for a token.
 func (p *provider) redeem(ctx context.Context, pending pendingLogin, code string) (*oauth2.Token, error) {
 	if pending.Flow == api.SSOCodeFlow {
 		return p.oauth.Exchange(ctx, code, redirectOption(pending), oauth2.VerifierOption(pending.Verifier))
 	}
-	// Config.DeviceAccessToken would poll until the login ends, but here the caller polls.
+	// Config.DeviceAccessToken would poll until the login ends, but here the user's client does the
+	// polling. A clientcredentials.Config with its grant type overridden sends just one request.
 	poll := clientcredentials.Config{
 		ClientID: p.oauth.ClientID, ClientSecret: p.oauth.ClientSecret, TokenURL: p.oauth.Endpoint.TokenURL, AuthStyle: p.oauth.Endpoint.AuthStyle,
 		EndpointParams: url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {pending.DeviceCode}},

@@ -35,7 +35,7 @@ func (c *Client) sealHandle(l pendingLogin) (string, error) {
 		return "", err
 	}
 	// Anonymous callers can create any number of handles. Handles therefore have a key of their own,
-	// and use XChaCha20, whose random nonces are too long to repeat.
+	// and use XChaCha20, whose nonces are so long that random ones never collide in practice.
 	aead, err := chacha20poly1305.NewX(c.keys()[0])
 	if err != nil {
 		return "", err
@@ -50,7 +50,7 @@ var (
 	errExpired      = loginFailed("the login has expired")
 )
 
-// openHandle decrypts a handle with whichever of the keys fits, and checks that the login has not expired.
+// openHandle decrypts a handle with whichever of c.keys() fits, and checks that the login has not expired.
 func (c *Client) openHandle(handle string) (l pendingLogin, err error) {
 	sealed, err := base64.RawURLEncoding.DecodeString(handle)
 	if err != nil {

@@ -19,10 +19,10 @@ const checkpointKeyName = "checkpoints"
 
 func installationKeyOwner(name string) string { return "installation key " + name }
 
-// openSigner loads the key that signs checkpoints, and creates it on first use. The key is stored, so
-// that it survives a rotation of the master key. It is derived from the master key instead of being
-// random, so that a backup from before its creation yields the same key and still recognizes later
-// checkpoints.
+// openSigner loads the key that signs checkpoints of the audit log, and creates it on first use. The
+// signing key is stored, so that it survives a rotation of the master key. It is derived from the
+// master key instead of being random, so that a database restored from a backup that lacks the signing
+// key arrives at the same key, and can verify the checkpoints that were signed after the backup.
 func (s *Store) openSigner(ctx context.Context, master []byte) error {
 	var sealed []byte
 	if err := s.Read(ctx, "reading the checkpoint key", func(r *db.ReadTx) error {

@@ -24,8 +24,9 @@ var (
 
 // A masterKeyRow says which master keys the database uses.
 type masterKeyRow struct {
-	// These are fingerprints. next is that of a proposed key that is not in use yet, and previous that of
-	// a key with which some values are still encrypted. Both may be empty.
+	// These are fingerprints of master keys. The field current identifies the key in use, next a key
+	// that a rotation has proposed, and previous an old key with which some values are still
+	// encrypted. The last two may be empty.
 	current, next, previous string
 	replaced                []byte // a []replacedKey in JSON, encrypted with the current key
 }
@@ -41,8 +42,9 @@ func (s *Store) readMasterKeyRow(ctx context.Context) (masterKeyRow, error) {
 	})
 }
 
-// A replacedKey is what is kept of a master key after a rotation: the derived keys with which earlier
-// hashes can still be looked up. It cannot decrypt any stored value.
+// A replacedKey is what is kept of a master key after a rotation: the hashing keys that were
+// derived from it. Values such as approval codes are stored as keyed hashes, and those from before the
+// rotation can be found only with these keys. A replacedKey cannot decrypt any stored value.
 type replacedKey struct {
 	Fingerprint string     `json:"fingerprint"`
 	Lookup      LookupKeys `json:"lookup"`
@@ -62,7 +64,7 @@ type keyring struct {
 	replaced []replacedKey
 }
 
-// keyring finds the keys that row names. It fails if stored values need a key that this
+// keyring finds the master keys whose fingerprints are in the given row. It fails if stored values need a key that this
 // process does not have.
 func (v *Vault) keyring(row masterKeyRow) (*keyring, error) {
 	for _, fingerprint := range []string{row.current, row.previous} {
@@ -83,7 +85,8 @@ func (v *Vault) keyring(row masterKeyRow) (*keyring, error) {
 }
 
 // lookupKeys returns the keys under which a value may have been hashed, the current ones first.
-// They include a proposed key, which another replica may already be using.
+// They include the keys derived from a master key that a rotation has proposed, because another
+// replica may already be using it.
 func (r *keyring) lookupKeys(now time.Time) []LookupKeys {
 	all := []LookupKeys{r.current.lookup}
 	if r.next != nil {
@@ -101,7 +104,8 @@ func (r *keyring) lookupKeys(now time.Time) []LookupKeys {
 // RefreshKeyring, or the last transaction that used a master key.
 func (v *Vault) LookupKeys(now time.Time) []LookupKeys { return v.ring.Load().lookupKeys(now) }
 
-// LookupKeys returns the keys under which a value may have been hashed. New values use the first.
+// LookupKeys returns the keys with which a stored hash, such as that of an approval code, may have
+// been computed. There are several around a rotation of the master key. New hashes use the first.
 func (t *Tx) LookupKeys() ([]LookupKeys, error) {
 	ring, err := t.keyring()
 	if err != nil {
@@ -110,8 +114,9 @@ func (t *Tx) LookupKeys() ([]LookupKeys, error) {
 	return ring.lookupKeys(t.Now), nil
 }
 
-// keyring returns the database's keys, which cannot change before t ends. Even a replica that
-// was paused during a rotation therefore never writes with the old key.
+// keyring returns the master keys that the database uses, and locks their row so that they cannot
+// change before t ends. Even a replica that was paused during a rotation therefore never writes with
+// the old key.
 func (t *Tx) keyring() (*keyring, error) {
 	if t.ring != nil {
 		return t.ring, nil
@@ -127,8 +132,9 @@ func (t *Tx) keyring() (*keyring, error) {
 	return t.ring, nil
 }
 
-// Seal encrypts a secret with the master key and binds it to owner, so that it cannot be
-// decrypted if moved to another row. The column that stores it must be in SealedColumns.
+// Seal encrypts a secret with the master key. The argument owner names the row that will hold the
+// result, and must be given again to decrypt it, so a value that is moved to another row is
+// unreadable. The column that stores the result must be in SealedColumns.
 func (t *Tx) Seal(secret []byte, owner string) ([]byte, error) {
 	ring, err := t.keyring()
 	if err != nil {
@@ -147,8 +153,8 @@ func (t *Tx) SealJSON(v any, owner string) ([]byte, error) {
 }
 
 // sealKey is like Seal, for one of the installation's own keys, such as the CA's. It takes its nonce
-// from crypto/rand instead of Options.Rand, so that creating such a key does not change the IDs in a
-// simulation.
+// from crypto/rand instead of Options.Rand, because a simulation draws its IDs from
+// Options.Rand, and creating such a key must not change them.
 func (t *Tx) sealKey(key []byte, owner string) ([]byte, error) {
 	ring, err := t.keyring()
 	if err != nil {
@@ -200,8 +206,8 @@ func (s *Store) loadKeyring(ctx context.Context) (masterKeyRow, error) {
 }
 
 // RefreshKeyring reloads which master keys the database uses, so that this process follows a rotation.
-// If a rotation proposes a key that this process lacks, it stores replica as the name of the replica
-// that lacks it, which stops the rotation, and returns an error.
+// If a rotation proposes a key that this process lacks, it returns an error, and records in the
+// database that the named replica lacks the key. That record stops the rotation.
 func (s *Store) RefreshKeyring(ctx context.Context, now time.Time, replica string) error {
 	row, err := s.loadKeyring(ctx)
 	if err != nil {

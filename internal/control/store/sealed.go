@@ -10,7 +10,8 @@ import (
 )
 
 // SealedColumns lists every column whose values come from Tx.Seal, so that a rotation of the master
-// key re-encrypts them. If values are copied from one column to another, the source must come first.
+// key re-encrypts them. If values are copied from one column to another, the source column must be
+// listed first, or an old-key value could be copied into a column that was already re-encrypted.
 var SealedColumns = []*SealedColumn{
 	sealedColumn("authorities", "sealed_key", "authority/%d", "version", int64(0)),
 	sealedColumn("bmcs", "sealed", "bmc %s", "bmc_id", ""),
@@ -40,8 +41,8 @@ var SealedColumns = []*SealedColumn{
 type SealedColumn struct {
 	Table, Column string
 
-	owner         string // format of a value's owner; its arguments are the primary key
-	first         []any  // sorts before every primary key, and has its types
+	owner         string // format that turns a row's primary key into the owner argument of Tx.Seal
+	first         []any  // a key that sorts before every primary key, and whose parts have the same Go types
 	page, replace *db.Query
 }
 
@@ -49,8 +50,9 @@ type SealedColumn struct {
 // declaration can have megabytes.
 const sealedPage = 32
 
-// sealedColumn describes an encrypted column. owner is the format of the string that its values are
-// sealed for, with the primary key as arguments. first is a primary key that sorts before all others.
+// sealedColumn describes an encrypted column. The argument owner is a format string that turns a
+// row's primary key into the owner that was passed to Tx.Seal. The argument first is a primary key
+// that sorts before all others, where paging through the table begins.
 func sealedColumn(table, column, owner, primaryKey string, first ...any) *SealedColumn {
 	n, name := len(first), "sealed/"+strings.ReplaceAll(table+"-"+column, "_", "-")
 	return &SealedColumn{
@@ -68,7 +70,8 @@ type sealedValue struct {
 	sealed, plain []byte
 }
 
-// readSealed returns the next values of c after a primary key.
+// readSealed returns up to sealedPage encrypted values of column c, from the rows that follow the
+// given primary key.
 func (s *Store) readSealed(ctx context.Context, c *SealedColumn, after []any) (page []sealedValue, err error) {
 	err = s.Read(ctx, "reading encrypted values", func(r *db.ReadTx) error {
 		page = nil

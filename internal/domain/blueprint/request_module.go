@@ -9,7 +9,7 @@ import (
 // A ModuleRestart is a blueprint that records the request to restart a module's placements, or its
 // cancellation.
 type ModuleRestart struct {
-	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
+	Blueprint *api.Blueprint // a modified copy of the parent blueprint; it still has the parent's ID
 	Changed   []Request      // one for each placement whose request was recorded or canceled
 	Result    api.ModuleRestart
 }

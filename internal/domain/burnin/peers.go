@@ -9,8 +9,8 @@ import (
 const (
 	// minPeers is the number of other machines that a comparison needs.
 	minPeers = 4
-	// A part is slow below slowPercent of its peers' median. Healthy disks of one model stay above that,
-	// although a hard disk is slower on its inner tracks.
+	// slowPercent is the percentage of the other machines' median speed below which a part counts as
+	// slow. Healthy disks of one model stay above it, although a hard disk is slower on its inner tracks.
 	slowPercent = 70
 )
 
@@ -33,7 +33,7 @@ func isMeasured(c api.BurnInCheck) bool { return c.State == api.BurnInPassed && 
 // Compare compares the speeds in the burn-ins of machines of one model. It sets PeerSpeed and Slow in
 // each check that has enough peers, and returns the burn-ins that it changed.
 //
-// A check is judged once, as soon as enough other machines have finished, and then keeps its verdict.
+// These fields are set once, as soon as enough other machines have finished, and never revised.
 // Anyone on the boot network can invent machines, so an approved machine is compared only with other
 // approved machines.
 func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.BurnIn) {

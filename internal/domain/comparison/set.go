@@ -15,11 +15,11 @@ import (
 )
 
 // A Set holds the values of a machine's parts, BIOS settings or firmware versions. It is immutable.
-// Machines with equal values should share one Set, which is then judged only once.
+// Machines with equal values should share one Set, so that it is compared with the others only once.
 type Set struct {
 	entries []*entry
 	byName  map[string]*entry // by sourceName
-	source  Source            // empty for parts
+	source  Source            // where the settings or firmware versions come from; empty in a set of parts
 
 	// The remaining fields are used only in a set of parts.
 	model     string
@@ -75,7 +75,7 @@ func (s *Set) Key() string {
 	return b.String()
 }
 
-// A Source is where a List comes from. Sources name and format values in their own ways, so
+// A Source is where BIOS settings or firmware versions were read. Sources name and format values in their own ways, so
 // only values from the same source are compared.
 type Source string
 
@@ -90,13 +90,14 @@ var Sources = []Source{AgentSettings, BMCSettings, BMCFirmware}
 
 // These lists recognize the BIOS settings that differ by design. A setting whose name ends in one of
 // ownSuffixes identifies the machine, and a setting whose name contains one of ownWords changes as the
-// machine boots. tally.commonest also detects such settings, but only once three machines have unique values.
+// machine boots. tally.commonest also detects such settings without knowing their names, but only
+// once three machines have unique values.
 var (
 	ownSuffixes = []string{"servicetag", "serialnumber", "assettag", "servername", "initiatorname", "uuid", "datetime"}
 	ownWords    = []string{"bootorder", "bootseq", "onetime"}
 )
 
-// NewList returns the set of some BIOS settings or firmware versions.
+// NewList returns a Set of the given BIOS settings or firmware versions, which are keyed by name.
 func NewList(from Source, values map[string]string) *Set {
 	s := &Set{source: from, byName: make(map[string]*entry, len(values))}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -123,7 +124,7 @@ var (
 )
 
 // Describe returns the set of properties of a machine's parts, without those that the inventory h did not
-// read. from says what collected the inventory, which determines what it can have seen.
+// read. The argument from says which program collected h, and so which parts it could detect.
 func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	s := &Set{byName: map[string]*entry{}}
 	switch {
@@ -141,6 +142,8 @@ func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	s.addMemory(h, parts, sockets, models)
 	cards := s.addCards(h, parts, sockets, from == api.SourceHost)
 	s.addPorts(h, cards[kindNetwork])
+	// The number of disks is compared only among machines with the same number of processors and the
+	// same storage controllers.
 	s.addDisks(h, sockets+"/"+cards[kindStorage], from != api.SourceSysinfo)
 	version := h.BIOS.Version
 	if version != "" && h.BIOS.Date != "" { // on HPE servers, only the date distinguishes BIOS releases
@@ -169,7 +172,8 @@ func (s *Set) addValue(e entry, value string) string {
 func countProperty(noun string) string { return noun + "s" }
 
 // addCount adds the number of parts of one kind as a property, and returns the number as text. It returns
-// "" if the inventory did not read that kind. given and restatedBy are the entry's fields of those names.
+// "" if the inventory did not read that kind. The arguments given and restatedBy are stored in the
+// new entry's fields of the same names.
 func (s *Set) addCount(kind, given string, parts map[string][]Part, restatedBy []string) string {
 	list, read := parts[kind]
 	if !read {
@@ -191,7 +195,8 @@ func (s *Set) addProcessors(h api.Hardware, parts map[string][]Part) (sockets, m
 	return sockets, models
 }
 
-// addMemory adds the properties of the DIMMs. sockets and processors are the results of addProcessors.
+// addMemory adds the properties of the DIMMs. The arguments sockets and processors are the
+// number and the models of the machine's processors, as addProcessors returns them.
 func (s *Set) addMemory(h api.Hardware, parts map[string][]Part, sockets, processors string) {
 	property := func(name string, given ...string) entry {
 		return entry{key: key{name, strings.Join(given, "/")}, restatedBy: memoryWords}
@@ -221,7 +226,8 @@ func roundMemory(mib int64) int64 {
 	return (mib + step - 1) / step * step
 }
 
-// addCards adds the PCI devices, and returns the models of each kind.
+// addCards adds the properties of the PCI devices. It returns a description of the installed models for
+// each kind of card. fromNode says that the inventory was collected on a node that has been set up.
 func (s *Set) addCards(
 	h api.Hardware, parts map[string][]Part, sockets string, fromNode bool,
 ) (models map[string]string) {
@@ -260,8 +266,8 @@ func (s *Set) addLink(d api.PCIDevice) {
 	}
 }
 
-// addPorts adds the number, link speeds and firmware of the network ports. cards describes the models
-// of the network cards, on which the number of ports depends.
+// addPorts adds the number, link speeds and firmware of the network ports. The argument cards lists the
+// models of the network cards, on which the number of ports depends.
 func (s *Set) addPorts(h api.Hardware, cards string) {
 	// Skip a NIC that names no PCI part. It is the BMC's USB adapter, which is not always present.
 	ports := slices.DeleteFunc(slices.Clone(h.NICs), func(n api.NIC) bool { return n.Part == "" })
@@ -280,9 +286,9 @@ func (s *Set) addPorts(h api.Hardware, cards string) {
 	}
 }
 
-// addDisks adds the number, sizes and firmware of the built-in disks. controllers describes the hardware
-// on which the number depends. scanned says whether the inventory's source looks for disks at all; if it
-// does not, an empty list means that the disks are unknown.
+// addDisks adds the number, sizes and firmware of the built-in disks. The argument controllers describes
+// the hardware on which the number of disks depends. The argument scanned says whether the inventory's
+// source looks for disks at all. If it does not, an empty list means that the disks are unknown.
 func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
 	disks := slices.DeleteFunc(slices.Clone(h.Disks), func(d api.HardwareDisk) bool { return d.Removable || d.Remote })
 	if len(h.Disks) == 0 && !scanned {
@@ -315,8 +321,8 @@ func quantity(n int64, format string) string {
 	return fmt.Sprintf(format, n)
 }
 
-// groups groups items by the result of text, and sorts the groups by that result. It omits the items
-// whose text is empty.
+// groups groups items by the string that the given function returns for each, and sorts the groups by
+// that string. It omits the items for which the string is empty.
 func groups[T any](items []T, text func(T) string) (all [][]T) {
 	by := map[string][]T{}
 	for _, item := range items {
@@ -330,7 +336,8 @@ func groups[T any](items []T, text func(T) string) (all [][]T) {
 	return all
 }
 
-// distinct returns the distinct results of text for the items, sorted and joined with commas.
+// distinct returns the distinct non-empty strings that the given function returns for the items,
+// sorted and joined with commas.
 func distinct[T any](items []T, text func(T) string) string {
 	var all []string
 	for _, same := range groups(items, text) {

@@ -1,4 +1,4 @@
-// Package draft writes a first module from a few choices, for the CLI and the console.
+// Package draft generates the text of a new module from a few choices, for the CLI and the console.
 package draft
 
 import (
@@ -18,7 +18,7 @@ var moduleTemplate string
 type Module struct {
 	Name string
 
-	Container, Data string // the image, and the directory whose contents are kept
+	Container, Data string // the container image, and the directory that holds its persistent data
 	Port            int
 
 	VM, SHA256, Bridge string // VM is the URL of a cloud image

@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// An ImpactText is an impact preview in words, which the CLI and the console lay out.
+// An ImpactText describes in words what a change would do (an api.ImpactPreview). The CLI and the
+// console each lay it out in their own way.
 type ImpactText struct {
 	// Header and Rows are a table with a row for each module. It has only the columns that apply.
 	Header []string
@@ -21,11 +22,11 @@ type ImpactText struct {
 	Warnings, Notes []string
 }
 
-// maxLines limits each list of sentences, which can have one for every node.
+// maxLines limits how many sentences prefixSome shows of a list that may have one for every node.
 const maxLines = 12
 
-// DescribeImpact puts a preview into words. It leaves out the warning of harm to the modules in shown,
-// which the caller shows elsewhere.
+// DescribeImpact puts the preview of a change into words. The argument shown lists the impacts that the
+// caller displays itself. For their modules, the result omits the warning that the change is harmful.
 func DescribeImpact(p api.ImpactPreview, shown ...api.Impact) (t ImpactText) {
 	var counted []api.Impact // the modules that get a row in the table
 	for _, impact := range p.Modules {

@@ -20,7 +20,7 @@ import (
 type Table struct {
 	Rows    []api.ExpectedRow
 	Bad     []api.ImportedLine // syntax errors by line
-	Notices []string           // what was skipped
+	Notices []string           // messages about the parts of the table that were skipped
 }
 
 func (t *Table) reject(line int, column, format string, args ...any) {
@@ -101,7 +101,8 @@ type csvRecord struct {
 }
 
 // readCSV returns the header and the records of a CSV table. It skips blank lines, and rejects a line
-// whose number of fields differs from the header's, unless the surplus fields or columns are blank.
+// whose number of fields differs from the header's, unless its extra fields are blank or the columns
+// that it lacks have no name.
 func (t *Table) readCSV(text []byte) (header []string, records []csvRecord) {
 	r := csv.NewReader(bytes.NewReader(text))
 	r.Comma = detectSeparator(text)
@@ -244,7 +245,8 @@ func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;", c) })
 }
 
-// parseJSON parses a JSON array of machines. It returns the valid rows, and an error for each bad line.
+// parseJSON parses a JSON array of machines. It returns the valid rows, and an error, with its line
+// number, for each invalid element.
 func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	in := strictjson.NewReader(text, strictjson.Options{})
 	in.Elements(func() error {

@@ -29,7 +29,7 @@ func CompareVersions(a, b string) int {
 
 const separators = " .-_/:,+()"
 
-// cutSegment splits s after its leading run of digits or of non-digits.
+// cutSegment splits s after its leading run of digits or of non-digits. A separator also ends the run.
 func cutSegment(s string) (first, rest string) {
 	digits := isDigit(s[0])
 	for i := range len(s) {

@@ -11,8 +11,8 @@ import (
 )
 
 // inRequestOrder returns the indexes of all nodes. Nodes that are to be drained or removed come
-// last, in the order of the requests. The same nodes then get the disruption budget whether the
-// planner sees the requests one by one or, as in a preview, all at once.
+// last, in the order in which operators asked for that. With this order, the disruption budget goes
+// to the same nodes whether the planner sees the requests one by one or, as in a preview, all at once.
 func (p *plan) inRequestOrder() []int {
 	order := make([]int, 0, len(p.nodes))
 	var requested []int
@@ -29,8 +29,8 @@ func (p *plan) inRequestOrder() []int {
 	return append(order, requested...)
 }
 
-// awaitsBudget reports whether an operator has asked for the node's drain or removal, in a request
-// whose order is known.
+// awaitsBudget reports whether an operator has asked for the node's drain or removal, and
+// PolicySeq records when. Such nodes get their share of the disruption budget in that order.
 func (n *Node) awaitsBudget() bool {
 	return n.PolicySeq > 0 && n.isDrainedOrRemoved()
 }
@@ -80,9 +80,10 @@ func (p *plan) quiesce(i int) {
 		p.reportUndrained(n, name+" is still running")
 		return
 	}
-	// Placements that keep running would go down with a reboot, so their modules must agree too. They
-	// are asked together with the placements that stop, and again before the node counts as quiesced.
-	// They are not asked while the node only waits for stops and moves that have already begun.
+	// A drain often precedes a reboot, which also takes down the placements that keep running on a
+	// drained node. So requestDrain must check that their modules can spare those too. It checks them
+	// together with the placements that the drain stops, and again before the node counts as quiesced.
+	// It checks no placement while the node only waits for stops and moves that have already begun.
 	asksModules := running == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
 	affected := func(pl *api.BlueprintPlacement) bool { return asksModules && runsInPlace(pl) }
 	needsPermission := running != "" || n.input.State != api.NodeQuiesced
@@ -98,8 +99,8 @@ func (p *plan) quiesce(i int) {
 	p.reportDone(subject{node: n.planned.ID}, "node %s is drained: only host configuration is running", n.title())
 }
 
-// runsWhileDrained reports whether a placement keeps running on a drained node. It stops if either
-// the version that it runs or the desired version asks for that.
+// runsWhileDrained reports whether a placement keeps running on a drained node. It does only if both
+// the module version that it runs and the desired version, if any, are meant to run there.
 func (p *plan) runsWhileDrained(pl *api.BlueprintPlacement) bool {
 	desired := p.moduleState(pl.Module).desired
 	return p.versionOf(pl).RunsWhileDrained() && (desired == nil || desired.RunsWhileDrained())
@@ -126,8 +127,8 @@ func (p *plan) stillRunning(n *node) (name string) {
 	return name
 }
 
-// isDrained reports whether the budget has allowed the node's drain, in this pass or before. Its
-// placements then no longer count as available.
+// isDrained reports whether the disruption budget has allowed the node's drain to begin, in this
+// planning pass or an earlier one. The node's placements then no longer count as available.
 func (n *node) isDrained() bool {
 	if n.drained {
 		return true
@@ -175,7 +176,8 @@ func (p *plan) removeNode(i int) {
 		forecast(p.report.Waits, "the removal of node %s will wait: %s", n.title(), fmt.Sprintf(format, args...))
 	}
 
-	// Wait for external schedulers, retained data, replicas that are moving, and evacuations.
+	// Wait while an external scheduler needs the node, a removed module has data left on it, a replica
+	// has yet to move away, or a placement's evacuate command has yet to finish.
 	if len(n.input.Claims) > 0 {
 		wait("%s still needs it", strings.Join(n.input.Claims, ", "))
 		return
@@ -217,25 +219,27 @@ func (p *plan) removeNode(i int) {
 		wait("waiting for the agent to remove %s", remaining)
 		return
 	}
+	// The node must also have left its trust quorum, the group of nodes that unlock each other's disks.
 	if reason := p.quorumWait(n, true); reason != "" {
 		wait("%s", reason)
 		return
 	}
 	n.planned.State, n.changed = api.NodeDecommissioned, true
 	for d := range n.planned.Disks {
-		n.editDisk(d).Ready = true
+		n.editDisk(d).Ready = true // a disk that was being removed can be decommissioned with its node
 	}
 	p.reportDone(subject{node: n.planned.ID}, "node %s is decommissioned: it has no placements", n.title())
 }
 
-// isReplica reports whether pl is a replica, which must be replaced before it is
-// removed.
+// isReplica reports whether pl belongs to a module that asks for a fixed number of replicas. Such a
+// placement must be replaced before it is removed.
 func (p *plan) isReplica(pl *api.BlueprintPlacement) bool {
 	m := p.versionOf(pl)
 	return m != nil && m.Place.Replicas > 0
 }
 
-// editDisk returns the node's departing disk at index i, after making it writable.
+// editDisk returns entry i of the node's list of disks that are being removed, for modification. It
+// first copies the list, which may be shared with the parent blueprint.
 func (n *node) editDisk(i int) *api.BlueprintDisk {
 	n.planned.Disks, n.changed = slices.Clone(n.planned.Disks), true
 	return &n.planned.Disks[i]
@@ -248,7 +252,8 @@ func (p *plan) removeDisks(i int) {
 		return
 	}
 
-	// Drop the disks whose removal was canceled or is complete.
+	// The blueprint lists only the disks that are being removed. Drop those whose removal was canceled
+	// or is complete.
 	for d := len(n.planned.Disks) - 1; d >= 0; d-- {
 		id := n.planned.Disks[d].ID
 		disk := n.disk(id)
@@ -316,6 +321,8 @@ func (p *plan) removeDisk(i int, disk *Disk) {
 		leaving.Unused, leaving.AsOf = true, max(n.planned.Generation, n.newGeneration)
 		p.reportDone(about, "no placement on %s uses disk %s any more", n.title(), disk.title())
 	}
+	// Wait until the agent has applied the declaration that no longer uses the disk (generation AsOf),
+	// and reports that the disk is neither mounted nor part of the storage pool.
 	s := n.seen()
 	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: disk.ID, InUse: true})
 	switch asOf := n.planned.Disks[d].AsOf; {
@@ -350,8 +357,8 @@ func (n *node) poolImpact(disk *Disk) string {
 	return s.Profile.Pool.RemovalImpact(disk.Identity)
 }
 
-// evacuateDisk moves or removes the placements on a departing disk. It returns what
-// still blocks the removal, or "".
+// evacuateDisk moves or removes the placements that use a disk of node i that is being removed.
+// It returns what still blocks the disk's removal, or "".
 func (p *plan) evacuateDisk(i int, disk *Disk) string {
 	n := &p.nodes[i]
 	if disk.Policy != api.DiskPolicyExpunged && len(disk.Claims) > 0 {
@@ -368,6 +375,8 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 		if pl.Disk == disk.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
+		// A placement that lives on the disk is removed. One that uses it only as its transient disk
+		// is switched to another disk of the node.
 		var w stopWait
 		if pl.Disk == disk.ID {
 			w = p.requestStop(stop{cause: forDeparture, n: n, indexes: []int{at}, why: "its disk is being removed"})

@@ -14,11 +14,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// This file runs the live migrations of guests. In the blueprint, a migration is a move from a
-// placement in state moving to its replacement. But the two agents decide between them which node
-// has the guest. The planner starts an attempt, passes on what each end has reported, and records
-// the outcome. It never infers the outcome from time or silence, only from a report on this attempt
-// or from the fencing of a node.
+// This file runs the live migrations of guests (virtual machines). In the blueprint, a migration has
+// two ends: the source, a placement in the state PlacementMoving, and the destination, the placement
+// that replaces it. The agents of the two nodes, not the planner, decide which node has the guest.
+// The planner starts an attempt, tells each agent what the other has reported, and records the
+// outcome. It never infers the outcome from time or silence, only from a report on this attempt or
+// from the confirmation that a lost node is off (fencing).
 
 const (
 	// maxMigrations is how many migrations a node takes part in at once.
@@ -46,14 +47,15 @@ func (n *node) countMigrations() int {
 	return len(n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() && pl.InMigration() }))
 }
 
-// destinationChooser returns a chooser for the node to which the guest at source migrates. It skips
-// the nodes whose IDs are in avoid. If skipBusy is true, it also skips the nodes that are unsuitable
-// only for now: those at their limit of migrations, and those that still have an earlier placement
-// of the guest.
+// destinationChooser returns a chooser that offers the nodes to which the guest of the given source
+// placement could migrate. It skips the nodes whose IDs are in the argument avoid.
+// If skipBusy is true, it also skips the nodes that are unsuitable only for now: those at their
+// limit of migrations, and those that still have an earlier placement of the guest.
 func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoid []string, skipBusy bool) *chooser {
 	pl := source.placement()
 	m := p.versionOf(pl)
-	// The guest keeps its version, but may have to leave because the desired version selects other labels.
+	// The guest keeps its module version when it migrates. But it may be leaving because the desired
+	// version selects nodes by other labels, so choose the destination by those labels.
 	if where := mod.desired.Place.Where; !maps.Equal(where, m.Place.Where) {
 		m = new(*m)
 		m.Place.Where = where
@@ -76,7 +78,8 @@ func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoid 
 	})
 }
 
-// migrationBlocker returns why a running guest on node n has nowhere to go, or "".
+// migrationBlocker returns a message about the first running guest on node n that no other node could
+// take in a live migration, or "" if there is no such guest.
 func (p *plan) migrationBlocker(n *node) string {
 	for at := range n.planned.Placements {
 		pl, source := &n.planned.Placements[at], nodePlacement{n, at}
@@ -95,7 +98,7 @@ func (p *plan) migrationBlocker(n *node) string {
 	return ""
 }
 
-// startMigration begins an attempt to migrate guest g off its node, or reports what that waits for.
+// startMigration begins an attempt to migrate guest g off its node, or reports why it must wait.
 // It returns false if waiting may not help: the node is unreachable, the guest is not running, no
 // node fits, or an attempt has failed during a forced drain. The caller may then stop the guest
 // instead.
@@ -133,7 +136,8 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 		}
 	}
 
-	// Prefer a destination on which no attempt has failed, then any but that of the last attempt, then any.
+	// Prefer a destination on which no attempt has failed. If there is none, avoid only the destination
+	// of the last failed attempt. As a last resort, accept that node too.
 	c := p.destinationChooser(mod, source, g.FailedOn, true)
 	if _, ok := c.next(); !ok && g.FailedOn != nil {
 		lastFailed := g.FailedOn[len(g.FailedOn)-1:]
@@ -162,7 +166,8 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 		return true
 	}
 
-	// Create the destination's placement with the same revision, and tell its agent to prepare.
+	// Create the destination's placement with the same module version and secrets as the source's, and
+	// tell the destination's agent to prepare.
 	template := api.BlueprintPlacement{Replaces: pl.ID, RestartRequested: pl.RestartRequested}
 	destination := p.addGuestPlacement(mod, g, i, p.versionOf(pl), template)
 	incoming := destination.placement()
@@ -188,8 +193,9 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 	return true
 }
 
-// hasDestinationLater reports whether some node could take the guest at source later: once that node's
-// other migrations have ended, or once it has removed the placement of an earlier attempt.
+// hasDestinationLater reports whether some node could later take the guest of the given source
+// placement: once that node's other migrations have ended, or once it has removed the placement of an
+// earlier attempt.
 func (p *plan) hasDestinationLater(mod *moduleState, source nodePlacement) bool {
 	if _, ok := p.destinationChooser(mod, source, nil, false).next(); ok {
 		return true
@@ -203,7 +209,7 @@ func (p *plan) hasDestinationLater(mod *moduleState, source nodePlacement) bool 
 
 const sourceLostError = "the source was lost"
 
-// A migrationAttempt advances the migration of guest g during one pass.
+// A migrationAttempt advances the migration of guest g during one planning pass.
 type migrationAttempt struct {
 	*plan
 	g                   *api.Guest
@@ -212,7 +218,8 @@ type migrationAttempt struct {
 	sourceReport, destinationReport resource.GuestStatus
 }
 
-// newAttempt finds both ends of the migration of guest g, and their reports on it.
+// newAttempt finds the source and the destination placement of guest g's migration, and what their
+// agents have reported about the migration.
 func (p *plan) newAttempt(g *api.Guest) *migrationAttempt {
 	m := g.Migration
 	a := &migrationAttempt{
@@ -235,6 +242,8 @@ func (p *plan) newAttempt(g *api.Guest) *migrationAttempt {
 // followMigration advances the migration of guest g as far as the agents' reports allow.
 func (p *plan) followMigration(g *api.Guest) {
 	a := p.newAttempt(g)
+	// After a restore of the database, a node may report that it has the guest although the blueprint
+	// does not say so. The migration must not go on until that is resolved.
 	if n, _ := p.findClaimant(p.moduleState(g.Module), g); n != nil {
 		p.reportWait(p.subjectOfGuest(g),
 			"the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show",
@@ -251,7 +260,7 @@ func (p *plan) followMigration(g *api.Guest) {
 	for g.IsMigrating() {
 		before := g.Migration
 		a.step()
-		if g.Migration == before { // every step that makes progress replaces the record
+		if g.Migration == before { // no progress: a step that makes any stores a new g.Migration
 			break
 		}
 	}
@@ -260,7 +269,8 @@ func (p *plan) followMigration(g *api.Guest) {
 	}
 	a.reportProgress()
 	if !a.source.hasEnded() && p.isLeavingDNS(a.source.placement()) {
-		// Keep the guest out of DNS. A withdrawal expires unless each plan requests it again.
+		// Keep the guest out of DNS. Its record was withdrawn by an earlier call of stopPlacement, and
+		// comes back unless every planning pass repeats that call. The result is not needed.
 		p.stopPlacement(forMigration, a.source.ref(), "")
 	}
 }
@@ -274,7 +284,8 @@ func (a *migrationAttempt) step() {
 	sourceGaveUp := sourceStep == resource.MigrationGivenUp || sourceStep == resource.MigrationReleased
 	// The destination will never run the guest.
 	destinationIsOut := a.destination.isGone() || destinationStep == resource.MigrationFailed
-	// The source confirms that the destination has the guest, or at least does not contradict it.
+	// The source reports that the destination has the guest, or the destination reports that and the
+	// source does not contradict it.
 	hasArrived := sourceStep == resource.MigrationDone || destinationStep == resource.MigrationDone && !a.runsAtSource()
 
 	switch {
@@ -361,8 +372,8 @@ func (a *migrationAttempt) failure() string {
 	return cmp.Or(a.sourceReport.Error, a.destinationReport.Error, "the source gave no reason")
 }
 
-// abortReason reports whether the attempt should be aborted, and gives the error to record. failure
-// is empty if nothing went wrong, and the migration is only no longer wanted.
+// abortReason reports whether the attempt should be aborted, and gives the error to record. That
+// error is empty if nothing went wrong, but the migration is no longer wanted.
 func (a *migrationAttempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
@@ -394,8 +405,8 @@ func (a *migrationAttempt) abortReason() (failure string, aborts bool) {
 	return "", false
 }
 
-// applyEvent applies a lifecycle event to a copy of the guest's migration record, lets change modify that
-// copy, and stores it. An empty event only records progress.
+// applyEvent applies a lifecycle event to a copy of the guest's migration record, calls the given
+// function to modify the copy further, and stores it. An empty event only records progress.
 func (a *migrationAttempt) applyEvent(e api.Event, change func(*api.MigrationAttempt)) {
 	m := a.g.Migration.WithProgress(&a.sourceReport)
 	m.State, _ = lifecycle.ApplyMigration(m.State, e)
@@ -423,7 +434,8 @@ func (a *migrationAttempt) describe(m *api.MigrationAttempt) string {
 	return text
 }
 
-// settleAtDestination gives the guest to the destination, which has accepted it.
+// settleAtDestination records that the guest has arrived and now belongs to the destination, and tells
+// the source to finish the migration.
 func (a *migrationAttempt) settleAtDestination() {
 	if !a.destination.hasEnded() {
 		n, at := a.destination.n, a.destination.at
@@ -442,8 +454,8 @@ func (a *migrationAttempt) settleAtDestination() {
 	})
 }
 
-// settleAtSource settles the attempt with the guest at its source, and tells the destination to discard its
-// copy. failure is the error to record, or "" after a cancellation.
+// settleAtSource records that the guest stays at the source, and tells the destination to discard its
+// copy. The argument failure is the error to record, or "" after a cancellation.
 func (a *migrationAttempt) settleAtSource(e api.Event, failure string, sourceLost bool) {
 	a.applyEvent(e, func(m *api.MigrationAttempt) {
 		m.Source.Action, m.Destination.Action = "", resource.MigrationCancel
@@ -451,9 +463,9 @@ func (a *migrationAttempt) settleAtSource(e api.Event, failure string, sourceLos
 	})
 }
 
-// cleanUp ends the attempt, and removes the placement of the end that does not have the guest. It
-// first waits for that end to delete its copy, but only briefly, because the guest cannot migrate
-// again meanwhile.
+// cleanUp ends the attempt, and removes whichever of the source and destination placements does not
+// have the guest. It first waits for that placement's agent to delete its copy of the guest, but only
+// briefly, because the guest cannot migrate again until the attempt has ended.
 func (a *migrationAttempt) cleanUp() {
 	m := a.g.Migration
 	unused, unusedStep := a.destination, a.destinationReport.Step
@@ -484,7 +496,7 @@ func (a *migrationAttempt) cleanUp() {
 }
 
 // cancelAfterRestore cancels an attempt that is recorded in a restored database, because the guest
-// has since moved to a node that is neither of its ends.
+// has since moved to a node that is neither the attempt's source nor its destination.
 func (a *migrationAttempt) cancelAfterRestore(reason string) {
 	for _, end := range []nodePlacement{a.source, a.destination} {
 		if !end.hasEnded() && end.placement().ID != a.g.Placement {
@@ -497,8 +509,9 @@ func (a *migrationAttempt) cancelAfterRestore(reason string) {
 	a.applyEvent(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }
 
-// reportProgress reports what the attempt waits for, or that it has stalled. The line is attributed
-// to the source node, whose drain or removal waits for the migration.
+// reportProgress adds a line to the plan's report that gives the attempt's state, or says that it
+// has stalled. The line is attributed to the source node, whose drain or removal waits for the
+// migration.
 func (a *migrationAttempt) reportProgress() {
 	m, about := a.g.Migration.WithProgress(&a.sourceReport), a.subjectOfGuest(a.g)
 	if a.source.n != nil {
@@ -521,8 +534,8 @@ func (a *migrationAttempt) reportProgress() {
 	}
 }
 
-// wasMigrating reports whether the report on a placement was made during a migration. Its health
-// then says nothing about the guest.
+// wasMigrating reports whether an agent's report on a placement was made during a migration. The health
+// in such a report says nothing about the guest.
 func wasMigrating(seen *SeenPlacement) bool { return seen.Guest != nil && seen.Guest.Attempt != "" }
 
 // previewGuest returns what an agent would report about a placement of g if all went well.

@@ -15,13 +15,13 @@ func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
 }
 
 // isRemovingNetwork reports whether node n has yet to confirm the removal of pl, which configures
-// its network. That holds for a disconnected node too, because the removal may be what disconnected
-// it.
+// its network. The result is true even if the node is disconnected, because the removal may be what
+// disconnected it.
 func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
 	return isBeingRemoved(pl) && !n.isUnapproved() && p.hasNetwork(pl)
 }
 
-// isBeingRemoved reports whether pl was removed by choice, and is not confirmed gone yet.
+// isBeingRemoved reports whether pl was removed on purpose, and its agent has yet to confirm that it is gone.
 func isBeingRemoved(pl *api.BlueprintPlacement) bool {
 	return pl.State == api.PlacementRemoved && !pl.Gone()
 }
@@ -45,12 +45,13 @@ func (p *plan) networkRemovalWait(mod *moduleState, n *node, pl *api.BlueprintPl
 // giveUpNetworkRemoval stops waiting for the removal of a placement that configures the network, if
 // the node has reverted that removal. It marks the placement as gone although its configuration is
 // still on the node, so that a new placement can take its place or the node can leave the fleet. It
-// reports whether it did.
+// reports whether it marked the placement.
 func (p *plan) giveUpNetworkRemoval(n *node, at int) bool {
 	pl := &n.planned.Placements[at]
 	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) {
 		return false
 	}
+	// A placement that has a forget command pending, or that holds data, is never given up in this way.
 	if pl.Forget != nil || p.versionOf(pl).HoldsData() {
 		return false
 	}

@@ -18,21 +18,22 @@ type WhatIf struct {
 	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset, delete
 	// or one of the WhatIf constants. For disks it must be expunge or graceful_remove.
 	Event api.Event
-	// Nodes holds IDs, in the order of the requests. Machines names further nodes by their server UUIDs,
+	// Nodes holds the IDs of the affected nodes, in the order in which the operator named them.
+	// Machines names further nodes by their server UUIDs,
 	// which the control plane resolves before it asks the planner.
 	Nodes, Machines []string
 	Disks           []string
-	Labels          map[string]api.LabelChange // by the ID of each node or disk; excludes Event
-	Hostname        string                     // the new name of the only node in Nodes; excludes Event
+	Labels          map[string]api.LabelChange // by the ID of each node or disk; cannot be combined with Event
+	Hostname        string                     // the new name of the only node in Nodes; cannot be combined with Event
 	AddModules      []module.Module
 	RemoveModules   []string
 	Force           bool              // the event overrides the disruption budget
-	ConfirmOff      bool              // the expunged nodes are also fenced
-	Image           string            // as in api.RebootRequest
-	Patch           *api.Patch        // set if the turns of WhatIfReboot install updates
+	ConfirmOff      bool              // the operator asserts that the expunged nodes are powered off
+	Image           string            // for WhatIfReboot: the name of an image to reboot into
+	Patch           *api.Patch        // for WhatIfReboot: set if the nodes also install package updates
 	Window          *api.WindowStatus // set if the change replaces the maintenance windows
 	Provider        string            // for WhatIfRevoke: the provider, or "" for all
-	MACs            []string          // for WhatIfUnserve: the boot records
+	MACs            []string          // for WhatIfUnserve: the MACs of the boot records to decommission
 	Secret          string            // the name of a secret that gets a new value
 	Release         string            // the ID of a placement whose data is given up
 	// Request is made for each placement whose ID is in Placements. It takes the place of Event.
@@ -42,7 +43,7 @@ type WhatIf struct {
 	AbandonData []string
 }
 
-// Events of a WhatIf that belong to no lifecycle.
+// Values of WhatIf.Event for the operations that are not events of package lifecycle.
 const (
 	WhatIfReboot   api.Event = "reboot"
 	WhatIfCutPower api.Event = "cut_power"
@@ -56,13 +57,14 @@ func (w WhatIf) IsZero() bool {
 	return targets == 0 && w.Secret == "" && w.Release == ""
 }
 
-// Reboots reports whether w is a reboot rollout in which the nodes do reboot, unlike in a patch
-// without a reboot.
+// Reboots reports whether w reboots its nodes. A patch rollout has the event WhatIfReboot too, but does
+// not count if Patch.NoReboot is set.
 func (w WhatIf) Reboots() bool {
 	return w.Event == WhatIfReboot && (w.Patch == nil || !w.Patch.NoReboot)
 }
 
-// NeedsPlanner reports whether the operation is complete only once the planner has acted on it.
+// NeedsPlanner reports whether the change that w describes is complete only once the planner has acted
+// on it.
 func (w WhatIf) NeedsPlanner() bool {
 	switch w.Event {
 	case lifecycle.Quiesce, lifecycle.GracefulRemove:
@@ -115,7 +117,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 	return w, nil
 }
 
-// distinct returns all without its repetitions, in the same order.
+// distinct returns the given strings without duplicates, in their original order.
 func distinct(all []string) (kept []string) {
 	seen := make(map[string]bool, len(all))
 	for _, s := range all {
@@ -127,7 +129,7 @@ func distinct(all []string) (kept []string) {
 	return kept
 }
 
-// Assume applies a hypothetical change to in, so that planning shows its effect. It
+// Assume applies a hypothetical change to the planner's input, so that planning shows its effect. It
 // returns an *api.Problem if the change is invalid or its subject does not exist.
 func Assume(in *Input, w WhatIf) error {
 	if w.Event != "" && len(w.Nodes)+len(w.Disks) == 0 {
@@ -136,7 +138,8 @@ func Assume(in *Input, w WhatIf) error {
 	if w.IsZero() {
 		return nil
 	}
-	// Assume that every agent answers the probes that the planner would ask for.
+	// Treat every health report as fresh. The planner would ask the agents to confirm an old report,
+	// and the preview assumes that they do.
 	in.Nodes = slices.Clone(in.Nodes)
 	for i := range in.Nodes {
 		if s := in.Nodes[i].Seen; s != nil {
@@ -158,7 +161,7 @@ func Assume(in *Input, w WhatIf) error {
 	}
 	if w.Secret != "" {
 		in.Secrets = maps.Collect(maps.All(in.Secrets)) // a copy that is never nil
-		in.Secrets[w.Secret]++
+		in.Secrets[w.Secret]++                          // the secret gets a new version
 	}
 	switch {
 	case w.Hostname != "" && (len(w.Nodes) != 1 || w.Event != ""):
@@ -169,11 +172,12 @@ func Assume(in *Input, w WhatIf) error {
 	return in.assumeOnTargets(w)
 }
 
-// assumeOnTargets applies the event, labels or hostname of w to its nodes and disks. in.Nodes must
-// be writable.
+// assumeOnTargets applies the event, labels or hostname of w to its nodes and disks. It modifies
+// in.Nodes in place, so the caller must have copied that slice.
 func (in *Input) assumeOnTargets(w WhatIf) error {
 	nodes, disks := setOf(w.Nodes), setOf(w.Disks) // the targets that have not been found yet
-	// Give the nodes a PolicySeq that follows every stored request, and keeps the order of w.Nodes.
+	// Drains and removals get the disruption budget in the order of PolicySeq. Number the nodes so that
+	// they come after every real request, in the order of w.Nodes.
 	requested := map[string]int64{}
 	for i, id := range w.Nodes {
 		requested[id] = math.MaxInt64 - int64(len(w.Nodes)-i)
@@ -208,7 +212,8 @@ func (in *Input) assumeOnTargets(w WhatIf) error {
 	return nil
 }
 
-// AssumeExpunged changes in as if the nodes and disks with the selected IDs were expunged.
+// AssumeExpunged changes the planner's input as if every node and disk for whose ID the given function
+// returns true had been expunged.
 func AssumeExpunged(in *Input, selects func(id string) bool) {
 	in.Nodes = slices.Clone(in.Nodes)
 	for i := range in.Nodes {
@@ -238,7 +243,7 @@ func setOf(all []string) map[string]bool {
 }
 
 // assumeModule makes m the desired version of its module. If m has no version number, it gets the
-// next one, or that of the desired version if their content is the same.
+// next unused number, or the number of the currently desired version if it has the same content.
 func (in *Input) assumeModule(m module.Module) error {
 	newest := int64(0)
 	if in.Parent != nil {
@@ -348,8 +353,8 @@ func (n *Node) assumeDisk(index int, w WhatIf) error {
 			d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
 	}
 	d.Policy = policy
-	// If the node's own declaration mounts the disk, assume that the agent unmounts it. simulateApply
-	// only follows the blueprint, which does not show that.
+	// If a resource that is declared directly on the node, not by a module, mounts the disk, assume
+	// that the agent unmounts it. simulateApply would not, because it follows only the blueprint.
 	if n.Seen != nil && n.ownDisk(d.ID) != nil && !n.Disconnected {
 		seen := *n.Seen
 		seen.Disks = slices.Clone(seen.Disks)

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// circumstances holds what a server's status depends on besides its records.
+// circumstances holds the facts, other than the states in its stored records, that a server's status
+// depends on.
 type circumstances struct {
 	seen            bool // it has made contact at least once
 	connected       bool // its agent is connected
@@ -117,8 +118,8 @@ func (f *fleetFacts) applyPower(e *entry, s *server) {
 	}
 	lastContact := e.LastSeen
 	if l := s.node.Link; l != nil && inFleet(&e.MachineView) {
-		// LastSeen counts an open long poll as contact, but the poll seems to stay open after the machine
-		// has lost power. Only its start proves that the machine was on.
+		// LastSeen counts the agent's open long poll as contact. But to the control plane, a poll still
+		// looks open after the machine has lost power, so only the poll's start proves that it was on.
 		lastContact = l.PolledAt
 	}
 	e.BMC, e.Power = p.BMC.Address, p.State
@@ -130,6 +131,7 @@ func (f *fleetFacts) applyPower(e *entry, s *server) {
 	if !isOff && p.State == api.PowerOff {
 		e.Power = api.PowerOn // the reading is older than the server's last contact
 	}
+	// A server that was recently seen off, is on again and has made no contact since is restarting.
 	e.powerCycled = isOff && p.State != api.PowerOff && f.AsOf.Sub(seenOff) < explain.RestartTimeout
 }
 

@@ -6,7 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// StateCounts counts the records of each lifecycle by state. The maps omit counts of zero.
+// StateCounts counts registrations and boot records by state, and nodes by state, policy and boot
+// source. The maps omit counts of zero.
 type StateCounts struct {
 	Registrations, BootRecords map[string]int
 	NodeStates, NodePolicies   map[string]int // without decommissioned nodes
@@ -44,7 +45,7 @@ func (s *Snapshot) MaxClockSkew() (largest time.Duration) {
 	return largest
 }
 
-// Budget returns the disruption budget and its use.
+// Budget returns the disruption budget and how much of it is in use.
 func (s *Snapshot) Budget() api.BudgetStatus { return s.facts.Budget }
 
 // Quorums returns the trust quorums that are not closed.

@@ -14,7 +14,7 @@ import (
 
 const (
 	// maxDriftReverts is how many times the agent reverts the same external change.
-	// After that it reports the change and leaves it.
+	// After that it reports the change and leaves it in place.
 	maxDriftReverts = 2
 	// driftResetAfter is how long after the last revert the count of reverts starts over.
 	driftResetAfter = 24 * time.Hour
@@ -79,7 +79,9 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 			}
 		}
 	}
-	// An operator's local "keep" overrules a declared "take" only until a declaration omits "take".
+	// Overruled means that an operator on the machine chose to keep the existing state ("keep"),
+	// although the declaration said to overwrite it ("take"). That choice overrules "take" only until
+	// the control plane sends a declaration without it.
 	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
 		o.Overruled = false
 		if err := a.record(o); err != nil {
@@ -101,7 +103,8 @@ func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current,
 		if o.Resolved != "" {
 			return false
 		}
-		// An exclusive workload was recorded although it differed, and has since been stopped.
+		// An exclusive workload (one that must not run on two nodes) is entered as found even if it
+		// differs from its declaration. If it has been stopped since, the agent may now own it.
 		freed := r.Exclusive && isUnclaimed(r, current) && !o.Found.Satisfies(want)
 		isAvailable := current == nil || freed
 		return isAvailable || r.Absent || a.wantsAdoption(r, o)
@@ -112,13 +115,13 @@ func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current,
 	case !isUnproven(o) || current == nil:
 		return false
 	case a.intended[o.Ref]:
-		return true // the resource has appeared since this apply recorded its intent
+		return true // the resource has appeared since this apply recorded that it would create it
 	}
 	return !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
 }
 
-// leaveUnmanaged returns the report line of a resource that the agent does not own. known means that
-// the resource has a ledger entry, which is then deleted.
+// leaveUnmanaged returns the report line of a resource that the agent does not own. If the
+// argument known is true, the resource has a ledger entry, which leaveUnmanaged deletes.
 func (a *applier) leaveUnmanaged(r *resource.Resource, known bool, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	if !r.Absent || current != nil {
@@ -142,8 +145,9 @@ func lockedLine(reason string) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeUnknown, Locked: true, Reason: reason}
 }
 
-// haltDependent returns the report line of a resource whose dependency is, or needs, a missing or
-// locked disk. If r is a running workload that the agent manages, it also stops r. A later apply
+// haltDependent returns the report line of a resource that depends, directly or indirectly, on a
+// missing or locked disk.
+// If r is a running workload that the agent manages, it also stops r. A later apply
 // starts r again when the disk has returned.
 func (a *applier) haltDependent(r *resource.Resource, dependency resource.Ref) (resource.Line, error) {
 	line := unknownLine("skipped: dependency %s failed", dependency)
@@ -205,7 +209,8 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 }
 
 // adoptionRemedy returns the advice for the report line of a resource that the agent does not own.
-// Adoption alone never changes a resource, so one that differs also needs the resolution "take".
+// Adoption alone never changes a resource, so one that differs from its declaration also needs the
+// resolution "take", which lets the agent overwrite it.
 func adoptionRemedy(line resource.Line) string {
 	if len(line.Differences) == 0 {
 		return `set "adopt": true to manage it`
@@ -213,7 +218,8 @@ func adoptionRemedy(line resource.Line) string {
 	return `set "adopt": true and "resolve": "take" to change it`
 }
 
-// withUnmanagedCrash turns the line of an unmanaged workload into a failure if it has crashed.
+// withUnmanagedCrash returns the report line of a workload that the agent does not manage, changed to
+// a failure if the workload has crashed.
 func withUnmanagedCrash(line resource.Line, current, want resource.State) resource.Line {
 	if hasCrashed(current, want) {
 		const remedy = `; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`
@@ -280,8 +286,9 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 }
 
 // takeOver makes the first change to an adopted resource that is in conflict with its declaration.
-// It durably clears the conflict beforehand. The change may fail or be interrupted halfway, and the
-// agent never restores the original of a resource that is still in conflict.
+// It durably clears the conflict in the ledger beforehand, because the agent never restores the
+// original of a resource that is marked as in conflict. A change that failed or was interrupted
+// halfway could otherwise never be undone.
 func (a *applier) takeOver(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	taken := o
 	taken.Conflict = false
@@ -306,8 +313,8 @@ const reasonKeptByOperator = "an operator chose to keep the existing state; " +
 	"use `muster-host adopt resolve` or `muster machine config resolve` to apply the declaration instead"
 
 // resolution returns the operator's latest decision (take or keep) about an adopted
-// resource that differs from its declaration. In order of precedence it comes from the
-// local command, a newer declaration, or the ledger entry.
+// resource that differs from its declaration. In order of precedence it comes from a command run on
+// the machine, from a declaration that is newer than the ledger entry o, or from that entry.
 func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Resolution {
 	if local := a.Resolve[o.Ref]; local != "" {
 		return local
@@ -335,8 +342,9 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 	before := o
 	if o.Pending && (r.Service == nil || isActive(want)) {
 		line.Outcome, line.Action = resource.OutcomeChanged, changeAction(r, o, nil, want)
-		// If this apply recorded the intent, an earlier resource has made the change as a side
-		// effect, as when a package starts its service.
+		// The entry is pending, yet the change has been made. If this apply marked it as pending, an
+		// earlier resource made the change as a side effect, as when a package starts its service.
+		// Otherwise an interrupted apply made it.
 		if !a.intended[o.Ref] {
 			line.Reason = string(line.Action) + " by an earlier apply that was interrupted"
 		}
@@ -380,9 +388,9 @@ func sameEntry(x, y resource.Owned) bool {
 }
 
 // finishWorkload restarts or reloads a workload that now matches its declaration, if one of its
-// triggers (the resources in restart_on and reload_on) has changed. before is the workload's state
-// before this apply changed it. It updates the ledger entry o, and returns line with any restart or
-// reload added.
+// triggers (the resources in restart_on and reload_on) has changed. The argument before is the
+// workload's state at the start of this apply. finishWorkload updates the ledger entry o, and returns
+// the given report line with any restart or reload added.
 func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, before resource.State) (resource.Line, error) {
 	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
 	o.Position = a.workloadCount
@@ -391,11 +399,13 @@ func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line r
 		if vm.Migration != nil && vm.Migration.Role == resource.MigrationSource {
 			return line, nil // a restart waits for the migration to end
 		}
-		// A guest that migrates to this node counts as having loaded its triggers.
+		// A guest that migrates to this node counts as newly started, so it is not restarted for changes
+		// to the resources in restart_on.
 		recreated = vm.Migration != nil || len(resource.VMRestartFields(before, o.Applied)) > 0
 	}
 	if recreated || !isRunning(before) || !isRunning(o.Applied) {
-		// The workload has just started with its current triggers, or will when it next starts.
+		// No restart is needed: the workload has just read the resources in restart_on and reload_on as
+		// it started, or will read them when it next starts.
 		a.markLoaded(r, o)
 		return line, nil
 	}
@@ -407,8 +417,8 @@ func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line r
 	return line, err
 }
 
-// applyChange changes the resource r from the state current to want, reads it back, and records the
-// result in its ledger entry o. A failure of the resource goes into the returned line; an error means
+// applyChange changes the resource r from its current state to the wanted one, reads it back, and records
+// the result in its ledger entry o. A failure of the resource goes into the returned line; an error means
 // that the ledger could not be written.
 func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{
@@ -424,7 +434,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	}
 
 	// A difference that the agent did not cause is a crash or drift. A virtual machine never counts
-	// as drifted: it also stops when its machine does, and only the agent starts it.
+	// as drifted: it stops whenever its host does, and only the agent starts it again, so finding it
+	// stopped does not mean that someone has changed it.
 	isNewRoot := a.moveToRoot(&o)
 	if !isNewRoot && !a.expectsDifference(r, o, want) {
 		if hasCrashed(current, want) {
@@ -439,7 +450,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		}
 	}
 
-	// Record what the change implies before making it, so that a crash loses nothing.
+	// Before making the change, record it in the ledger, together with the restarts and reloads that it
+	// makes necessary, so that they are not forgotten if the agent crashes.
 	unmarkDependents, err := a.markDependents(o.Ref)
 	if err != nil {
 		return line, err
@@ -480,8 +492,9 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		return line, a.ledger.Forget(o.Ref)
 	}
 
-	// A local apply makes only new resources and disks local. An apply of the control plane's
-	// declaration takes a local resource over.
+	// Local marks a resource that was applied from a file on the machine, and that the control plane's
+	// declarations therefore do not remove. An apply from a file adds the mark only to new resources and
+	// to disks. An apply of the control plane's declaration clears it.
 	isNew := o.Pending || current == nil
 	mayBeLocal := o.Local || isNew || r.Disk != nil
 	o.Local = a.Local && mayBeLocal
@@ -501,8 +514,8 @@ func hasCrashed(current, want resource.State) bool {
 	return current[resource.FieldFailure] != "" && isRunning(want)
 }
 
-// expectsDifference reports whether the agent itself can account for a resource that differs from
-// want. Otherwise the resource has crashed or was changed outside muster. o is its ledger entry.
+// expectsDifference reports whether the agent itself can account for resource r differing from its
+// wanted state. If it cannot, r has crashed or was changed outside muster. o is r's ledger entry.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
 	switch {
 	case a.AfterPatch != nil, a.intact[o.Ref]:
@@ -522,9 +535,10 @@ func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want
 }
 
 // noteIntact runs before a package, archive or account changes, since that can alter other resources.
-// On its first call, it notes which of the resources declared after changing are still as last
-// applied, so that such side effects are not taken for drift. It leaves out workloads that should be
-// running, because a workload that stops later may have crashed.
+// On its first call in an apply, it goes through the resources that are declared after the given one,
+// and notes in a.intact which are still as last applied. If one of those differs later in the apply,
+// that is a side effect and not drift. It leaves out workloads that should be running, because a
+// workload that stops later may have crashed.
 func (a *applier) noteIntact(changing resource.Ref) {
 	if a.intact != nil {
 		return
@@ -550,7 +564,8 @@ func markCrashed(l *resource.Line, reason string) {
 	l.Reason = "crashed: " + reason
 }
 
-// changeAction names the change that takes r from current to want.
+// changeAction returns the report's word, such as created or started, for the change that takes r from
+// its current state to the wanted one.
 func changeAction(r *resource.Resource, o resource.Owned, current, want resource.State) resource.LineAction {
 	starts := isRunning(want) && !isRunning(current)
 	isNew := current == nil || o.Pending
@@ -571,8 +586,9 @@ func changeAction(r *resource.Resource, o resource.Owned, current, want resource
 	return resource.LineUpdated
 }
 
-// moveToRoot reports whether o was last applied in another root file system. If so, it
-// assigns o to the current root and resets its drift count.
+// moveToRoot reports whether the resource of ledger entry o was last applied in another root file
+// system, as when the node has since booted another image. If so, it assigns o to the current root and
+// resets its drift count.
 func (a *applier) moveToRoot(o *resource.Owned) bool {
 	if o.Root == a.Root {
 		return false
@@ -604,9 +620,10 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 }
 
 // recordDrift counts an external change to a managed resource in its ledger entry o, explains it in
-// line, and reports whether to leave the change in place. The same change is reverted twice and after
-// that only reported, so that two tools do not fight forever. A change to a resource that controls
-// logins is always reverted, because it may come from an intruder.
+// the given report line, and reports whether to leave the change in place.
+// The same change is reverted twice and after that only reported, so that two tools do not fight
+// forever. A change to a resource that controls logins is always reverted, because it may come from
+// an intruder.
 func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *resource.Line, current resource.State) (leave bool) {
 	now := a.machine.Now()
 	driftHash := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
@@ -635,8 +652,8 @@ func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *res
 	return false
 }
 
-// applyAction runs an action that is not done yet. An action without "unless" runs once
-// for each distinct command.
+// applyAction runs an action that is not done yet. The action's "unless" check says whether it is
+// done. An action without that check runs once, and again whenever its command is changed.
 func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	act := r.Action
 	o, known := a.ledger.Get(r.Ref())
@@ -656,7 +673,8 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	}
 	if done {
 		var err error
-		// Complete an interrupted entry, and let the control plane's declaration take over a local one.
+		// Clear Pending if an interrupted apply left it set. Clear Local if the action, first applied
+		// from a file on the machine, now comes from the control plane's declaration.
 		local := o.Local && a.Local
 		if known && (o.Pending || o.Local != local) {
 			o.Pending, o.Local = false, local
@@ -672,7 +690,8 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	if a.DryRun {
 		return line, nil
 	}
-	// A pending entry is durable before the command starts, so that a crash cannot make it run twice.
+	// Write a pending ledger entry to disk before the command starts, so that a crash of the agent
+	// cannot make the command run twice.
 	o = resource.Owned{
 		Ref:        r.Ref(),
 		Origin:     resource.OriginCreated,

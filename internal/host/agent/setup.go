@@ -64,7 +64,7 @@ var setupSteps = []setupStep{
 	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
 }
 
-// Setup carries out an approved order, or rejects it if it does not fit the machine. It builds the
+// Setup carries out an approved disk setup, or rejects it if it does not fit the machine. It builds the
 // storage pool or installs a cloud image, and stores the node's credential. It calls progress before
 // each step. After a power loss at any point, the machine either boots as a node or can be approved again.
 func Setup(order setup.Order, driver SetupDriver, progress func(Progress)) Result {
@@ -192,8 +192,8 @@ func mapDisks(p api.SetupPlan, replace func(api.Disk) api.Disk) api.SetupPlan {
 	return p
 }
 
-// checkPools fails if a pool with muster's pool name belongs to another machine, or if
-// the approval does not allow replacing it.
+// checkPools looks for an existing pool named api.PoolName, and records it in j.oldPool. It fails if the
+// pool is not marked as this machine's, or if the approval does not allow replacing it.
 func (j *setupJob) checkPools() error {
 	pools, err := j.Pools()
 	if err != nil {

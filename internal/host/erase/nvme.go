@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/erasure"
 )
 
-// nvme is the controller for NVMe drives. It sends its commands with nvme-cli, and reads the binary
+// nvme probes and erases NVMe drives. It sends its commands with nvme-cli, and reads the binary
 // structures of the NVMe Base Specification, because the tool's JSON changes between versions.
 type nvme struct {
 	*job
@@ -89,9 +89,10 @@ func (n *nvme) probe(ctx context.Context, d *erasure.Drive) error {
 
 var namespaceLine = regexp.MustCompile(`\]:\s*(0x[0-9a-f]+)`)
 
-// otherNamespaces describes the drive's namespaces other than the approved one. It asks the drive, because
-// the kernel does not see namespaces that are detached or attached to another machine. If the drive cannot
-// list them all, it assumes that there are some. controller is the answer to Identify Controller.
+// otherNamespaces describes the drive's namespaces other than the one approved for erasure. It asks the
+// drive, because the kernel does not see namespaces that are detached or attached to another machine. If
+// the drive cannot list them all, otherNamespaces assumes that there are some. The argument controller is
+// the drive's answer to the Identify Controller command.
 func (n *nvme) otherNamespaces(ctx context.Context, controller []byte) (others []string) {
 	args := []string{"list-ns"}
 	if controller[nvmeOACS]&oacsNamespaceManagement != 0 {
@@ -99,8 +100,8 @@ func (n *nvme) otherNamespaces(ctx context.Context, controller []byte) (others [
 	} else if controller[nvmeCMIC]&cmicSeveralControllers != 0 {
 		return []string{"namespaces of the drive's other controllers"}
 	}
-	out, _ := n.query(ctx, 0, "nvme", args...)
-	listsOwn := false // a list that lacks the approved namespace cannot be trusted
+	out, _ := n.query(ctx, 0, "nvme", args...) // a failure is handled below, as an incomplete list
+	listsOwn := false                          // a list that lacks the approved namespace cannot be trusted
 	for _, m := range namespaceLine.FindAllSubmatch(out, -1) {
 		if id, _ := strconv.ParseUint(string(m[1]), 0, 32); id == n.namespace {
 			listsOwn = true

@@ -40,8 +40,8 @@ func Overlay(t *testing.T, from string) string {
 	return root
 }
 
-// InContainer boots a cached Debian with systemd in a container, and runs one test of
-// this binary inside.
+// InContainer boots a cached Debian root with the given packages in a systemd-nspawn container, and
+// runs the named test of this test binary inside it.
 func InContainer(t *testing.T, packages, test string) {
 	RequirePrograms(t, "systemd-nspawn")
 	root, shared := Debian(t, "bookworm", packages), t.TempDir()

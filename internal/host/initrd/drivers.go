@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// slowBusQuiet is how long no device must have appeared before a machine with a slow
-	// bus counts as complete. usb-storage alone waits one second before it scans.
+	// slowBusQuiet is how long Settle waits after the last new device on a machine that has one of
+	// the slowBuses. usb-storage alone waits one second before it scans.
 	slowBusQuiet = 2 * time.Second
 	// settleTimeout bounds the wait for devices, which a flapping device would otherwise prolong forever.
 	settleTimeout = 30 * time.Second
@@ -40,8 +40,8 @@ type DriverLoader struct {
 	lastChange time.Time
 }
 
-// StartDriverLoader loads the modules named in the file list and the drivers for the
-// devices that are present. Until ctx is done, it also loads those for devices that
+// StartDriverLoader loads the drivers for the devices that are present, and the kernel modules named
+// in the file at the given path (list). Until ctx is done, it also loads the drivers for devices that
 // appear later. Failures are logged, since a machine can run without most drivers.
 func StartDriverLoader(ctx context.Context, sys fs.FS, list string, logf func(string, ...any)) *DriverLoader {
 	l := &DriverLoader{sys: sys, tried: map[string]bool{}, modprobe: func(names []string) {
@@ -73,8 +73,8 @@ func (l *DriverLoader) loadPresent() {
 	}
 }
 
-// loadUntried loads the drivers for those aliases that are new, and reports whether
-// there were any. The caller holds l.mu.
+// loadUntried loads the drivers for the module aliases that it has not tried before, and reports
+// whether there were any such aliases. The caller holds l.mu.
 func (l *DriverLoader) loadUntried(aliases []string) bool {
 	var untried []string
 	for _, a := range aliases {

@@ -51,8 +51,8 @@ func New(log *slog.Logger) *Machine {
 	}
 }
 
-// Resources returns the drivers for one apply. originals is the directory for backups of adopted
-// files, directly inside the agent's state directory.
+// Resources returns the drivers for one apply. The argument originals is the directory for backups
+// of adopted files, directly inside the agent's state directory.
 func (m *Machine) Resources(originals string) (*driver.Resources, error) {
 	return driver.NewResources(driver.Config{Originals: originals, Pools: m.PoolManager, DataDisks: m.DataDisks, Guests: m.Guests})
 }
@@ -71,7 +71,7 @@ func (m *Machine) Hardware(isManaged func(container string) bool, cache hardware
 }
 
 // MountRoot installs the root file system that args names on the open pool p, if needed, and mounts it for
-// initrd.SwitchRoot. password is the hash of root's password, or "" to keep the current one.
+// initrd.SwitchRoot. The argument password is the hash of root's password, or "" to keep the current one.
 func (m *Machine) MountRoot(ctx context.Context, p agent.Pool, args agent.Args, password string, logf func(string)) error {
 	pool, err := m.Roots(p.Kind)
 	if err != nil {

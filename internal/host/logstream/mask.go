@@ -9,9 +9,10 @@ import (
 )
 
 const (
-	// minMaskedLength keeps values such as port numbers from being masked everywhere.
+	// minMaskedLength is the length of the shortest secret text that is masked. A shorter one, such as a
+	// port number, would match in many unrelated places.
 	minMaskedLength = 6
-	// maxFormerMasks limits how many texts of earlier declarations are still masked.
+	// maxFormerMasks limits how many lines of the secrets in earlier declarations are still masked.
 	maxFormerMasks = 256
 	maskText       = "[secret]"
 )
@@ -20,7 +21,7 @@ const (
 // the journal splits a program's output at newlines. The zero value masks nothing.
 type masker struct {
 	mu    sync.Mutex
-	texts []string // newest declaration first
+	texts []string // the lines of the secrets to hide, those of the newest declaration first
 }
 
 // add masks the secrets of a new declaration, in addition to those of recent ones.
@@ -59,8 +60,8 @@ func (m *masker) sanitize(l api.LogLine) api.LogLine {
 // mask replaces every part of s that belongs to an occurrence of one of the texts.
 // Occurrences may overlap.
 func mask(s string, texts []string) string {
-	// First mark the bytes to hide. The variable marked keeps overlapping occurrences from marking
-	// the same bytes again, which would take quadratic time.
+	// First mark the bytes to hide. The variable marked is the end of the last occurrence. Resuming
+	// there keeps overlapping occurrences from marking the same bytes again, which would take quadratic time.
 	var hidden []bool
 	for _, text := range texts {
 		for from, marked := 0, 0; ; from++ {

@@ -18,7 +18,8 @@ const (
 	disabled     = "# muster-network: "
 )
 
-// resolverLines returns the lines that resolv.conf needs.
+// resolverLines returns the nameserver and search lines that resolv.conf needs for the network
+// configuration in r. There are none unless systemd-networkd manages the network.
 func resolverLines(r *record) (lines []string) {
 	var search []string
 	for _, l := range r.Network.Links() {
@@ -41,8 +42,8 @@ func resolverLines(r *record) (lines []string) {
 	return lines
 }
 
-// readResolvConf returns the agent's part of resolv.conf and the rest of the file. managed means that
-// resolv.conf is a symbolic link to a file that another program, such as systemd-resolved, maintains.
+// readResolvConf returns the agent's part of resolv.conf and the rest of the file. The result managed is
+// true if resolv.conf is a symbolic link to a file that another program, such as systemd-resolved, maintains.
 func (h *Host) readResolvConf() (own, rest string, managed bool, err error) {
 	if _, err := os.Readlink(h.Root + resolvConf); err == nil {
 		return "", "", true, nil

@@ -29,8 +29,9 @@ import (
 const (
 	// currentLink, in a guest's directory, names the copy of its disks that this node may boot.
 	currentLink = "current"
-	// unfinishedBytes are added to the size of an RBD image until it is filled. Any node can then
-	// tell that its creation was interrupted, since qemu-img cannot rename images.
+	// unfinishedBytes are added to the size of a Ceph RBD image until it is filled, so that any node can
+	// tell from the size that the image's creation was interrupted. A temporary name cannot serve that
+	// purpose, because qemu-img cannot rename images.
 	unfinishedBytes  = 7 * 512
 	convertTimeout   = time.Hour
 	maxSeedFileBytes = 1 << 20
@@ -51,8 +52,8 @@ func makeCopyDirectory(v *resource.VM, directory string) error {
 	return nil
 }
 
-// linkCurrent points the guest's symbolic link currentLink at the disks in r.Disks. It removes the link
-// if that points at a copy which a migration has given up.
+// linkCurrent points the guest's symbolic link currentLink at the disks in r.Disks. It instead removes
+// the link if it points at r.Given, a copy of the disks that this node has given up in a migration.
 func linkCurrent(r *record) error {
 	link := filepath.Join(r.VM.Path(), currentLink)
 	target, _ := os.Readlink(link) // empty if there is no link
@@ -72,8 +73,8 @@ func linkCurrent(r *record) error {
 	return errors.Join(err, atomicfile.SyncDir(r.VM.Path()))
 }
 
-// deleteCopy deletes a copy of v's disks. Files of disks that are no longer declared did not
-// migrate, so they stay.
+// deleteCopy deletes a copy of v's disks. It keeps the files of disks that are no longer declared,
+// because a migration does not copy those to the other node.
 func deleteCopy(v *resource.VM, directory string) error {
 	files := []string{filepath.Join(directory, seedFile)}
 	for _, d := range v.Disks {
@@ -194,9 +195,9 @@ func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) 
 	return false, createFile(target, image, want)
 }
 
-// createInCeph creates an RBD image and copies the base image, if it has a name, into it. Until the copy
-// is complete, the size exceeds the declared size by unfinishedBytes. unfinished means that an
-// interrupted attempt has left the RBD image in that state.
+// createInCeph creates an RBD image and copies the base image into it. There is no base image if
+// image.name is empty. Until the copy is complete, the size exceeds the declared size by unfinishedBytes.
+// The argument unfinished says that an interrupted attempt has left the RBD image in that state.
 func createInCeph(target, image volume, size int64, unfinished bool) error {
 	if image.name == "" && !unfinished {
 		return target.create(size)
@@ -212,8 +213,8 @@ func createInCeph(target, image volume, size int64, unfinished bool) error {
 	return target.resize(size, "--shrink")
 }
 
-// createFile creates a disk file and copies the base image, if it has a name, into it. The file gets its
-// final name only when it is complete.
+// createFile creates a disk file and copies the base image into it. There is no base image if image.name
+// is empty. The file gets its final name only when it is complete.
 func createFile(target, image volume, size int64) error {
 	partial := volume{format: target.format, name: filepath.Join(filepath.Dir(target.name), ".partial")}
 	defer os.Remove(partial.name)
@@ -270,7 +271,8 @@ func (h *Host) downloadImage(d resource.VMDisk, path string) (format string, err
 	return format, nil
 }
 
-// foreignMagic identifies formats that would be copied as if they were raw, and would not boot.
+// foreignMagic maps the first bytes of unsupported file formats to their names. Without a check, such a
+// file would be copied as if it were a raw disk image, and would not boot.
 var foreignMagic = map[string]string{
 	"\x1f\x8b":         "gzip",
 	"\xfd7zXZ":         "xz",
@@ -399,8 +401,8 @@ func readKeyring(path string) (user string, key []byte, err error) {
 	return user, key, nil
 }
 
-// setSecrets gives libvirt the keys of v's Ceph disks, and returns their users by disk name. libvirt
-// keeps the keys in memory, does not reveal them, and needs them only to start QEMU.
+// setSecrets gives libvirt the keys of v's Ceph disks, and returns the Ceph user of each, by disk name.
+// libvirt keeps the keys in memory, does not reveal them, and needs them only to start QEMU.
 func (c *conn) setSecrets(v *resource.VM) (users map[string]string, err error) {
 	users = map[string]string{}
 	for _, d := range v.Disks {

@@ -70,7 +70,7 @@ func connect(ctx context.Context, timeout time.Duration) (*conn, error) {
 	return nil, errNoLibvirt
 }
 
-// withLibvirt calls do with a new connection.
+// withLibvirt calls the given function with a new connection to libvirt, and then closes the connection.
 func withLibvirt(timeout time.Duration, do func(*conn) error) error {
 	c, err := connect(context.Background(), timeout)
 	if err != nil {
@@ -89,15 +89,15 @@ func describeLibvirtError(err error) error {
 	return err
 }
 
-// A domain is the observed state of the domain with a guest's name.
+// A domain is the observed state of the libvirt domain (virtual machine) that has a guest's name.
 type domain struct {
 	handle libvirt.Domain
 	state  resource.GuestState
-	// foreign is set if the name belongs to a domain that muster did not create. state is then
-	// GuestStopped, because it is the state of muster's guest.
+	// foreign is set if the name belongs to a domain that muster did not create. The field state is then
+	// GuestStopped, because it describes muster's guest and not that other domain.
 	foreign bool
 	ioError bool   // the domain is paused because of an I/O error
-	marker  string // see newMarker
+	marker  string // the metadata that muster attaches to its own domains; see newMarker
 }
 
 func (d domain) exists() bool { return d.state != resource.GuestStopped }
@@ -231,7 +231,7 @@ func (c *conn) hypervisor() (*resource.Hypervisor, error) {
 		Accelerator: guest.Domain,
 		Machine:     guest.Machine,
 		Bridges:     bridges(),
-		QEMU:        fmt.Sprintf("%d.%d.%d", version/1e6, version/1e3%1e3, version%1e3), // three decimal digits for each part
+		QEMU:        fmt.Sprintf("%d.%d.%d", version/1e6, version/1e3%1e3, version%1e3), // libvirt encodes 7.2.13 as 7002013
 	}
 	if host.Host.CPU != nil {
 		h.CPUVendor = host.Host.CPU.Vendor
@@ -275,7 +275,7 @@ func (c *conn) capabilities() (caps libvirtxml.Caps, err error) {
 	return caps, err
 }
 
-// qemuAccount returns the IDs that QEMU runs with.
+// qemuAccount returns the user and group IDs that libvirt runs QEMU with.
 func (c *conn) qemuAccount() (uid, gid int, err error) {
 	caps, err := c.capabilities()
 	if err != nil {

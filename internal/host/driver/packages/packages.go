@@ -41,10 +41,11 @@ type Driver struct {
 	environment []string          // additional variables for the package manager
 	wait        time.Duration     // how long to wait for the package manager's lock
 	installed   map[string]string // the installed versions, by name; nil until loadInstalled
-	automatic   map[string]bool   // see IsAutomatic; nil until it is needed
+	automatic   map[string]bool   // the packages marked as automatically installed; nil until IsAutomatic needs it
 	background  context.Context   // nil unless the driver belongs to a Watcher
 
-	// Expect sets declared and mayChange at the start of an apply.
+	// These are the resources of the declaration that is being applied, and a function that reports
+	// whether the agent may change one of them. Expect sets both.
 	declared  []resource.Resource
 	mayChange func(*resource.Resource) bool
 
@@ -57,7 +58,7 @@ type Driver struct {
 // A packageRule is what the declaration requires of one package.
 type packageRule struct {
 	name     string
-	version  string   // the pinned version, or ""
+	version  string   // the exact version that is required, or ""
 	minimum  string   // the lowest version with its operator, such as ">=1.2", or ""; never set with version
 	manager  string   // the package manager whose rules order the versions
 	replaces []string // the packages that installing this one may remove
@@ -112,7 +113,8 @@ func (p *Driver) Expect(d *resource.Declaration, mayChange func(*resource.Resour
 func (p *Driver) NoteChange(err error) {
 	p.installed, p.automatic = nil, nil
 	if err == nil {
-		// The change may have added a signing key, a proxy or a route, so another refresh may get further.
+		// The change may have added a signing key, a proxy or a route, so refreshing the package index
+		// may now succeed where it failed before.
 		p.refreshed = false
 	}
 }
@@ -247,7 +249,7 @@ func (m *manager) suggestsStaleIndex(err error, out string) bool {
 // isApt reports whether m is apt, which is the only manager without a separate remove command.
 func (m *manager) isApt() bool { return m.remove == nil }
 
-// otherRules returns the rules for all declared packages but the one named except.
+// otherRules returns the rules for all declared packages except the one with the given name.
 func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
 	if err := p.loadInstalled(); err != nil {
 		return nil, err
@@ -287,7 +289,8 @@ func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (
 	if target.minimum == "" {
 		return out, nil
 	}
-	// The command names no minimum version, and succeeds even if the index has only an older version.
+	// The install command does not name the minimum version, and succeeds even if the index has only an
+	// older one. So check which version is installed now.
 	p.installed = nil
 	if err := p.loadInstalled(); err != nil {
 		return out, err
@@ -298,9 +301,10 @@ func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (
 	return out, nil
 }
 
-// changeWithoutPlan installs or removes target with dnf, pacman or apk. These refuse a conflict instead
-// of removing packages, so they need no simulation. If the refusal names another declared package that
-// has yet to be installed or removed, changeWithoutPlan makes that change too, and tries again.
+// changeWithoutPlan installs or removes target with dnf, pacman or apk. Unlike apt, these refuse a
+// conflict instead of removing packages, so the change need not be simulated first.
+// If the refusal names another declared package that has yet to be installed or removed,
+// changeWithoutPlan makes that change too, and tries again.
 func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []packageRule) (string, error) {
 	installed := p.installed
 	command := slices.Concat(m.remove, []string{target.name})
@@ -310,6 +314,7 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 		}
 		command = append(m.installCommand(target), m.argument(target.name, target.version))
 		if target.minimum != "" && installed[target.name] != "" && m.upgrade != nil {
+			// The package is installed but too old, so use the upgrade command with the same arguments.
 			command = slices.Concat(m.upgrade, command[len(m.install):])
 		}
 		for _, r := range others {
@@ -320,7 +325,8 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 		}
 	}
 
-	// Collect the pending changes that may resolve a refusal. Only other removals can help a removal.
+	// Collect the other declared packages that have yet to be installed or removed, since that may
+	// resolve a refusal. If target is being removed, only other removals can help.
 	waiting := slices.DeleteFunc(slices.Clone(others), func(r packageRule) bool {
 		cannotHelp := target.absent && !r.absent
 		return r.blocked || r.isMet(installed) || cannotHelp
@@ -352,8 +358,8 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 }
 
 // checkOffered verifies that the index has a package of exactly r's name, since the
-// package manager would also take a provider, a group or a file. If the query itself fails, the
-// string is the query's output.
+// package manager would also accept the name of a virtual package, a group or a file. If the command
+// that searches the index fails, checkOffered returns that command's output with the error.
 func (p *Driver) checkOffered(m *manager, r packageRule) (string, error) {
 	if m.providers == nil {
 		return "", nil
