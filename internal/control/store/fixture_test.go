@@ -252,7 +252,7 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	s.MustSetTarget(t, b)
 	ExecSQL(t, s, "INSERT INTO condition_checks VALUES ('"+MachineNo(1).UUID+"', 'burn-in', 1, '')")
 	ExecSQL(t, s, "INSERT INTO conditions VALUES ('"+MachineNo(1).UUID+
-		"', 'burn-in', 'slow', 'warning', FALSE, 'm', 'r', '', 1, 1, NULL, '', '', 'found', 1, 0)")
+		"', 'burn-in', 'slow', 'warning', FALSE, 'm', 'r', '', 1, 1, NULL, '', '', 'found', 1, 0, 'm')")
 	ExecSQL(t, s, "INSERT INTO secret_holders VALUES ('"+node+"', 'key', TRUE, 1)")
 	ExecSQL(t, s, "INSERT INTO declared_addresses VALUES ('"+node+"', '192.0.2.7')")
 	ExecSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
