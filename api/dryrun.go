@@ -26,11 +26,12 @@ func IsDryRun(ctx context.Context) bool { return ctx.Value(dryRunKey{}) != nil }
 // A Request is a call of an operation that declares Operation.DryRun, as it would be sent.
 type Request struct {
 	Method string          `json:"method" maxLength:"8"`
-	Path   string          `json:"path" maxLength:"8192"` // with its query
+	Path   string          `json:"path" maxLength:"8192"` // includes the query string
 	Body   json.RawMessage `json:"body,omitempty"`
 }
 
-// A DryRunRequest holds the requests of one command, in the order in which it would send them.
+// A DryRunRequest holds the requests of one CLI command, in the order in which the command would
+// send them.
 type DryRunRequest struct {
 	Requests []Request `json:"requests"`
 }
@@ -46,9 +47,9 @@ type DryRunResult struct {
 
 type recordingKey struct{}
 
-// Record calls send, and returns the changing requests that send makes through the HTTP client with
-// the given context. The client does not transmit these requests, and answers each with ErrDryRun,
-// which Record does not treat as a failure. send must not make calls concurrently.
+// Record calls the function send, and returns the requests for changes that it makes through the HTTP
+// client with the context it is given. The client does not transmit these requests, and answers each
+// with ErrDryRun, which Record does not treat as a failure. send must not make calls concurrently.
 func Record(ctx context.Context, send func(context.Context) error) (all []Request, err error) {
 	err = send(context.WithValue(WithDryRun(ctx), recordingKey{}, &all))
 	if errors.Is(err, ErrDryRun) {
@@ -57,7 +58,7 @@ func Record(ctx context.Context, send func(context.Context) error) (all []Reques
 	return all, err
 }
 
-// Recording returns the list to which a client must append its changing requests instead of
+// Recording returns the list to which a client must append its requests for changes instead of
 // transmitting them. It returns nil unless ctx comes from Record.
 func Recording(ctx context.Context) *[]Request {
 	all, _ := ctx.Value(recordingKey{}).(*[]Request)

@@ -15,8 +15,8 @@ type InventoryService interface {
 	// NodeInventories returns all retained hardware snapshots of a machine, newest
 	// first.
 	NodeInventories(ctx context.Context, nodeID string) ([]Collection, error)
-	// DiffInventory compares two hardware snapshots. If from and to are 0, it compares
-	// the two newest.
+	// DiffInventory compares two hardware snapshots. The arguments from and to are their numbers. If
+	// both are 0, it compares the two newest.
 	DiffInventory(ctx context.Context, nodeID string, from, to int64) (HardwareDiff, error)
 	// UnadoptedMachines returns one page of the machines that are known but not part of the
 	// fleet.
@@ -97,7 +97,8 @@ type Hardware struct {
 	BMCFirmware string `json:"bmc_firmware,omitempty"`
 	// Settings holds the BIOS settings by name. It is set only in an agent's report; see ComparisonService.
 	Settings map[string]string `json:"settings,omitempty"`
-	// DiskVerdicts is set only in an agent's report. It is not part of a stored inventory.
+	// DiskVerdicts holds the result of the agent's last health check of each disk. It is set only in an
+	// agent's report, and is not part of a stored inventory.
 	DiskVerdicts []DiskVerdict `json:"disk_verdicts,omitempty"`
 	// MemoryErrors is set only in an agent's report. It is not part of a stored inventory.
 	MemoryErrors *MemoryErrors `json:"memory_errors,omitempty"`
@@ -119,8 +120,8 @@ type Hardware struct {
 // An InventoryWarning names a value that a machine reported and that muster repaired, ignored
 // or could not use.
 type InventoryWarning struct {
-	// Source is the kind of report that had the value, or SourceHostname or SourceSerial. The next
-	// report from a source replaces all earlier warnings from that source.
+	// Source is the kind of report that contained the faulty value, or else SourceHostname or
+	// SourceSerial. The next report from a source replaces all earlier warnings from that source.
 	Source  CollectionSource `json:"source,omitempty"`
 	Field   string           `json:"field"` // such as sysinfo.Serial Number or disks[2].size
 	Message string           `json:"message"`
@@ -136,7 +137,7 @@ const (
 )
 
 // Pending returns the hostname or serial number that the machine has reported and that awaits an
-// admin's acceptance, or "". from is SourceHostname or SourceSerial.
+// admin's acceptance, or "". The argument from selects which: SourceHostname or SourceSerial.
 func (r *Registration) Pending(from CollectionSource) string {
 	for _, w := range r.Warnings {
 		if w.Source == from {
@@ -181,7 +182,7 @@ type DIMM struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Part    string `json:"part,omitempty"`
 	Serial  string `json:"serial,omitempty"`
-	// SpeedMTs is the speed at which it runs, in megatransfers per second.
+	// SpeedMTs is the speed at which the DIMM runs, in megatransfers per second.
 	SpeedMTs int64 `json:"speed_mts,omitempty"`
 }
 
@@ -192,7 +193,7 @@ type PCIDevice struct {
 	Part    string   `json:"part"`             // vendor and device: 10de:2330
 	Driver  string   `json:"driver,omitempty"` // empty if no driver has claimed the device
 	Link    PCIeLink `json:"link,omitzero"`    // as negotiated; zero while the device is suspended
-	// MaxLink is the best that both the device and its slot support.
+	// MaxLink is the widest and fastest link that both the device and its slot support.
 	MaxLink PCIeLink `json:"max_link,omitzero"`
 }
 
@@ -273,7 +274,7 @@ type ForeignName struct {
 type CollectionSource string
 
 const (
-	SourceSysinfo CollectionSource = "sysinfo" // sysinfo sent during enrollment
+	SourceSysinfo CollectionSource = "sysinfo" // the machine's description of itself, sent during enrollment
 	SourceSurvey  CollectionSource = "survey"  // disk survey by the boot image
 	SourceHost    CollectionSource = "host"    // reported by the node's running agent
 )

@@ -14,7 +14,8 @@ const RecurringPatchWarning = "nobody is asked before a window's patch, and inst
 
 const windowLayout = "Mon 2006-01-02 15:04 Z07:00"
 
-// A RecurringPatch is the patching that a change of the budget would start.
+// A RecurringPatch describes the automatic installation of security updates in every maintenance
+// window, which a BudgetChange would turn on.
 type RecurringPatch struct {
 	Selector string `json:"selector"`
 	NoReboot bool   `json:"no_reboot,omitempty"`
@@ -44,14 +45,16 @@ func (p RecurringPatch) schedule() string {
 	return action + " in each maintenance window, beginning " + start
 }
 
-// UnconfirmedPatch returns the problem that refuses a change which starts p.
+// UnconfirmedPatch returns the error for a BudgetChange that would turn on the recurring patching p
+// but does not set Confirm.
 func UnconfirmedPatch(p RecurringPatch) *Problem {
 	refusal := Problemf(CodeConflict, `nothing was changed: this would %s; to proceed, repeat the request with "confirm"`, p.Action())
 	refusal.Type, refusal.Patch = TypeUnconfirmedPatch, &p
 	return refusal
 }
 
-// RecurringPatchOf returns the patching for which a change was refused, or nil for any other error.
+// RecurringPatchOf returns the RecurringPatch in an error made by UnconfirmedPatch, or nil for any
+// other error.
 func RecurringPatchOf(err error) *RecurringPatch {
 	if p, ok := errors.AsType[*Problem](err); ok {
 		return p.Patch

@@ -17,12 +17,12 @@ const (
 	// secretTimeout limits how long a boot waits for the control plane before
 	// continuing without its root password.
 	secretTimeout = 3 * time.Second
-	// nonceTTL is how long a boot has to redeem its nonce.
+	// nonceTTL is how long a booting machine has to exchange its nonce for its root password hash.
 	nonceTTL = 15 * time.Minute
 )
 
-// secretNonces holds one single-use nonce per machine, which a boot redeems to fetch
-// its root password hash. It stores no secrets.
+// secretNonces holds one single-use nonce per machine, which the booting machine exchanges for its
+// root password hash. The hashes themselves are not stored here.
 type secretNonces struct {
 	mu     sync.Mutex
 	issued map[dhcp.MAC]issuedNonce
@@ -58,10 +58,10 @@ func (s *secretNonces) redeem(m dhcp.MAC, nonce string, now time.Time) bool {
 	return true
 }
 
-// isFromMachine reports whether a request comes from the machine's assigned address.
-// Other clients that request its boot script get no secret or nonce, and cannot
-// invalidate the machine's nonce. On loopback it always returns true, because machines
-// have no addresses of their own there.
+// isFromMachine reports whether remote, the source of a request, has the IP address that d assigns to
+// the machine. Callers use it so that other clients that request the machine's boot script get no
+// secret or nonce, and cannot invalidate the machine's nonce. A booter on loopback accepts any
+// address, because machines have no addresses of their own there.
 func (b *Booter) isFromMachine(d *boot.Decision, remote string) bool {
 	from, err := netip.ParseAddrPort(remote)
 	if err != nil {
@@ -117,6 +117,7 @@ func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) str
 // serveRootPassword serves a machine's root password hash once. The request must carry
 // the boot's nonce and come from the machine's reserved address.
 func (b *Booter) serveRootPassword(w http.ResponseWriter, r *http.Request, q *fileRequest, nonce string) {
+	// Apply the same boot policy as to a request for one of the machine's boot files.
 	d, _ := q.decide(boot.File)
 	if !authorize(w, q, "root password", &d, 0) {
 		return

@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	networkRetryInterval = 5 * time.Second        // between checks that repeat failed binds and catch missed changes
+	networkRetryInterval = 5 * time.Second        // how often failed binds are retried and the interfaces are read again
 	networkSettleTime    = 100 * time.Millisecond // minimum time between two readings of the interfaces
-	// A network is reported as unreachable for refusalTTL after one of its machines was refused.
+	// refusalTTL is how long a network is reported as unreachable after the booter has refused one of
+	// its machines for lack of an address that the machine could reach.
 	refusalTTL         = 10 * time.Minute
 	maxNetworkProblems = 16
 )
@@ -76,11 +77,12 @@ func (s *socket) close() {
 	s.Close()
 }
 
-// endpoints returns the sockets that n needs. DHCP must receive broadcasts, so it listens
-// on all addresses, except on loopback, where requests arrive through a relay.
+// endpoints returns the sockets that the booter needs to serve at the addresses in n. DHCP must receive
+// broadcasts, so it listens on all addresses, except on loopback, where requests arrive through a
+// relay. Services with a negative port are left out.
 func (b *Booter) endpoints(n *hostNetwork) (all []endpoint) {
 	if b.cfg.Interface != "" && n.index == 0 {
-		return nil
+		return nil // the configured interface does not exist
 	}
 	dhcpAddr := netip.IPv4Unspecified()
 	if b.cfg.Address.IsLoopback() {
@@ -119,10 +121,11 @@ func (b *Booter) bind(e endpoint) (*socket, error) {
 	}}, nil
 }
 
-// syncSockets makes the open sockets match the host's interfaces and the admin networks.
-// It returns the new state and the first error of a bind. The state is valid even after an error,
-// and lists every failed bind as a problem.
+// syncSockets opens and closes sockets to match the host's interfaces (links) and the networks on which
+// machines boot. It returns the resulting hostNetwork and the first error of a bind. The hostNetwork
+// is valid even after an error, and lists every failed bind as a problem.
 func (b *Booter) syncSockets(links []link, networks []api.AdminNetwork) (*hostNetwork, error) {
+	// Give both recorders of requests the current name of each interface index.
 	b.sightings.links.set(links)
 	b.traces.links.set(links)
 	n := planNetwork(&b.cfg, links, networks)
@@ -142,7 +145,7 @@ func (b *Booter) syncSockets(links []link, networks []api.AdminNetwork) (*hostNe
 		failed = cmp.Or(failed, err)
 		n.problems = slices.Insert(n.problems, 0, problem{causeBind, err.Error()})
 		n.offline = n.offline || e.service == serviceDHCP || e.service == servicePXE
-		// Do not send machines to an address at which a later stage would fail.
+		// Stop directing machines to this address, because they would fail to reach the service there.
 		n.addresses = slices.DeleteFunc(n.addresses, func(a localAddress) bool { return a.addr == e.addr })
 	}
 	if b.packetSocket != nil && (b.cfg.Interface == "" || n.index != 0) {
@@ -180,8 +183,9 @@ func (b *Booter) ensureSocket(e endpoint) (err error) {
 }
 
 // followNetwork serves on the sockets, and replaces them as interfaces, addresses and
-// admin networks change, until ctx is canceled. spawn starts a background task. ready is called
-// after each pass and before returning, so it must tolerate repeated calls.
+// admin networks change, until ctx is canceled. spawn starts a background task. The function
+// ready is called after each update of the sockets and before returning, so it must tolerate repeated
+// calls.
 func (b *Booter) followNetwork(ctx context.Context, spawn func(string, func(context.Context) error), ready func()) {
 	defer b.closeSockets()
 	changed := make(chan struct{}, 1)
@@ -202,7 +206,7 @@ func (b *Booter) followNetwork(ctx context.Context, spawn func(string, func(cont
 		if links, err := b.cfg.readLinks(); err != nil {
 			b.log.Warn("cannot list the network interfaces; retrying", "error", err)
 		} else {
-			n, _ := b.syncSockets(links, policy.Networks)
+			n, _ := b.syncSockets(links, policy.Networks) // failed binds are also in n.problems
 			b.publishNetwork(n, policy.Networks)
 		}
 		for e, s := range b.sockets {
@@ -220,16 +224,16 @@ func (b *Booter) followNetwork(ctx context.Context, spawn func(string, func(cont
 	ready()
 }
 
-// awaitNetworkChange returns when the boot policy is no longer the given one, or when
-// either channel delivers.
+// awaitNetworkChange returns when the boot policy is no longer the given one, when the
+// channel changed or retry delivers, or when ctx ends.
 func (b *Booter) awaitNetworkChange(ctx context.Context, policy *boot.Policy, changed <-chan struct{}, retry <-chan time.Time) {
 	for {
-		records := b.dir.Changed()
+		directoryChanged := b.dir.Changed()
 		if b.dir.currentPolicy() != policy {
 			return
 		}
 		select {
-		case <-records:
+		case <-directoryChanged:
 			continue
 		case <-changed:
 		case <-retry:
@@ -239,8 +243,8 @@ func (b *Booter) awaitNetworkChange(ctx context.Context, policy *boot.Policy, ch
 	}
 }
 
-// publishNetwork puts n into effect, and logs and reports how it differs from the last
-// state.
+// publishNetwork makes n the booter's current hostNetwork. If the addresses or problems have changed,
+// it logs them and signals that the booter's status has changed.
 func (b *Booter) publishNetwork(n *hostNetwork, networks []api.AdminNetwork) {
 	old := b.network.Swap(n)
 	moved := n.index != old.index || !slices.Equal(n.addresses, old.addresses)
@@ -270,7 +274,8 @@ func (b *Booter) closeSockets() {
 	}
 }
 
-// refusals records the networks whose machines could not be given a reachable address.
+// refusals records the networks whose machines the booter has refused because it has no address that
+// they could reach.
 type refusals struct {
 	networks []api.AdminNetwork // the admin networks at the last reset; used only by followNetwork
 
@@ -301,7 +306,8 @@ func (r *refusals) record(network netip.Prefix, now time.Time) bool {
 	return !listed
 }
 
-// networkProblems returns why the booter cannot serve all or some machines in state n.
+// networkProblems returns the reasons why the booter cannot serve some or all machines: the problems in
+// n, and one for each network from which a machine was recently refused.
 func (b *Booter) networkProblems(n *hostNetwork) []problem {
 	r, now := &b.refusals, b.now()
 	r.mu.Lock()

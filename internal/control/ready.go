@@ -20,8 +20,9 @@ const (
 	readyReuse = time.Second
 )
 
-// Ready implements httpapi.Service. Recovery mode does not affect it: a load balancer must
-// still let an admin through.
+// Ready returns nil if this replica can use its database and its image storage. It implements
+// httpapi.Service. A replica in recovery mode, as after a restore from a backup, still counts as ready,
+// because a load balancer must let through the admin who ends that mode.
 func (c *Control) Ready(ctx context.Context) error {
 	if err := c.databaseReady(ctx); err != nil {
 		return err
@@ -53,8 +54,8 @@ func (c *Control) databaseReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second)
 	defer cancel()
 	if c.Core.Store.Shared() {
-		// Only a commit shows that the server is not read-only and has its synchronous standby,
-		// and that this replica's writer is not stuck behind a lock.
+		// The check writes this replica's status. Only a commit shows that the database server is not
+		// read-only and has its synchronous standby, and that this replica's writer is not stuck behind a lock.
 		err = c.databaseCheck.run(ctx, "the database", c.Replicas.ReportReplica)
 	} else {
 		err = c.Core.Store.Ping(ctx)
@@ -77,9 +78,9 @@ type checkRun struct {
 	ended time.Time
 }
 
-// run returns the result of check, which it may share with other callers. It waits at most readyTimeout,
-// even if check ignores its context, as a queued database write does. subject names what is checked in
-// the timeout error.
+// run returns the result of the function check, one call of which may serve several callers. It waits
+// at most readyTimeout, even if check ignores its context, as a queued database write does. The
+// argument subject names what is checked, for the timeout error.
 func (s *sharedCheck) run(ctx context.Context, subject string, check func(context.Context) error) error {
 	r := s.start(check)
 	select {

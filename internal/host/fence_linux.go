@@ -7,9 +7,12 @@ import (
 	"muster.internal/api"
 )
 
-// checkCredentialTimeout limits how long the check for an expunge delays workloads at startup.
+// checkCredentialTimeout limits how long the agent, at its startup, delays the workloads to ask the
+// control plane whether the machine was expunged.
 const checkCredentialTimeout = 3 * time.Second
 
+// CheckCredential sends an empty heartbeat to find out whether the control plane still accepts the
+// agent key.
 func (l *link) CheckCredential() error {
 	ctx, cancel := context.WithTimeout(l.ctx, checkCredentialTimeout)
 	defer cancel()

@@ -17,12 +17,12 @@ const (
 	// overlayKeyFile is in the format of wg(8), so that the wireguard module can load it as it is.
 	overlayKeyFile = "wireguard.conf"
 	// overlayKeyHeader is the format of the comments that begin the file. They hold a hash of the agent key
-	// for which the WireGuard key was generated, and the seed from which it is derived.
+	// for which the WireGuard key was generated, and the seed from which the WireGuard key is derived.
 	overlayKeyHeader = "# credential %x\n# seed %x\n"
 )
 
-// loadOverlayKey returns the node's WireGuard key. It generates one for each new credential,
-// because whoever stole the previous credential has the previous key too.
+// loadOverlayKey returns the node's WireGuard key. It generates a new one whenever the agent's API key
+// has changed, because whoever stole the previous API key has the previous WireGuard key too.
 func loadOverlayKey(dir, nodeID, apiKey string) (overlaykey.Key, error) {
 	file := filepath.Join(dir, overlayKeyFile)
 	saved, err := os.ReadFile(file)

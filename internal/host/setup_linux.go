@@ -13,16 +13,16 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// keyFile is the in-memory file that passes this boot's private key from the announcing
-// process to the setup process.
+// keyFile is the in-memory file that passes this boot's private key from the process that announces
+// the machine to its booter to the process that sets up the disks.
 const keyFile = "key"
 
 // lockFile is locked while a setup runs.
 const lockFile = "setup.lock"
 
 // setupCommand runs the disk setup described by the environment. The last line of
-// standard output is the outcome. The exit status tells the boot bus client whether to
-// reboot.
+// standard output is the outcome. The exit status tells the calling process, which holds the machine's
+// connection to its booter, whether to reboot.
 func setupCommand(_ context.Context, e *env) error {
 	r := trySetup(e)
 	fmt.Fprintln(e.out, r.Line)
@@ -42,13 +42,14 @@ func trySetup(e *env) agent.Result {
 	if err != nil {
 		return agent.Failed(fmt.Errorf("cannot read the setup order: %w", err))
 	}
-	// The boot bus may deliver a second setup order during a setup, and the two would
-	// overwrite each other's disks.
+	// The booter may deliver a second setup order during a setup. Without the lock, both setups would
+	// write to the same disks.
 	lock, err := lockSetup(filepath.Join(m.Run, lockFile))
 	if err != nil {
 		return agent.Failed(err)
 	}
 	defer lock.Close()
+	// Fail before any disk is changed if the facts about the machine cannot be read.
 	if _, err := m.Facts(); err != nil {
 		return agent.Failed(err)
 	}

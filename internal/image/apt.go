@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/domain/toolout"
 )
 
-// apt downloads packages without installing them, as any user. It keeps package lists
+// apt downloads packages without installing them, and does not need root. It keeps package lists
 // of its own, because an image's release, architecture and components need not be this
 // system's.
 type apt struct {
@@ -40,8 +40,9 @@ func (a *apt) state(name string) string {
 // A deb is a downloaded and verified package file.
 type deb struct{ name, version, file, sum string }
 
-// fetch downloads the packages and the libraries that they depend on. kernel is a
-// metapackage; fetch also returns the package that it currently resolves to.
+// fetch downloads the packages and the libraries that they depend on. The argument kernel names a
+// metapackage. fetch also downloads the kernel package that it currently depends on, and returns that
+// package's name.
 func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []deb, kernelPackage string, err error) {
 	if err := a.updateLists(ctx); err != nil {
 		return nil, "", err
@@ -74,8 +75,8 @@ func (a *apt) resolveKernel(ctx context.Context, meta string) (string, error) {
 	return "", fmt.Errorf("package %s depends on no linux-image package: %s", meta, strings.Join(deps, ", "))
 }
 
-// withLibraries returns the packages and their transitive library dependencies. An
-// initrd needs no other dependencies.
+// withLibraries returns the named packages and the libraries that they depend on, directly or not.
+// Other dependencies are left out, because the packages go into an initrd, which does not need them.
 func (a *apt) withLibraries(ctx context.Context, names []string) ([]string, error) {
 	all, next := slices.Clone(names), names
 	for len(next) > 0 {
@@ -181,7 +182,7 @@ func parseURIs(out, dir string) ([]deb, error) {
 		if len(part) != 3 || filepath.Base(file) != file {
 			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", file)
 		}
-		version, err := url.PathUnescape(part[1])
+		version, err := url.PathUnescape(part[1]) // apt writes the colon after an epoch as %3a
 		if err != nil {
 			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", file)
 		}
@@ -268,6 +269,7 @@ func (a *apt) updateLists(ctx context.Context) error {
 	}
 	_, err = a.run(ctx, "", "apt-get", "update", "--error-on=any")
 	if err == nil {
+		// Remember which sources the downloaded lists are from.
 		return os.WriteFile(a.state("updated.list"), sources, 0o644)
 	}
 	if updated, _ := os.ReadFile(a.state("updated.list")); ctx.Err() == nil && bytes.Equal(updated, sources) {
@@ -278,8 +280,8 @@ func (a *apt) updateLists(ctx context.Context) error {
 		"An image needs the release, its updates and its security archive; see muster image build --security-mirror", a.release, err)
 }
 
-// installSet returns the package files that installing names on an empty system would
-// download, one per line.
+// installSet returns the package files that would be downloaded to install a base system and the named
+// packages. Each line has a file's name and size.
 func (a *apt) installSet(ctx context.Context, names []string) (string, error) {
 	args := []string{"install", "--print-uris", "--yes", "--no-install-recommends", "?essential", "?priority(required)", "apt"}
 	out, err := a.run(ctx, "", "apt-get", append(args, names...)...)

@@ -8,7 +8,8 @@ import (
 	"os/exec"
 )
 
-// Other systems can read and import images. Build stops at lockCache, its first step.
+// On systems other than Linux, images can be read and imported, but not built: Build fails at its first
+// step, lockCache.
 
 func lockCache(context.Context, string, func(string, ...any)) (unlock func(), err error) {
 	return nil, errors.New("building an image needs Linux")

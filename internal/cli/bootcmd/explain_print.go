@@ -195,8 +195,9 @@ func printBootSteps(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
 // Each row shows the source address in place of the booter.
 func printOtherRequests(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
 	printRequestTable(a, w, "FROM", cmdutil.Rows(steps, func(s api.ExplainedStep) []any {
-		from, _, _ := strings.Cut(s.Source, ":")
+		from, _, _ := strings.Cut(s.Source, ":") // drop the port
 		row := stepCells(s)
+		// Replace the cells for the booter and the response.
 		row[1], row[3] = from, explain.OtherResult(s)
 		return row
 	}))
@@ -238,7 +239,7 @@ func printReplayChanges(a *cmdutil.App, w io.Writer, changes []explain.Change) {
 		return
 	}
 	const (
-		indent    = "            " // below the request, which follows its time
+		indent    = "            " // aligns a line with the request text, after the time
 		wasLabel  = indent + "was:  "
 		nowLabel  = indent + "now:  "
 		sameLabel = indent + "unchanged: "
@@ -252,6 +253,7 @@ func printReplayChanges(a *cmdutil.App, w io.Writer, changes []explain.Change) {
 		}
 		asked := c.At.UTC().Format(time.TimeOnly) + "  " + c.Via + " " + display.Clean(c.Asked)
 		fmt.Fprintf(w, "  %s\n", wrapText(asked, 2, indent))
+		// A request from a packet capture has no stored decision (c.Then), and always shows both responses.
 		if !c.Changed && c.Then != nil {
 			fmt.Fprintln(w, sameLabel+wrapText(display.Clean(c.Now), len(sameLabel), indent))
 			continue

@@ -60,13 +60,13 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 	a.Stdout = out
 	root.SetOut(out)
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
-		// Completions are registered only when the shell asks for them, because that visits every
-		// flag, and Cobra never frees a registered function.
+		// Completions are registered only when the shell asks for them, because registering visits every
+		// flag of every command, and Cobra never frees a registered function.
 		a.completeCommonWords(root)
 		a.registerCompletions(root)
 	}
 	root.SetArgs(args)
-	started := false
+	started := false // whether the command line passed validation, so that the command itself ran
 	root.PersistentPreRunE = func(c *cobra.Command, positional []string) error {
 		c.SetContext(context.WithValue(WithTraits(c.Context(), trait.Of(c)), appKey{}, a))
 		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
@@ -125,12 +125,13 @@ func requestedFormat(args []string) string {
 }
 
 // rejectUnknownHelp makes help for an unknown command an error. Cobra would print the
-// parent's help, which looks like an answer.
+// parent command's help instead, and the user might not notice the mistake.
 func (a *App) rejectUnknownHelp(root *cobra.Command) {
 	// Handle "muster GROUP UNKNOWN --help". A help function cannot fail, so Execute reports helpErr.
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
 		if rest := c.Flags().Args(); IsGroup(c) && len(rest) > 0 {
+			// A group's argument validator produces the error for an unknown subcommand.
 			a.helpErr, a.lastCommand = c.Args(c, rest), c.CommandPath()
 			return
 		}

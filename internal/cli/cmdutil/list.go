@@ -141,8 +141,8 @@ func watchPause(took time.Duration) time.Duration {
 // the table is redrawn in place. Elsewhere the list is printed again only when it
 // has changed.
 //
-// It polls because the event feed does not report heartbeats, and read-only keys
-// may not read it.
+// It polls instead of following the event feed, because the feed does not report heartbeats, and
+// read-only keys are not allowed to read the feed.
 func (a *App) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		if !a.Flags.Watch {
@@ -211,8 +211,8 @@ func (a *App) captureOutput(run func() error) (stdout, stderr []byte, err error)
 // relativeTimes matches the ages in a table, which change without anything happening.
 var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now|\d{4}-\d\d-\d\dT[\d:]+Z)\b`)
 
-// heartbeatFields matches the JSON and YAML fields that a heartbeat, or the watch's own
-// requests, update.
+// heartbeatFields matches the timestamps in JSON and YAML output that change with every heartbeat of a
+// node, or with every request that --watch itself makes.
 var heartbeatFields = regexp.MustCompile(`(?m)^([ -]*"?(?:last_seen|last_linked|last_used|refreshed_at)"?): .*$`)
 
 // watchFingerprint returns a list's output without the ages and timestamps that change all the time,
@@ -221,6 +221,7 @@ func (a *App) watchFingerprint(out []byte) []byte {
 	if a.Structured() {
 		out = heartbeatFields.ReplaceAll(out, []byte("$1"))
 	} else {
+		// Collapse the spaces too, because the width of a column depends on the ages in it.
 		out = bytes.Join(bytes.Fields(relativeTimes.ReplaceAll(out, nil)), []byte(" "))
 	}
 	return append([]byte{}, out...)

@@ -79,7 +79,7 @@ func PrintLines(w io.Writer, prefix, text string) {
 	}
 }
 
-// NonNil returns ts or an empty slice, so that a list never encodes as JSON null.
+// NonNil returns ts, or an empty slice if ts is nil, so that a list never encodes as JSON null.
 func NonNil[T any](ts []T) []T {
 	if ts == nil {
 		return []T{}
@@ -140,14 +140,15 @@ func (a *App) PrintSecret(v any, secret, description, lostMessage, lostHint stri
 	return nil
 }
 
-// PrintHiddenCount prints how many decommissioned objects a list omits.
+// PrintHiddenCount prints how many decommissioned objects a list omits. The argument what is the
+// singular noun for them.
 func (a *App) PrintHiddenCount(n int, what string) {
 	if n > 0 {
 		fmt.Fprintf(a.Stderr, "%s not shown; use --all to include decommissioned ones\n", api.Count(n, what))
 	}
 }
 
-// FormatElapsed returns the time from since to until, or to now if until is nil.
+// FormatElapsed returns the duration between the two times. If until is nil, the duration ends now.
 func (a *App) FormatElapsed(since time.Time, until *time.Time) string {
 	if until == nil {
 		return display.ShortDuration(a.Now().Sub(since)) + " so far"
@@ -158,7 +159,7 @@ func (a *App) FormatElapsed(since time.Time, until *time.Time) string {
 // outputFormats are the values of --output.
 var outputFormats = []string{"table", "wide", "json", "yaml", "name", "csv"}
 
-// Structured reports whether the output is meant for a program.
+// Structured reports whether the output format is JSON or YAML.
 func (a *App) Structured() bool { return a.Output == "json" || a.Output == "yaml" }
 
 // WriteStructured writes v as one JSON or YAML document.

@@ -94,7 +94,7 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 	st := table.StyleDefault
 	st.Options = table.OptionsNoBordersAndSeparators
 	st.Box.PaddingLeft, st.Box.PaddingRight = "", "  "
-	st.Format.Header = 0
+	st.Format.Header = 0 // print the headings as they are, without changing their case
 	t.SetStyle(st)
 
 	names, widths := make(table.Row, len(header)), make([]int, len(header))

@@ -1,6 +1,6 @@
 // Package initcmd implements "muster init", which sets up a control plane and a booter on this server.
 //
-// The command observes the server, decides on a plan in the pure function decide, and carries it out.
+// The command inspects the server, makes a plan in the pure function decide, and carries the plan out.
 // It keeps no record of its progress: each run finds what is missing, and changes nothing that exists.
 package initcmd
 

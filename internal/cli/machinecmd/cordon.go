@@ -37,8 +37,8 @@ func machineUncordon(a *cmdutil.App) *cobra.Command {
 	})
 }
 
-// withPolicyChange makes c change a node's policy with the lifecycle event e, which must not stop any
-// workload. result follows the node's name in the line that c prints.
+// withPolicyChange makes the command c change a node's policy with the lifecycle event e, which must not
+// stop any workload. On success the command prints the node's name, followed by the text in result.
 func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Command) *cobra.Command {
 	c.RunE = cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
 		change := cmdutil.Change{Action: c.Name() + " node " + was.Name(), HasImpact: true}
@@ -50,6 +50,7 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 		}
 		return a.PrintResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
 			fmt.Fprintf(w, "%s %s\n", display.Clean(n.Name()), result)
+			// Warn if the machine's registration state keeps the node from receiving changes.
 			configcmd.WarnHeld(a, was)
 		})
 	})
@@ -69,6 +70,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 		want, goal = api.NodeInService, "return to service"
 	}
 	return func(ctx context.Context) (string, error) {
+		// If the wait is long, the user is shown a command that ends it.
 		cmdutil.NoteExit(ctx, work.NodeExit(n, n.Ref()))
 		d, err := f.Node(ctx, n.ID)
 		if err != nil {
@@ -79,6 +81,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Name(), n.Policy)
 		}
 		if n.State != want {
+			// Keep waiting, and say what holds the node up.
 			return cmdutil.WithPolicyBlocker(ctx, f, d, "node "+n.Name()+" to "+goal)
 		}
 		return "", nil

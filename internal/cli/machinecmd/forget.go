@@ -18,9 +18,9 @@ import (
 
 func machineForget(a *cmdutil.App) *cobra.Command {
 	var onlyConflict, onlyImport bool
-	// The flags decide which record is deleted, and the machine's state never does. Otherwise a command
-	// that was meant for an imported row or a conflict would delete the registration of a machine that has
-	// just registered.
+	// Only the flags decide whether the registration, the identity conflict or the row from "muster machine
+	// import" is deleted. If the machine's state decided, a command that was meant for one of the latter two
+	// would delete the registration of a machine that has just registered.
 	record, forget := find.RegistrationsOrDeleted, forgetRegistration
 	c := &cobra.Command{
 		Use:   "forget MACHINE...",
@@ -111,7 +111,7 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 	// meantime, the control plane then refuses the request.
 	var confirm string
 	if n != nil {
-		confirm = change.Hardware.DryRunAnswer() // Send has the user type this before the real request.
+		confirm = change.Hardware.DryRunAnswer() // The serial number or UUID, which a.Send makes the user type.
 		change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
 	}
 	if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid, confirm) }); err != nil {
@@ -126,8 +126,8 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 	})
 }
 
-// findLiveNode returns the node that would be decommissioned with a machine's
-// registration, or nil.
+// findLiveNode returns the node of the machine with the given UUID, or nil if the machine has no node
+// or only decommissioned ones.
 func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: uuid, Live: true})
 	if err != nil {

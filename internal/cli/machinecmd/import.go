@@ -104,7 +104,7 @@ func importParseError(name string, bad []api.ImportedLine) error {
 	p := api.Problemf(api.CodeInvalid, "nothing was imported: cannot parse %s", name)
 	for _, l := range bad {
 		for _, e := range l.Errors {
-			place := strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", ")
+			place := strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", ") // e.Field may be empty
 			p.Errors = append(p.Errors, api.FieldError{Field: place, Message: e.Message})
 		}
 	}
@@ -134,7 +134,8 @@ func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 	fmt.Fprintln(a.Stderr, summary)
 }
 
-// printExpected prints the imported rows. titles maps the UUIDs of registered machines to their names.
+// printExpected prints the machines that were added with "muster machine import".
+// titles maps the UUIDs of registered machines to their names.
 func printExpected(a *cmdutil.App, xs []api.ExpectedMachine, titles map[string]string) error {
 	return cmdutil.List[api.ExpectedMachine]{
 		Columns: []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "IMPORTED", "SEEN"},

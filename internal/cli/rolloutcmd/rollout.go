@@ -123,7 +123,7 @@ use its ID.`,
 	}
 }
 
-// checkNotRolledBack returns an error if the argument ref is a module's name, and that module's latest
+// checkNotRolledBack returns an error if the user's argument, ref, is a module's name, and that module's latest
 // rollout r is a rollback that no operator has acknowledged. The error describes the rollout that failed.
 func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
 	if ref != r.Module || r.RollbackOf == "" || r.Acknowledged {
@@ -136,8 +136,8 @@ func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Roll
 	return rolloutFailure(undone.Rollout)
 }
 
-// waitForRef returns the condition that the rollout named by ref has succeeded. For a
-// module, that is the rollout of its desired version, which may not have started yet.
+// waitForRef returns the condition that the rollout named by ref has succeeded. If ref is a module's
+// name, it means the rollout of the module's desired version, which may not have started yet.
 func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (cmdutil.Condition, error) {
 	modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 	if err != nil {
@@ -167,7 +167,7 @@ func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (c
 func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet, d api.RolloutDetail) {
 	undoes := d.RollbackOf
 	if undoes != "" {
-		// The failed rollout may have been deleted for its age. Then only its ID is shown.
+		// The failed rollout may be so old that it was deleted. Then only its ID is shown.
 		if failed, err := f.Rollout(ctx, undoes); err == nil {
 			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), explain.RolloutChange(failed.Rollout), failed.Reason)
 		}
@@ -203,7 +203,7 @@ func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacem
 	printRolloutTable(a, w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
 }
 
-// printRolloutTable prints the first rows, or all of them with -o wide, after a blank
+// printRolloutTable prints the first cmdutil.MaxRows rows, or all of them with -o wide, after a blank
 // line. It prints nothing if there are no rows.
 func printRolloutTable(a *cmdutil.App, w io.Writer, header []string, rows [][]any) {
 	shown := len(rows)
@@ -283,7 +283,7 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 				if err != nil {
 					return err
 				}
-				// Use the ID from here on. A module's name could select a newer rollout than the confirmed one.
+				// Use the ID from here on. A module's name could select a newer rollout than the user confirms.
 				ref = cmp.Or(d.ID, ref)
 				change := cmdutil.Change{Action: "resume the " + d.Title()}
 				if req.Force {
@@ -366,15 +366,16 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 	return c
 }
 
-// PrintRolloutHint prints the command that follows a rollout, unless this command waits
-// for it. ref is the rollout's ID or module.
+// PrintRolloutHint prints the command that shows a rollout's progress, unless --wait was given.
+// ref is the rollout's ID or its module's name.
 func PrintRolloutHint(a *cmdutil.App, ref string) {
 	if !a.Flags.Wait {
 		fmt.Fprintf(a.Stderr, "follow progress: muster rollout status %s\n", display.Clean(ref))
 	}
 }
 
-// completeRollouts completes the modules and IDs of the latest rollouts.
+// completeRollouts returns the shell completions for a ROLLOUT argument: the module name or ID of each
+// recent rollout.
 func completeRollouts(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 	return cmdutil.Candidates(all, func(r api.Rollout) (string, string) {
@@ -391,7 +392,7 @@ func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 }
 
 // printPatch prints the nodes of a patch rollout, starting with those that need attention. It then prints
-// the package versions that the rollout has pinned, for each set of package sources.
+// the package versions that the rollout has chosen to install, for each set of package repositories.
 func printPatch(a *cmdutil.App, w io.Writer, d api.RolloutDetail) {
 	rows := cmdutil.Rows(display.RebootNodes(d.Nodes), func(n api.RolloutNode) []any {
 		return []any{n.Title, n.Step, cmdutil.Plain(cmp.Or(n.Reason, explain.PatchOutcome(n)))}

@@ -26,17 +26,17 @@ import (
 // probeTimeout limits the check of one address.
 const probeTimeout = 20 * time.Second
 
-// An addressProbe is the result of calling one address without credentials.
+// An addressProbe is the result of calling one address of the control plane without credentials.
 type addressProbe struct {
 	address string
 	absent  bool // no TCP connection could be opened
 	check   api.DoctorCheck
 	version *api.Version  // nil unless a control plane answered
-	skew    time.Duration // how far this computer's clock is ahead
+	skew    time.Duration // how far this computer's clock is ahead of the control plane's
 }
 
-// probeAddresses checks each configured or learned address by itself, because failover would
-// hide one that is broken.
+// probeAddresses checks each address of the control plane, whether configured or learned from its
+// responses. Each gets its own client, because a client's failover would hide a broken address.
 func probeAddresses(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection) ([]addressProbe, error) {
 	known, err := conn.Addresses()
 	if err != nil {
@@ -45,7 +45,7 @@ func probeAddresses(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection
 	addresses := known.All()
 	probes := make([]addressProbe, len(addresses))
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer running.Wait() // probes is complete by the time the caller receives it
 	for i, address := range addresses {
 		f, err := a.Dial(cmdutil.Connection{URL: address, CA: conn.CA, CAFile: conn.CAFile, Fingerprint: conn.Fingerprint})
 		if err != nil {

@@ -25,18 +25,18 @@ INSERT INTO operators (name, role, password_hash, created_at, issuer, subject, s
 // An SSOUser is a person whom the identity provider has authenticated.
 type SSOUser struct {
 	Issuer, Subject string // together they identify the person
-	// Username is only for display. The person may be able to choose it.
+	// Username is only for display, and identifies nobody, because the person may be able to choose it.
 	Username string
 	// Role is empty if none of the person's groups has a role.
 	Role     api.Role
-	Selector string // an api.NodeLimit, or ""
+	Selector string // limits the person to the matching nodes (see api.NodeLimit); "" for no limit
 }
 
 // LoginSSO issues a token to a user of the identity provider. It creates the operator at
 // the first login. Every later login updates the operator's role and selector, which also affects
 // existing tokens. A user without a role is refused, and their operator is removed.
 func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u SSOUser) (api.Token, error) {
-	ctx = db.WithPriority(ctx)
+	ctx = db.WithPriority(ctx) // logins must work even while the database's ordinary readers are busy
 	// The audit log names the caller, so the name is needed before the transaction starts.
 	var name string
 	var exists bool
@@ -111,8 +111,9 @@ func resolveSSOOperator(r db.Querier, u SSOUser) (o api.Operator, exists bool, e
 
 var notInUsername = regexp.MustCompile(`[^A-Za-z0-9._@-]+`)
 
-// ssoUsername returns u's name without characters that could imitate another name. With
-// the prefix and suffix of resolveSSOOperator, it fits the 64 bytes of an operator name.
+// ssoUsername returns u's name with underscores in place of characters that could imitate another
+// name. It is cut to 49 bytes, so that with the prefix and suffix that resolveSSOOperator adds it fits
+// the 64 bytes of an operator name.
 func ssoUsername(u SSOUser) string {
 	return fmt.Sprintf("%.49s", notInUsername.ReplaceAllString(u.Username, "_"))
 }
@@ -178,12 +179,13 @@ func (s *Service) LoginMethods(context.Context) (m api.LoginMethods, _ error) {
 }
 
 // admitSSOCall returns an error if single sign-on is not configured or the caller's address has
-// exceeded the limit. Successful calls count too, because each call may cause a request to the
-// identity provider.
+// made more calls than limiter allows. Successful calls count too, because each call may cause a
+// request to the identity provider.
 func (op Operations) admitSSOCall(limiter *ratelimit.FailureLimiter) error {
 	if op.sso == nil {
 		return api.Problemf(api.CodeNotFound, "single sign-on is not configured; log in with a password, or start musterd with --oidc-issuer")
 	}
+	// Discard the function that would take a successful call off the count.
 	_, err := limiter.Reserve(op.Now(), op.by.Source, false)
 	return err
 }

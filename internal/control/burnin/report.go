@@ -49,16 +49,17 @@ func (op Operations) ReportBurnIn(ctx context.Context, serverUUID string, r api.
 			return nil
 		}
 		if r.Session == "" || r.Session != m.Registration.SessionID {
-			return nil // the report is not from the machine's current boot bus session
+			return nil // the report did not arrive on the machine's current connection to its booter
 		}
 		if err := saveReport(t, b, r.Report); err != nil {
 			return err
 		}
+		// Count what is now stored about the unapproved machine against the booter's storage quota.
 		return t.ChargeWaitingMachine(m)
 	})
 }
 
-// saveReport applies a report to the burn-in b, and ends b if the report is the last. It ignores the
+// saveReport applies a report to the burn-in b, and ends b if the tests are over. It ignores the
 // report if b is nil or has ended, or if the report is about another burn-in.
 func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	if b == nil || b.ID != r.ID || !b.State.IsOpen() {
@@ -67,7 +68,9 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	if err := store.ValidateLines("execution", r.Execution); err != nil {
 		return err
 	}
-	t.AllowOverAuditBudget() // a burn-in adds audit entries only when it starts and when it ends
+	// The caller's limit on audit entries can be waived, because a burn-in adds entries only when it
+	// starts and when it ends.
+	t.AllowOverAuditBudget()
 	expired, err := expireIfOverdue(t, b)
 	if err != nil {
 		return err
@@ -103,7 +106,7 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	}
 	end, problem := burnin.Observe(&b.BurnIn, r, parts.Disks, t.Now)
 	if end == "" {
-		t.LastSeenOnly = !isFirstReport
+		t.LastSeenOnly = !isFirstReport // mere progress is bookkeeping, and does not count as a change
 		return t.PutBurnIn(b)
 	}
 	if err := t.EndBurnIn(b, end, problem); err != nil {
@@ -113,7 +116,8 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 }
 
 // compareWithPeers compares the speeds that b measured with those of other machines of the same model,
-// and saves the verdicts. It also judges earlier burn-ins that had too few peers when they finished.
+// and saves the outcome. It does the same for earlier burn-ins that could not be compared when they
+// finished, because too few machines of the model had been tested.
 func compareWithPeers(t *store.Tx, b *store.BurnIn) error {
 	if b.Model == "" {
 		return nil

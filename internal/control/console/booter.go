@@ -99,7 +99,8 @@ func stagingTable(r *request, digest string) (*table, error) {
 }
 
 // chooseNetworks adds a checkbox for each network of the boot policy, and returns the ticked names.
-// The networks in initial are ticked at first. If the policy has only one network, that one is.
+// The argument initial names the networks that are ticked when the dialog opens. If the policy has only
+// one network, that network is ticked instead.
 func (d *dialog) chooseNetworks(r *request, initial []string) ([]string, error) {
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {

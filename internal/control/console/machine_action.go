@@ -20,7 +20,7 @@ type machineAction struct {
 	// One builds the dialog for a single machine.
 	One func(r *request, d *dialog, m api.MachineDetail) error
 	// Many builds the dialog for several machines, and also for a single machine if One is nil. Unless
-	// the action is destructive, only the MachineView of each machine may be filled in.
+	// the action is destructive, each MachineDetail in s may have nothing but its MachineView filled in.
 	Many func(r *request, d *dialog, s machineSelection) error
 	// Try, if set, sends the action's request without any options. If several machines are selected,
 	// the dialog calls Try as a dry run, and skips the nodes that the API refuses.
@@ -70,8 +70,8 @@ func (a machineAction) build(r *request, d *dialog) error {
 	case len(s.ids) == 1 && a.Destructive:
 		d.Details = append(d.Details, machineFacts(s.items[0].MachineView))
 	}
-	// The IDs become part of the revision, so that the submission is refused if a machine has got
-	// another registration or node since the dialog showed it.
+	// A submission is refused if d.Revision has changed since the form was shown. Adding the IDs to it
+	// catches a machine that has got another registration or node in between.
 	var records []string
 	for _, m := range s.items {
 		records = append(records, m.ServerUUID, m.NodeID, m.MachineID)
@@ -145,13 +145,14 @@ func confirmMachine(d *dialog, m api.MachineView) string {
 }
 
 // confirmMachines makes the operator type the number of machines. The number is enough, because the
-// dialog's revision refuses the submission if the set of machines has changed.
+// submission is refused if the set of machines has changed since the dialog was shown (see
+// dialog.Revision).
 func confirmMachines(s machineSelection) {
 	s.dialog.confirmation("number of machines", strconv.Itoa(len(s.items)))
 }
 
 // confirmOneOfSeveral makes the operator type the serial number of one machine in a dialog that covers
-// several. purpose begins the field's label, as in "To erase web1".
+// several. The argument purpose begins the field's label, as in "To erase web1".
 func confirmOneOfSeveral(d *dialog, m api.MachineView, purpose, help string) {
 	d.requiredConfirmation(field{
 		Name:        "confirm-" + m.ID,

@@ -46,7 +46,8 @@ var eraseMachineAction = machineAction{
 }
 
 // offerMachineErasure adds a checkbox for erasing a machine after its removal. It returns the request
-// for the erasure, or nil if the checkbox is not ticked. reason goes into the erasure certificates.
+// for the erasure, or nil if the checkbox is not ticked. The given reason goes into the erasure
+// certificates.
 func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.EraseMachineRequest, error) {
 	wanted := d.checkbox(field{
 		Name:  "erase",
@@ -84,10 +85,11 @@ func warnOfCanceledErasure(d *dialog, m api.MachineDetail) error {
 }
 
 // showMachineErasure shows the plan for erasing a machine's disks, and returns the request that approves
-// the plan. The request is already confirmed, so the caller must make the operator type the machine's
-// serial number. submit is the text of the submit button, up to the number of disks.
+// the plan. The request's Confirm field is already filled in, so the caller must make the operator type
+// the machine's serial number. The submit button's text is the argument submit, followed by the number
+// of disks.
 //
-// The list of disks goes last, so that a long list cannot push the impact out of view. The dialog
+// The list of disks goes last, so that a long list cannot push the warnings out of view. The dialog
 // displays the plan's digest, so the submission fails if the disks have changed since they were shown.
 func showMachineErasure(d *dialog, m api.MachineDetail, submit string) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)

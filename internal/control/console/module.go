@@ -320,7 +320,8 @@ func makeDesiredButton(r *request, v api.ModuleVersion) button {
 		disabledIf(v.Desired, "This is the desired version.")
 }
 
-// moduleDefinitionTab shows the version in the path, or else the current one.
+// moduleDefinitionTab shows the definition of the module version that the URL names, or else of the
+// version in the argument current, next to its differences from another version.
 func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 	p.Static = true
 	p.Tabs[1].Current = true // marks the Definition tab, even if the path is that of a single version
@@ -355,7 +356,7 @@ func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 	return nil
 }
 
-// changesCard shows how the definition to differs from the version from.
+// changesCard shows the changes that lead from a stored version of a module to another definition.
 func changesCard(from api.ModuleVersion, to *module.Module) card {
 	return newCard(fmt.Sprint("Changes from version ", from.Version), definitionDiff(from.Document, to))
 }

@@ -9,13 +9,13 @@ import (
 // holds as a JSON object. Both engines have json_each, and both name its column of keys "key".
 const LimitedNodes = "(SELECT key FROM json_each($1))"
 
-// A Limit is the set of nodes that a limited operator may see. It is immutable.
+// A Limit is the set of nodes that an operator with a node selector may see. It is immutable.
 type Limit struct {
 	Nodes   map[string]bool // by ID; every value is true
 	encoded string          // Nodes in JSON, as the argument of LimitedNodes
 }
 
-// NewLimit returns the limit to some nodes. nodes must not be nil.
+// NewLimit returns a Limit that allows only the given node IDs. The map must not be nil.
 func NewLimit(nodes map[string]bool) *Limit {
 	encoded, _ := json.Marshal(nodes) // strings and booleans always encode
 	return &Limit{nodes, string(encoded)}

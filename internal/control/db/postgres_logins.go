@@ -41,7 +41,8 @@ func (d *DB) OwnLogin() string {
 	return ""
 }
 
-// ReplicaLogin returns what OwnLogin will return once the database is open.
+// ReplicaLogin returns the PostgreSQL user in l if it is a replica's own login, and otherwise "". It is
+// like DB.OwnLogin, but works before the database is opened.
 func (l Location) ReplicaLogin() string {
 	if l.postgres == nil {
 		return ""
@@ -58,7 +59,8 @@ func replicaLogin(config *pgx.ConnConfig) string {
 
 // Prepare connects to adminURL as an administrator, creates a database and its owner unless they
 // exist, and lets the owner manage replicas' logins. It then creates or updates the login for the
-// named machine, with verifier as the SCRAM verifier of password, and returns a URL for that login.
+// named machine, and returns a connection URL with that login and the given password. The argument
+// verifier must be the SCRAM verifier of that password.
 func Prepare(ctx context.Context, adminURL, database, machine, password, verifier string) (string, error) {
 	at, err := ParseLocation(adminURL)
 	if err != nil {
@@ -137,7 +139,7 @@ SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1), EXISTS (SELECT FROM 
 		"REVOKE ALL ON DATABASE " + name + " FROM PUBLIC",
 	}
 	if hasRole {
-		statements = statements[1:]
+		statements = statements[1:] // skip CREATE ROLE
 	}
 	for _, text := range statements {
 		if _, err := c.Exec(ctx, text); err != nil {
@@ -184,12 +186,15 @@ func (d *DB) DisableLogin(ctx context.Context, login string) error {
 	if !hasLogins {
 		return nil // for example, the database was restored to a server that Prepare has not set up
 	}
+	// A NULL verifier disables the login.
 	if _, err := d.readPool.ExecContext(ctx, setLoginSQL, login, nil); err != nil {
 		return err
 	}
 	if _, err := d.readPool.ExecContext(ctx, endLoginSQL, login); err != nil {
 		return err
 	}
+	// A session that is still starting does not show its user yet. Wait for such sessions, and then end
+	// the login's sessions again until none is left.
 	if err := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return d.readPool.QueryRowContext(ctx, sql, arg) }); err != nil {
 		return fmt.Errorf("a session of %s may remain: %w", login, err)
 	}
@@ -220,10 +225,11 @@ func (m *monitor) endSessionsEverywhere(ctx context.Context, login string) {
 		config.Fallbacks, config.ValidateConnect = nil, nil // connect to this server even if it is a standby
 		safego.Go(&all, func() {
 			_ = withConnection(ctx, config, func(c *pgx.Conn) error {
-				_, first := c.Exec(ctx, endLoginSQL, login)
-				settled := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) })
-				_, last := c.Exec(ctx, endLoginSQL, login)
-				return errors.Join(first, settled, last)
+				// End the sessions twice, because one that is still starting does not show its user yet.
+				_, firstErr := c.Exec(ctx, endLoginSQL, login)
+				settleErr := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) })
+				_, lastErr := c.Exec(ctx, endLoginSQL, login)
+				return errors.Join(firstErr, settleErr, lastErr)
 			})
 		})
 	}

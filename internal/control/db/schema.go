@@ -30,12 +30,12 @@ func appliedMigrations(ctx context.Context, from sqlQuerier) ([]int64, error) {
 	return queryColumn[int64](ctx, from, "SELECT DISTINCT version_id FROM goose_db_version WHERE version_id > 0 ORDER BY 1")
 }
 
-// without returns the elements of all that are not in some.
+// without returns the elements of the first slice that are not in the second.
 func without(all, some []int64) []int64 {
 	return slices.DeleteFunc(slices.Clone(all), func(v int64) bool { return slices.Contains(some, v) })
 }
 
-// CheckMigrations reports whether applied lists exactly the migrations of this program. It returns an
+// CheckMigrations reports whether a database's applied migrations are exactly this program's. It returns an
 // error if the schema is newer, or too old to be migrated.
 func CheckMigrations(applied []int64) (current bool, err error) {
 	known := knownMigrations
@@ -114,7 +114,8 @@ func (d *DB) checkSchema(from Querier) error {
 }
 
 // Outdated returns an error once a write or Ping has found that a newer musterd migrated the
-// database. Every later operation fails with it, even a read: the data may have a new meaning.
+// database. Every later operation fails with that error, even a read, because the migration may have
+// changed the meaning of the data.
 func (d *DB) Outdated() error {
 	version := d.newerSchema.Load()
 	if version == 0 {

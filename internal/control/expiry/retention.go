@@ -130,13 +130,15 @@ var RetentionRules = []retentionRule{
 type pruner struct {
 	table      string
 	age        time.Duration
-	batch      int // keys per transaction
+	batch      int // how many values of the key column one transaction handles
 	find, drop *db.Query
 }
 
-// newPruner returns a pruner for a table. name is TABLE, or TABLE/SUFFIX if the table has several
-// pruners. where is the SQL condition for deleting a row, in which $1 is the current time minus age.
-// Matching rows with the same value in the column key are deleted together, batch values at a time.
+// newPruner returns a pruner for a table. Its arguments are:
+//   - name: TABLE, or TABLE/SUFFIX if the table has several pruners.
+//   - key: a column. One statement deletes all old rows that have the same value in it.
+//   - batch: how many values of that column one transaction handles.
+//   - where: the SQL condition for deleting a row, in which $1 is the current time minus age.
 func newPruner(name, key string, batch int, age time.Duration, where string) pruner {
 	table, _, _ := strings.Cut(name, "/")
 	return pruner{table, age, batch,
@@ -217,8 +219,8 @@ func (s *Service) prune(ctx context.Context, now time.Time, p pruner) (total int
 		}
 		var deleted int64
 		err = s.Write(ctx, "deleting old rows", now, api.SystemCaller, func(t *store.Tx) error {
-			deleted = 0 // the transaction may be retried
-			t.LastSeenOnly = true
+			deleted = 0           // the transaction may be retried
+			t.LastSeenOnly = true // pruning is bookkeeping, and does not count as a change
 			for _, key := range keys {
 				n, err := t.Exec(p.drop, cutoff, key)
 				if err != nil {

@@ -28,7 +28,7 @@ ORDER BY placement_id`)
 // adopting that disk if necessary. It is idempotent.
 func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
 	err = op.Write(ctx, "replacing a disk", op.Now(), op.by, func(t *store.Tx) error {
-		old, m, at, err := t.LoadDisk(diskID)
+		old, m, diskIndex, err := t.LoadDisk(diskID)
 		if err != nil {
 			return err
 		}
@@ -38,6 +38,7 @@ func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.Repla
 		attached, reportErr := FindReportedDisks(t, m.Node)
 		replacement, lookupErr := findNamedDisk(m, attached, r.By)
 		lookupErr = cmp.Or(reportErr, lookupErr)
+		// If the requested disk is already the replacement, this is a repeated request, and changes nothing.
 		if d.ReplacedBy != "" {
 			current, err := store.FindDiskByID(t, d.ReplacedBy)
 			if err != nil {
@@ -60,7 +61,7 @@ func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.Repla
 		if err := checkReplacementDisk(t, m, d, replacement, attached); err != nil {
 			return err
 		}
-		return startReplacement(t, m, at, &d, replacement)
+		return startReplacement(t, m, diskIndex, &d, replacement)
 	})
 	return d, err
 }
@@ -124,7 +125,7 @@ func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string
 		len(found), m.Node.Title(), name)
 }
 
-// checkReplacementDisk returns an error if d cannot replace old.
+// checkReplacementDisk returns an error if the attached disk d cannot replace the pool member old.
 func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
 	refused := func(reason string) error {
 		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s",
@@ -253,6 +254,7 @@ func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, re
 		}
 		d.Policy = m.Disks[at].Policy
 	}
+	// Give the agent a new declaration with the pool's changed members.
 	return t.RedeclarePool(m)
 }
 
@@ -272,7 +274,7 @@ func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 
 // cancelReplacement cancels the replacement of d, if there is one. It returns a conflict if the
 // replacement is complete, or if the pool's state is unknown. The last report of the pool may be minutes
-// old, so the agent makes the final decision.
+// old, so the agent has the last word on whether the replacement can still be canceled.
 func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if LiveDiskIndex(m, d.ReplacedBy) < 0 {
 		return nil
@@ -286,6 +288,7 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 		return err
 	}
 	poolHasReplaced := pool != nil && pool.HasReplaced(replacement.Disk.Identity(), d.Disk.Identity())
+	// The replacement is complete if either the new disk's record or the agent's report shows that.
 	if replacement.Replaces != d.ID || poolHasReplaced {
 		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; "+
 			"to use a different disk, replace %[1]s", replacement.Disk.Name(), d.Disk.Name())
@@ -302,7 +305,8 @@ func LiveDiskIndex(m *store.Machine, id string) int {
 	return slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return id != "" && k.ID == id && k.State == api.DiskInService })
 }
 
-// WithdrawReplacement cancels the replacement of d and starts removing the new disk.
+// WithdrawReplacement cancels the replacement of d and starts removing the new disk. It does not
+// check whether the replacement is already complete.
 func WithdrawReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	at := LiveDiskIndex(m, d.ReplacedBy)
 	if at < 0 {
@@ -318,7 +322,7 @@ func WithdrawReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	return TransitionPoolMember(t, m, at, lifecycle.RemoveDisk)
 }
 
-// Audit actions for starting, canceling and completing a disk replacement.
+// Audit actions for starting and canceling a disk replacement.
 const (
 	ActionReplaceDisk     = "replace_disk"
 	actionReplaceCanceled = "cancel_replace_disk"

@@ -31,10 +31,11 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 
 // openSession authenticates and authorizes a request, and applies the route's limits. It returns the
 // context in which the request runs, and a function to call when the request has ended. It is separate
-// from authorize so that its large stack frame is gone while a poll waits; see poll.go.
+// from authorize so that its large stack frame is freed before a long poll starts to wait; see poll.go.
 func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *api.Problem) {
 	o := routeOf(ctx).Operation
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
+	// A request may carry a signed position in the audit log, which reveals whether the database has lost changes.
 	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
 		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
@@ -51,6 +52,7 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 		}
 		c.Source = caller.Source
 		caller = c
+		// From now on, the connection counts against the caller's limit instead of its source address's.
 		ratelimit.Identify(ctx.Context(), caller)
 		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{
 			credentials: credentials,
@@ -76,7 +78,8 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 	return huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)), release, nil
 }
 
-// forbidden explains why a caller may not call an operation: its selector or its lack of a permission.
+// forbidden returns the error for a caller who may not call an operation, either because the caller is
+// limited to some nodes or because the caller lacks the permission.
 func forbidden(c api.Caller, o *api.Operation) *api.Problem {
 	if c.Selector != "" && slices.ContainsFunc(o.Actions, c.May) {
 		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not do this, "+

@@ -34,7 +34,8 @@ const routeKey = "route"
 
 func routeOf(ctx huma.Context) *route { return ctx.Operation().Metadata[routeKey].(*route) }
 
-// isOpenEnded reports whether the duration of a request says nothing about the server's speed.
+// isOpenEnded reports whether the route is a stream, a long poll or an upload. The duration of such a
+// request says nothing about the server's speed.
 func (r *route) isOpenEnded() bool { return r.streams || r.LongPoll || r.Consumes != "" }
 
 // humaOperation describes the route to huma, for serving it and for the OpenAPI document.
@@ -55,7 +56,7 @@ func (r *route) humaOperation() huma.Operation {
 		SkipValidateBody: r.Lenient,
 	}
 	if r.Consumes == "" && r.isMetered() {
-		// The meteredBody enforces the limit. With a limit of its own, huma would wrap the body in a
+		// Turn off huma's size limit, because meteredBody enforces it. huma would otherwise wrap the body in a
 		// reader that hides meteredBody.WriteTo.
 		h.MaxBodyBytes = -1
 	}
@@ -98,6 +99,7 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 			return nil, err
 		}
 		if s, _ := ctx.Value(savedCredentialsKey{}).(*savedCredentials); s != nil && s.selector != "" {
+			// The caller is an operator who is limited to the nodes that match the selector.
 			return handleConfined(ctx, a, r, s.selector, in, handle)
 		}
 		return handle(ctx, in)
@@ -148,7 +150,7 @@ func newList[T any](items []T, err error) (list[T], error) {
 	return list[T]{Items: items}, err
 }
 
-// newPage makes sure that the items of an empty page are not null.
+// newPage returns its arguments, but makes the items of an empty page encode as [] instead of null.
 func newPage[T any](page api.Page[T], err error) (api.Page[T], error) {
 	if page.Items == nil {
 		page.Items = []T{}
@@ -195,7 +197,8 @@ func handleStream[I any](a *API, o *api.Operation, f func(context.Context, Sessi
 		if err != nil {
 			return nil, a.toProblem(ctx, err)
 		}
-		// The stream runs in ctx, because huma's own context lacks what confines an operator with a selector.
+		// Write the stream with ctx instead of huma's own context. Only ctx carries the restriction of an
+		// operator who is limited to some nodes.
 		return &huma.StreamResponse{Body: func(hc huma.Context) { write(huma.WithContext(hc, ctx)) }}, nil
 	})
 }

@@ -50,7 +50,8 @@ func findClaim(from db.Querier, id string) (api.Claim, error) {
 	return all[0], nil
 }
 
-// Claims returns one page of active workload claims. With f.Ended it also returns ended
+// Claims returns one page of active workload claims, each of which records that an external scheduler
+// needs a node or disk. With f.Ended it also returns ended
 // claims that are still retained.
 func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
 	q := claimList.Page(f.Paging)
@@ -85,7 +86,7 @@ func (s *Service) LoadClaim(ctx context.Context, id string) (c api.Claim, err er
 	return c, err
 }
 
-// leaseDuration validates a requested lease in seconds. Zero selects the given default.
+// leaseDuration validates a requested lease in seconds. Zero selects defaultLease.
 func leaseDuration(seconds int, defaultLease time.Duration) (time.Duration, error) {
 	d := defaultLease
 	if seconds != 0 {
@@ -179,7 +180,7 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	if err := m.CheckNodeActive(); err != nil {
 		return err
 	}
-	w, err := t.DesiredClaimStates(m.Node.ID)
+	desired, err := t.DesiredClaimStates(m.Node.ID)
 	if err != nil {
 		return err
 	}
@@ -187,7 +188,8 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	if diskID != "" {
 		label = "disk " + hardware.DiskTitle(t, diskID)
 	}
-	if state, reason := w.For(diskID); state != api.ClaimActive {
+	// Refuse the claim if it would not be active from the start.
+	if state, reason := desired.For(diskID); state != api.ClaimActive {
 		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", label, reason)
 		p.State = string(m.Node.State)
 		return p
@@ -280,8 +282,8 @@ func (op Operations) BreakClaim(ctx context.Context, id string, b api.ClaimBreak
 }
 
 // leaseGrace tracks how long this process has been checking workload claims for expiry
-// without interruption. Holders cannot renew while the control plane or its database is
-// down, so leases get a grace period after an outage.
+// without interruption. The external schedulers that hold claims cannot renew them while the control
+// plane or its database is down, so leases get a grace period after an outage.
 type leaseGrace struct {
 	mu    sync.Mutex
 	since time.Time // when the current run of uninterrupted checks began
@@ -314,8 +316,8 @@ func (c *leaseGrace) recordFailure() {
 	c.last = time.Time{}
 }
 
-// setGraceUntil sets the end of a workload claim's grace period, if that is later than
-// its lease.
+// setGraceUntil sets k.GraceUntil to one lease period after the end of the last outage, if that is
+// later than k.ExpiresAt.
 func (c *leaseGrace) setGraceUntil(k *api.Claim) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -341,7 +343,7 @@ func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, e
 	since := s.grace.recordCheck(now)
 	for _, d := range due {
 		if now.Sub(since) < time.Duration(d.Lease)*time.Second {
-			continue
+			continue // the holder has not had a full lease period to renew since the last outage
 		}
 		expired := false
 		failure := s.Write(ctx, "ending a claim", now, api.SystemCaller, func(t *store.Tx) error {

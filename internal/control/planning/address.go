@@ -16,10 +16,10 @@ type nodeAddress struct {
 
 // ResolveAddresses returns the address of each node, in the order of nodes. That is the node's
 // reserved address, else the address that its agent reports, else the source address of its
-// connection. target may be nil.
+// connection. The argument target is the target blueprint, and may be nil.
 //
 // A reported address is rejected if it is reserved for another node, or if another node has
-// connected from it. If several nodes report the same address and there is no such evidence, the
+// connected from it. If several nodes report the same address and none has connected from it, the
 // node that has the address in the target blueprint keeps it, and no other node gets it. A source
 // address that several nodes share, as they do behind NAT, is assigned to none of them.
 func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
@@ -87,7 +87,8 @@ func (a *addressResolver) resolve(i int) nodeAddress {
 
 	// A node with several boot NICs has a reserved address for each. It uses the address of the NIC
 	// that it booted from, unless a network resource keeps the former address on a bond. Only the
-	// agent knows which applies, so its report comes first, and then the address in the target.
+	// agent knows which applies, so prefer the reserved address that it reports, and then the one that
+	// the node has in the target blueprint.
 	isReserved := reported == n.ReservedAddress || slices.Contains(n.OtherReserved, reported)
 	if reported != "" && isReserved {
 		return nodeAddress{Addr: reported}

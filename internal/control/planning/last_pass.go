@@ -20,7 +20,7 @@ import (
 // its next pass is overdue or has stalled, the first replica to notice takes over.
 //
 // This is not a lock, and no safety rule depends on it. Two concurrent passes only waste work, because
-// the target and each declaration are written by compare-and-swap.
+// the target blueprint and each declaration are written by compare-and-swap.
 const (
 	// TakeoverDelay is how long a pass may be overdue, or send no heartbeat, before another replica
 	// takes over.
@@ -54,7 +54,7 @@ WHERE id = 1 AND replica_id = $1`)
 // A lastPass is the only row of the table last_pass, which describes the latest planning pass.
 type lastPass struct {
 	version       int64         // increases with every write of the row
-	reportVersion int64         // the version that last changed the report
+	reportVersion int64         // the value of version when the report last changed
 	replica       string        // the replica that ran the pass; empty if any replica may run the next at once
 	readTo        int64         // the last commit that the pass saw; see db.DB.WritePosition
 	pause         time.Duration // the minimum time until the next pass; 0 while this pass runs
@@ -63,7 +63,7 @@ type lastPass struct {
 	report        []byte        // a compressed sharedReport; nil if this replica already has it
 }
 
-// anyPass is a version for runAfter that matches every lastPass.
+// anyPass, as the version argument of runAfter, runs the pass whichever replica wrote last_pass last.
 const anyPass = -1
 
 // An otherPass is what this replica has seen of the passes of the replica that plans. Its times come
@@ -75,8 +75,8 @@ type otherPass struct {
 	dueAt                  time.Time // when its next pass or heartbeat is expected
 }
 
-// observe updates when the other replica's next pass is due. last and position, the position of the
-// database's latest commit, were both read no later than now.
+// observe works out when the other replica's next pass is due, from the row of last_pass and the
+// position of the database's latest commit. Both must have been read no later than the given time.
 func (o *otherPass) observe(last lastPass, position int64, now time.Time) {
 	if last.version != o.version {
 		o.version = last.version
@@ -123,7 +123,7 @@ func (p *planLoop) runOrFollow(ctx context.Context, now time.Time) (err error) {
 		return err
 	}
 	if s.Shared() && last.replica != s.Self.ReplicaID {
-		p.interrupted.Store(true)
+		p.interrupted.Store(true) // tells runAfter not to rely on this replica's previous pass
 	}
 	otherIsPlanning := last.replica != "" && last.replica != s.Self.ReplicaID
 	if otherIsPlanning {
@@ -167,6 +167,7 @@ func (p *planLoop) findLastPass(ctx context.Context) (last lastPass, err error) 
 		return err
 	})
 	if last.replica == p.service.Self.ReplicaID {
+		// This replica wrote the report itself, so later queries need not fetch it.
 		p.other.reportVersion = last.reportVersion
 	}
 	return last, err
@@ -180,6 +181,7 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	if !s.Shared() {
 		return true, p.runPass(ctx)
 	}
+	// Record this replica as the one that plans, unless the row's version has changed.
 	begun, err := s.WriteHint(ctx, "beginning a planning pass", beginPassQuery, s.Self.ReplicaID, version)
 	if err != nil {
 		return false, err
@@ -217,9 +219,9 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	})
 }
 
-// sendHeartbeats tells the other replicas that the pass continues, until running is canceled or another
-// replica takes over. It sends none while the pass is stuck. The writes use ctx, so that the end of the
-// pass does not interrupt one.
+// sendHeartbeats tells the other replicas that the pass continues, until the context named running is
+// canceled or another replica takes over. It sends no heartbeats while the pass is stuck. The writes
+// use ctx instead, so that the end of the pass does not interrupt a write.
 func (p *planLoop) sendHeartbeats(ctx, running context.Context) {
 	lastProgress := p.progress.Load()
 	for idleBeats := 0; !p.replaced.Load(); idleBeats++ {
@@ -246,8 +248,8 @@ type sharedReport struct {
 	Since   []time.Time // the Since of each line in Report.Waits, and then in Report.Notes
 }
 
-// updatePass writes next to last_pass, together with this replica's report if that has changed. If
-// another replica has taken over, it writes nothing and sets p.replaced.
+// updatePass stores the given row in the table last_pass, together with this replica's report if
+// that has changed. If another replica has taken over, it writes nothing and sets p.replaced.
 func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 	p.mu.Lock()
 	report := &sharedReport{Report: p.Report, Seed: p.seed, Probes: p.Report.Probes, RetryAt: p.Report.RetryAt}
@@ -266,6 +268,8 @@ func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 	stored, err := p.service.WriteHint(ctx, "recording a planning pass", updatePassQuery, p.service.Self.ReplicaID,
 		next.replica, next.readTo, next.pause.Microseconds(), next.dueIn.Microseconds(),
 		next.plannedAt, next.report, next.report != nil)
+	// Remember the stored report only if this replica is sure to remain the one that plans. Otherwise
+	// another replica may overwrite it.
 	p.sharedReport = nil
 	switch {
 	case err != nil:
@@ -297,6 +301,7 @@ func (p *planLoop) copyReport(last lastPass) error {
 		p.Report, p.seed = shared.Report, shared.Seed
 		p.Report.Probes, p.Report.RetryAt = shared.Probes, shared.RetryAt
 		p.waits = waitTimes{}
+		// Put back the time since which each line has been in the report, which the JSON form omits.
 		eachTimedLine(&p.Report, func(l *api.PlanLine, key api.PlanLine) {
 			if len(shared.Since) > 0 {
 				l.Since = shared.Since[0]

@@ -46,7 +46,7 @@ func New(c *core.Core, netboot *netboot.Service, software *software.Service, reh
 		Name: "muster_planner_failures_total",
 		Help: "Planning passes that ended with an error, or whose plan violated an invariant and was discarded.",
 	}, []string{"reason"})
-	s.planFailures.WithLabelValues(planFailedInvalid)
+	s.planFailures.WithLabelValues(planFailedInvalid) // creates the series, so that it is exported as 0
 	s.publications = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
 		Name: "muster_planner_publications_total",
 		Help: "Declarations that this replica rendered for publishing: " +

@@ -22,17 +22,18 @@ var (
 INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
 )
 
-// A powerTarget is a registered or expected machine, as power control sees it.
+// A powerTarget holds what power control needs to know about a machine. The machine has registered, or
+// is only expected: an operator has imported it with "muster machine import".
 type powerTarget struct {
 	id, name   string
 	ownership  api.Ownership
 	registered *store.Machine       // nil if the machine was imported and has not booted yet
 	expected   *api.ExpectedMachine // nil if it was not imported
-	bmc        *store.BMC           // nil if none is confirmed
-	erasing    bool                 // it boots only to erase its disks
+	bmc        *store.BMC           // nil until an operator has confirmed the machine's BMC
+	erasing    bool                 // the machine is due to boot and erase its disks
 }
 
-// findPowerTarget looks up a server UUID or the ID of an expected machine. It refuses an ID
+// findPowerTarget looks up a server UUID or the ID of an imported machine. It refuses an ID
 // that names two machines, which can happen because a machine chooses its own UUID.
 func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
 	rows, err := store.FindExpected(from, expectedPowerQuery, id)
@@ -150,7 +151,8 @@ func (s *Service) MachinePower(ctx context.Context, id string) (api.MachinePower
 	})
 }
 
-// SetOwnership marks a registered machine as fleet-owned or shared within t.
+// SetOwnership marks a registered machine as fleet-owned or shared. muster must not power or erase
+// a shared machine, so marking one also deletes its BMC record and withdraws its erasures.
 func SetOwnership(t *store.Tx, serverUUID string, to api.Ownership) error {
 	p, err := findRegisteredTarget(t, serverUUID)
 	if err != nil {
@@ -193,7 +195,7 @@ func (p powerTarget) checkControllable(from db.Querier) error {
 	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster machine bmc confirm %s", p.name, p.id)
 }
 
-// isWorking reports whether cutting the power would interrupt a node. That is not so for a drained node,
+// isWorking reports whether cutting the power would interrupt a node. It is false for a drained node,
 // because the disruption budget has already allowed it to stop.
 func (p powerTarget) isWorking() bool {
 	m := p.registered
@@ -219,10 +221,11 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 		return api.Problemf(api.CodeConflict,
 			"cannot power on machine %s: it was expunged and may still hold old workloads; run muster machine readmit %s first", p.name, p.id)
 	}
-	kind, cuts := store.PowerWork(o)
-	if !cuts {
+	kind, cutsPower := store.PowerWork(o)
+	if !cutsPower {
 		return nil
 	}
+	// Refuse if the machine is busy with work that the power cut must not interrupt.
 	if err := store.CheckWork(from, m, kind, "cut the power of machine "+p.name+" without --now"); err != nil {
 		return err
 	}
@@ -237,9 +240,11 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 		"run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, m.Node.Ref())
 }
 
-// checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
-// machine also has, and that machine must not be powered by mistake. This happens when a node
-// conflicts with its imported row, or has returned under a new UUID.
+// checkNoOtherMachine returns a conflict if the BMC b might control another machine than p. That is the
+// case if only a serial number ties b to p, and another machine has the same number. The other machine
+// counts if it is a node or is being set up; if p has not registered, it also counts if it is expunged
+// or shared. Serial numbers repeat when a node does not match the row that was imported for it, or has
+// returned under a new UUID.
 func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 	isRegistered := b.ServerUUID != ""
 	if isRegistered && (b.UUID != "" || b.AcceptedIdentity != "") {
@@ -315,7 +320,8 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	o.Outcome = api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt
 	if b.Polling {
-		// End the lease of a running poll, so that the operation need not wait. The poll's result is discarded.
+		// A replica has reserved the BMC to read its state. End that reservation, so that the operation
+		// need not wait. The result of the reading is discarded.
 		b.LeasedUntil, b.Polling = t.Now, false
 	}
 	return t.PutBMC(b)
@@ -331,7 +337,8 @@ func QueueAutomaticPower(t *store.Tx, b *store.BMC, action api.PowerAction, reas
 	return queuePower(t, b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
 }
 
-// powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.
+// powerOffRetryInterval is how long RequestPowerOff does nothing after a power-off has failed, so that
+// a background task that calls it on every run does not hammer a broken BMC.
 const powerOffRetryInterval = time.Minute
 
 // RequestPowerOff queues a power-off regardless of the disruption budget, in place of any other

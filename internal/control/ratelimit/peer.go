@@ -15,8 +15,8 @@ const peerTimeout = 20 * time.Second
 
 var peerKeepalive = net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 2, Interval: peerTimeout / 10, Count: 5}
 
-// WatchPeer calls lost if the peer of a request's connection stops acknowledging TCP segments,
-// even after the request has ended. A later call on the connection replaces lost. ctx is the
+// WatchPeer calls the function lost if the peer of a request's connection stops acknowledging TCP segments,
+// even after the request has ended. A later call for the same connection replaces the function. ctx is the
 // request's context. Behind a load balancer, the peer is the balancer.
 func WatchPeer(ctx context.Context, lost func()) {
 	c, ok := ctx.Value(connKey{}).(*conn)
@@ -34,7 +34,8 @@ func WatchPeer(ctx context.Context, lost func()) {
 	}
 }
 
-// noticeLostPeer calls the function of WatchPeer if err means that TCP has given up.
+// noticeLostPeer calls the function that was passed to WatchPeer, if err means that the kernel has
+// given up on reaching the peer.
 func (c *conn) noticeLostPeer(err error) {
 	if errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH) {
 		if lost := c.peerLost.Load(); lost != nil {

@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setUserTimeout limits how long sent data may stay unacknowledged (RFC 5482). Keepalives do not cover that time.
+// setUserTimeout limits how long sent data may stay unacknowledged (RFC 5482). Keepalives are
+// not enough, because they are sent only while no data is outstanding.
 func setUserTimeout(c *net.TCPConn, d time.Duration) error {
 	raw, err := c.SyscallConn()
 	if err != nil {

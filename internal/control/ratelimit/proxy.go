@@ -20,7 +20,7 @@ import (
 type proxyHeader struct {
 	once   sync.Once
 	client net.Addr // nil if the load balancer connected on its own behalf
-	rest   []byte   // read together with the header
+	rest   []byte   // data after the header that was read along with it
 	err    error
 }
 
@@ -32,7 +32,8 @@ func (lim *ConnLimiter) isProxy(peer netip.Addr) bool {
 }
 
 // RemoteAddr returns the client's address. On a connection from a load balancer it waits for
-// the header. net/http calls it first, before it sets any deadline.
+// the PROXY header. net/http calls RemoteAddr before it sets any deadline, so the deadline for reading
+// the header does not overwrite one of net/http's.
 func (c *conn) RemoteAddr() net.Addr {
 	if c.proxy != nil {
 		c.proxy.once.Do(c.readHeader)
@@ -58,7 +59,8 @@ func (c *conn) readAfterHeader(b []byte) (int, error) {
 	return n, nil
 }
 
-// readHeader reads the PROXY header into c.proxy, and charges the connection to the client that it names.
+// readHeader reads the PROXY header into c.proxy, and counts the connection against the limit of
+// the client address that the header names.
 // The header is mandatory. If it were optional, a load balancer that sends none would let its clients
 // forge their address with their own header, and nobody would notice.
 func (c *conn) readHeader() {
@@ -78,7 +80,7 @@ func (c *conn) readHeader() {
 		}
 		return
 	}
-	rest, _ := r.Peek(r.Buffered())
+	rest, _ := r.Peek(r.Buffered()) // cannot fail for bytes that are already buffered
 	h.rest = bytes.Clone(rest)
 	if client, ok := header.SourceAddr.(*net.TCPAddr); ok && header.Command.IsProxy() {
 		h.client = client

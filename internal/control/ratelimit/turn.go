@@ -11,7 +11,7 @@ import (
 // TurnTimeout limits a request's wait in a queue. It leaves time to finish the request before our clients give up.
 const TurnTimeout = 20 * time.Second
 
-// AwaitTurn is Acquire for a request. If no slot becomes free in time, it returns a problem that tells
+// AwaitTurn acquires a slot for an API request. If none becomes free within TurnTimeout, the error tells
 // the client to retry.
 func (q *Queue) AwaitTurn(ctx context.Context, key string) error {
 	err := q.Acquire(ctx, key, TurnTimeout)

@@ -13,8 +13,10 @@ import (
 
 // withholdNames undoes the change of hostname and serial number that a machine's report has just made to
 // its registration. Selectors match on these names, so a machine must not be able to choose its own.
-// hostname and serial are the values from before the report. The reported hostname stays only if an
-// operator chose it; otherwise it is noted in a warning, for an admin to accept.
+// The arguments hostname and serial are the values from before the report.
+//
+// The reported hostname stays only if an operator chose it; otherwise it is noted in a warning, for an
+// admin to accept.
 func withholdNames(t *store.Tx, m *store.Machine, hostname, serial string) error {
 	r := m.Registration
 	r.Serial = serial
@@ -82,7 +84,7 @@ func recordPendingSerial(t *store.Tx, r *store.Registration) error {
 		return err
 	}
 	if hw == nil || hw.Case != "" {
-		return nil
+		return nil // no hardware is recorded for the machine, or it already has an anomaly
 	}
 	v := inventory.Verdict{
 		Case:   inventory.KeyMoved,
@@ -92,7 +94,7 @@ func recordPendingSerial(t *store.Tx, r *store.Registration) error {
 }
 
 // resolvePendingSerial accepts or discards the new serial number that a machine has reported, if there is
-// one. seq is the audit entry of the decision.
+// one. seq is the number of the audit entry that records the admin's decision.
 func resolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) error {
 	r, err := store.FindRegistration(t, uuid)
 	if err != nil {

@@ -6,13 +6,13 @@ import (
 	"muster.internal/api"
 )
 
-// BusSession identifies the booter that holds a machine's boot bus session and, once
-// the session has ended, the reason.
+// BusSession describes the connection that a machine keeps to its booter until it is set up (its
+// session on the boot bus). It names the booter and, once the connection has ended, says why.
 type BusSession struct {
 	Booter string
 	Run    string // identifies the booter's process; it changes when the booter restarts
-	// Seq is the change feed position of the machine's announcement. A booter's report from before that
-	// position cannot list this session.
+	// Seq is the position in the change feed at which the machine announced itself. A booter's list of
+	// connected machines from before that position cannot include this session.
 	Seq       int64
 	EndReason string
 }
@@ -34,8 +34,8 @@ func BooterRestartedReason(booter string) string {
 	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
 }
 
-// PreviousSessionEndReason returns why the machine's boot bus session before the announcement a has
-// ended, or "" if that session may still be open.
+// PreviousSessionEndReason returns why the machine's previous connection to a booter has ended, or ""
+// if that connection may still be open. The argument is the machine's new announcement of itself.
 func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 	if r.SessionID == "" {
 		return r.Bus.EndReason
@@ -47,8 +47,8 @@ func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 	return ""
 }
 
-// AttachSession binds the registration to the boot bus session that the machine
-// announced itself on.
+// AttachSession records the connection to a booter on which the machine has announced itself as the
+// machine's current one.
 func (r *Registration) AttachSession(a api.Announcement) {
 	r.SessionID, r.SourceAddress = a.Session, a.Source
 	r.Bus = BusSession{Booter: a.Booter, Run: a.Run, Seq: r.Bus.Seq}

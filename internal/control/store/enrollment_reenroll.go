@@ -10,10 +10,10 @@ import (
 )
 
 // EnrollmentOutcome predicts which node the machine would become if it enrolled now, by
-// any method. named is set if the machine's enrollment token names its live node.
-func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
+// any method. tokenNamesNode says whether its enrollment token was issued for its existing node.
+func (m *Machine) EnrollmentOutcome(tokenNamesNode bool) api.EnrollmentOutcome {
 	s := m.State()
-	r := lifecycle.PredictEnrollment(s, named)
+	r := lifecycle.PredictEnrollment(s, tokenNamesNode)
 	c := api.EnrollmentOutcome{Outcome: string(r)}
 	if m.HasLiveNode() {
 		c.NodeID = m.Node.ID
@@ -43,8 +43,8 @@ func (m *Machine) CanEnroll() bool {
 	return m.StoredState != api.Approved && m.StoredState != api.SettingUp
 }
 
-// unapprovedLiveNodesQuery selects the live nodes of pending and disabled machines. There are few,
-// regardless of fleet size.
+// unapprovedLiveNodesQuery selects the nodes that are not decommissioned although their machine's
+// registration is pending or disabled. There are few, regardless of fleet size.
 var unapprovedLiveNodesQuery = db.DefineLookup("nodes/of-out", `
 SELECT n.server_uuid, n.node_id, n.state FROM registrations r JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
 WHERE r.state IN ('pending', 'disabled') AND r.server_uuid IN %s`)
@@ -61,8 +61,8 @@ func findUnapprovedLiveNodes(from *db.ReadTx, uuids []any) (map[string]api.Node,
 }
 
 // listedOutcome predicts a machine's enrollment outcome for the list of registrations, or returns nil
-// if the machine cannot enroll. live is the machine's live node, or zero; decommissioned nodes are
-// ignored.
+// if the machine cannot enroll. The argument live is the machine's node, or the zero value if it has
+// none or only decommissioned ones.
 func listedOutcome(r *Registration, live api.Node, tombstone *api.Expunged) *api.EnrollmentOutcome {
 	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: live}
 	if !m.CanEnroll() {

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Audit actions of the erasure of a machine. Each of its disks has entries of its own.
+// Audit actions of the erasure of a machine. The erasure of each disk is audited separately.
 const (
 	actionMachineErasureDue   = "machine_erasure_due"
 	actionMachineErasureEnded = "machine_erasure_ended"
@@ -26,7 +26,7 @@ ON CONFLICT (node_id) DO UPDATE SET server_uuid = $2, active = $3, document = $4
 // A MachineErasure is the newest erasure of a node's machine.
 type MachineErasure struct {
 	api.MachineErasure
-	DueSeq int64 `json:"due_seq,omitempty"` // change feed position at DueAt
+	DueSeq int64 `json:"due_seq,omitempty"` // number of the audit entry that made the erasure due
 	// KeyHash identifies the key that the machine used at its latest boot. Recognized is set once the
 	// holder of that key has reported the hardware of the machine whose erasure was approved.
 	KeyHash    []byte `json:"key_hash,omitempty"`
@@ -92,10 +92,10 @@ func (m *Machine) BootsFromNetwork() bool {
 	return false
 }
 
-// SyncMachineErasure updates a machine's open erasure after the machine has changed from the state
-// was. The erasure becomes due when the node has left the fleet. It is withdrawn if the machine is to
-// be used again, or if erasing it is no longer safe.
-func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
+// SyncMachineErasure updates a machine's open erasure after the machine's state has changed from
+// previous. The erasure becomes due when the node has left the fleet. It is withdrawn if the machine
+// is to be used again, or if erasing it is no longer safe.
+func (t *Tx) SyncMachineErasure(m *Machine, previous lifecycle.State) error {
 	x, err := FindOpenMachineErasure(t, m.UUID)
 	if err != nil {
 		return err
@@ -105,20 +105,21 @@ func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 	}
 	problem := ""
 	switch state := m.Registration.State; {
-	case was.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
+	case previous.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
 		problem = "the machine was readmitted"
 	case state == lifecycle.NoRegistration:
 		problem = "the machine's registration was deleted"
 	case m.Node.ID != x.NodeID:
 		problem = "the machine and its node were separated"
 	case m.HasLeft() && state != api.Disabled && state != api.Pending:
-		// Pending does not count as a reset: an anonymous boot can cause it, and must not end the erasure.
+		// The state Pending does not count as a reset. An unauthenticated network boot can lead to that
+		// state, and must not be able to cancel the erasure.
 		problem = "the machine was reset"
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
 		problem = "the node's removal was canceled"
 	case !m.HasLeft() || x.IsDue():
 		return nil
-	case was.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged:
+	case previous.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged:
 		// The machine may hold the only copy of its data.
 		problem = "the node was expunged before its data had moved (to erase it anyway, run muster machine erase " + x.NodeID + ")"
 	default:
@@ -154,7 +155,8 @@ func (t *Tx) publishMachineErasure(m *Machine, x *MachineErasure, action string)
 	return t.PutMachineErasure(x)
 }
 
-// endMachineErasureIfDone ends the erasure of e's machine if no erasure of its disks is open any more.
+// endMachineErasureIfDone ends the erasure of e's machine once the erasures of all its disks have
+// ended. e is the erasure of one disk.
 func (t *Tx) endMachineErasureIfDone(e *api.Erasure) error {
 	x, err := FindOpenMachineErasure(t, e.ServerUUID)
 	if err != nil {
@@ -178,7 +180,7 @@ func (t *Tx) endMachineErasureIfDone(e *api.Erasure) error {
 }
 
 // endMachineErasure marks x as ended. If the machine's node was removed gracefully, it also removes
-// the BMC, which endPowerControl has kept only for the erasure.
+// the record of its BMC, which endPowerControl has kept only for the erasure.
 func (t *Tx) endMachineErasure(m *Machine, x *MachineErasure) error {
 	x.EndedAt = new(t.Now.UTC())
 	if err := t.publishMachineErasure(m, x, actionMachineErasureEnded); err != nil {

@@ -22,8 +22,9 @@ const Tick = time.Second
 const relogAfter = 10 * time.Minute
 
 // A Task is work that is repeated while the control plane serves. Its runs never overlap, and a panic
-// fails only the current run. Unless it sets DuringRecovery, it does not run in recovery mode, when
-// the database may lack revocations.
+// fails only the current run. Unless it sets DuringRecovery, it does not run in recovery mode. In
+// that mode the database has gone back to an earlier state, as after a restore from a backup, so a task
+// could act on access that has since been revoked.
 type Task struct {
 	Name    string // the label of its metrics
 	Run     func(context.Context) error
@@ -32,10 +33,10 @@ type Task struct {
 	Interval time.Duration
 	// Wait, if set, replaces Interval. It returns when the next run is due or its context ends.
 	Wait    func(context.Context)
-	AtStart bool // the first run does not wait
+	AtStart bool // run at once when the scheduler starts, instead of waiting first
 
-	DuringRecovery bool
-	OnFailure      func() // may be nil
+	DuringRecovery bool   // run in recovery mode too
+	OnFailure      func() // called after each failed run; may be nil
 }
 
 // A Scheduler runs each task in its own goroutine, so that a task that hangs delays no other task.
@@ -55,7 +56,7 @@ type state struct {
 	loggedAt time.Time
 }
 
-// NewScheduler returns a scheduler without tasks. recovering reports whether recovery mode is on.
+// NewScheduler returns a scheduler without tasks. The function recovering reports whether recovery mode is on.
 func NewScheduler(recovering func(context.Context) (bool, error), log *slog.Logger) *Scheduler {
 	return &Scheduler{recovering: recovering, log: log}
 }
@@ -150,9 +151,9 @@ func (s *Scheduler) Collect(scrape metrics.Scrape) {
 	}
 }
 
-// PerKey returns a Run function for a task. Each run calls find, starts a goroutine that calls work
-// for each key found, and returns without waiting. A key has at most one such worker, so work that
-// hangs delays only its own key.
+// PerKey returns a Run function for a task. Each run calls the function find. For each key that find
+// returns, it calls the function work in a new goroutine, unless an earlier call for that key is still
+// running. The run does not wait for these goroutines, so a call that hangs delays only its own key.
 func PerKey[K comparable, W any](
 	s *Scheduler, find func(context.Context) (map[K]W, error), work func(context.Context, K, W),
 ) func(context.Context) error {

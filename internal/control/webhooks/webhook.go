@@ -40,7 +40,7 @@ type row struct {
 	Sealed              []byte // the encrypted Endpoint
 	FeedSeq, LastNumber int64  // the last audit entry that was examined, and the number of the last delivery
 	LeaseUntil, RetryAt int64  // in microseconds since the Unix epoch, or 0
-	Module              string // the module whose hook calls the webhook receives; empty for an operator's webhook
+	Module              string // set if the webhook exists to deliver this module's hooks; empty if an operator added it
 }
 
 // An Endpoint holds the secret parts of a webhook.
@@ -72,7 +72,8 @@ func loadRow(r db.Querier, name string) (row, error) {
 	return found[0], nil
 }
 
-// loadOperatorRow is like loadRow, but does not find the receivers of hook calls.
+// loadOperatorRow is like loadRow, but finds only webhooks that an operator added, not those that
+// belong to a module.
 func loadOperatorRow(r db.Querier, name string) (row, error) {
 	w, err := loadRow(r, name)
 	if w.Module != "" {
@@ -81,7 +82,7 @@ func loadOperatorRow(r db.Querier, name string) (row, error) {
 	return w, err
 }
 
-// putRow adds a webhook. If it exists, only its endpoint is stored.
+// putRow adds a webhook. If one of that name exists, only its endpoint is updated.
 func putRow(t *store.Tx, w row, e Endpoint) error {
 	sealed, err := t.SealJSON(e, subject(w.Name))
 	if err != nil {

@@ -45,7 +45,8 @@ type FileVerdict struct {
 	SignedAt time.Time `json:"signed_at,omitzero"`
 }
 
-// Known holds independently known facts about an export.
+// Known holds what the caller knows about an export from other sources. Verification fails if the
+// export contradicts it.
 type Known struct {
 	After  int64  // the export starts after this sequence number
 	Head   string // optional hash of an entry in the export, or of entry After
@@ -61,8 +62,10 @@ type Known struct {
 const maxLine = 16 << 20
 
 // VerifyFile verifies an export. It detects entries that were changed, reordered, inserted or
-// removed. Truncation at a line boundary, or a chain rehashed to the end, is detected only with
-// the help of k. An error means that the file could not be read.
+// removed. Two kinds of tampering are detected only with the help of k: cutting off whole lines at the
+// end, and changing an entry and then recomputing all later hashes.
+//
+// An error means that the file could not be read.
 func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 	return ReadFile(r, k, func(api.AuditEntry) {})
 }
@@ -111,9 +114,9 @@ func (v *verifier) fail(seq int64, format string, args ...any) {
 	}
 }
 
-// start anchors the chain on the file's first line, and does nothing on later lines. An export that
-// starts in the middle of the log lacks entry known.After, so that entry's hash comes from the first
-// line. seq and hash describe the entry that precedes the line.
+// start sets the hash from which verification begins. It acts only on the file's first line. An export
+// that starts in the middle of the log lacks entry known.After, so that entry's hash must come from the
+// first line. The arguments are the number and hash of the entry that precedes the line.
 func (v *verifier) start(seq int64, hash string) {
 	if !v.started && seq > 0 && seq == v.known.After {
 		v.Head = hash
@@ -148,7 +151,7 @@ func (v *verifier) addEntry(line []byte) error {
 	if !v.OK {
 		return nil
 	}
-	v.SignedBy, v.SignedAt = "", time.Time{}
+	v.SignedBy, v.SignedAt = "", time.Time{} // no earlier checkpoint covers this entry
 	VerifyNext(&v.AuditVerdict, e)
 	if v.OK {
 		v.VerifiedFrom = v.known.After + 1
@@ -244,7 +247,8 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 
 // parseLine decodes a line, which must match the export format byte for byte. Otherwise
 // changes that the hash does not cover, such as an added field, would go unnoticed.
-// normalize puts the decoded value into canonical form, and what names the value in errors.
+// The function normalize puts the decoded value into canonical form. The argument what names the kind
+// of value in errors, as in "a checkpoint".
 func parseLine[T exportLine](line []byte, what string, normalize func(*T)) (v T, _ error) {
 	if !bytes.HasSuffix(line, []byte("\n")) {
 		return v, errors.New("is truncated")

@@ -19,7 +19,7 @@ const (
 )
 
 // Diff returns the differences between two blueprints (fleet-wide placement plans). It
-// never includes resource content.
+// never includes the content of resources, such as the text of a file.
 func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	d := api.BlueprintDiff{From: from.ID, To: to.ID}
 	moduleNames := func(m *module.Module) (id, name string) {
@@ -120,6 +120,7 @@ func nodeFields(n *api.BlueprintNode) []field {
 func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p.Name }
 
 func placementFields(p *api.BlueprintPlacement) []field {
+	// For a placement that is stopped but still declared, AsOf is not the generation of a removal.
 	removed := p.AsOf
 	if p.DeclaredStopped() {
 		removed = 0
@@ -169,8 +170,8 @@ func formatFlag(b bool) string {
 	return ""
 }
 
-// diffLists returns the differences between two lists that are sorted by order. names returns an
-// item's ID and display name, and fields returns the values to compare.
+// diffLists returns the differences between two lists that are sorted by the function order. The
+// function names returns an item's ID and display name, and fields returns the values to compare.
 func diffLists[T any](
 	from, to []T, order func(a, b *T) int, names func(*T) (id, name string), fields func(*T) []field,
 ) (all []api.BlueprintDifference) {
@@ -182,8 +183,8 @@ func diffLists[T any](
 	return all
 }
 
-// walkSorted walks two sorted lists and calls do for each matching pair. It passes nil
-// for a missing side.
+// walkSorted walks two sorted lists, and calls the function do with each pair of items that compare as
+// equal. For an item that is in only one list, the other argument is nil.
 func walkSorted[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) {
 	i, k := 0, 0
 	for i < len(from) || k < len(to) {
@@ -260,7 +261,7 @@ func Text(d api.BlueprintDiff) string {
 	return t.String()
 }
 
-// writeLine writes one difference as a line. kind precedes the object's name, as in "node ".
+// writeLine writes one difference as a line. The argument kind precedes the object's name, as in "node ".
 func writeLine(t *strings.Builder, indent, kind string, d api.BlueprintDifference) {
 	fmt.Fprintf(t, "%s%s %s%s", marks[d.Change], indent, kind, d.Name)
 	separator := ": "

@@ -12,21 +12,24 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Restore returns a child of target that has the placements of the older blueprint old, and a report
-// of the changes. id, at and reason become the child's ID, creation time and reason. Each changed
-// node gets a generation above floors[nodeID], the newest that its agent may have received.
+// Restore returns a successor of the current blueprint (target) that has the placements of an older
+// blueprint (old), and a report of the changes. The arguments id, at and reason become the new
+// blueprint's ID, creation time and reason. Each changed node gets a declaration generation above
+// floors[nodeID], the newest that its agent may have received.
 //
-// Restore preserves current facts. Nodes that joined later or are out of service are unchanged, and
-// no placement is assumed gone without confirmation. Restore neither removes a placement that needs
-// an evacuation, nor brings back a placement that was evacuated or forgotten. It does not move a
+// Some things are not rolled back. Nodes that joined later or are out of service are unchanged, and no
+// placement is assumed gone until its agent confirms that. Restore does not remove a placement whose
+// module must first move its data away (evacuate it). Nor does it bring back a placement that its
+// application has dropped through the module's evacuate or forget command. It does not move a
 // placement that must not run twice, because that takes a stop and a start in separate blueprints.
 func Restore(
 	old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64,
 ) (api.Blueprint, api.PlanReport) {
 	b, report := restore(old, target, id, at, reason, floors, nil)
 
-	// Find the exclusive modules that would now run one copy too many, by the limits of either the
-	// desired or the restored versions. Then restore again, leaving those modules as they are.
+	// Some modules must not run more than a set number of copies. Find those that would now exceed the
+	// limit of either their desired or their restored version. Then restore again, leaving those modules
+	// as they are.
 	restored := map[string]copyLimit{}
 	for i := range old.Modules {
 		if l, exclusive := limitOf(&old.Modules[i]); exclusive {
@@ -50,8 +53,8 @@ func Restore(
 	return b, report
 }
 
-// restore is like Restore, but does not check for exclusive placements. It leaves the placements of
-// the modules named in fixed as they are in target.
+// restore is like Restore, but does not check whether a module would run too many copies. The argument
+// fixed names the modules whose placements it leaves as they are in target.
 func restore(
 	old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64, fixed []string,
 ) (api.Blueprint, api.PlanReport) {
@@ -75,7 +78,7 @@ func restore(
 		DNS:                cmp.Or(target.DNS, old.DNS),
 		LastOverlayAddress: target.LastOverlayAddress,
 	}
-	r.noteGuests(old, target)
+	r.noteGuests(old, target) // tells the operator that virtual machines are not restored
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
@@ -93,6 +96,7 @@ func restore(
 	b.Modules = UsedModules(&b, old.Modules, target.Modules)
 	b.Groups = UsedGroups(b.Nodes, old.Groups, target.Groups)
 	r.keepKeysRevoked(&b)
+	// Give the DNS zone and the overlay's peer list new versions if their content has changed.
 	VersionShared(target, &b, nil)
 	return b, r.report
 }
@@ -118,7 +122,7 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 }
 
 // intendedPlacements returns the placements that a node should have, whether they are
-// running or suspended, sorted by ID. It omits those that are not restored.
+// running or suspended, sorted by ID. It omits those that a restore leaves alone; see isFixed.
 func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
 		if !p.HasEnded() && !r.isFixed(&p) {
@@ -128,13 +132,14 @@ func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.Blueprint
 	return sortedByID(all)
 }
 
-// isFixed reports whether the restore leaves p as it is in the target. It never changes a guest's
-// placement.
+// isFixed reports whether the restore leaves p as it is in the target blueprint. That is so for
+// the placement of a virtual machine (a guest), and for the modules in r.fixed.
 func (r *restorer) isFixed(p *api.BlueprintPlacement) bool {
 	return p.Guest != "" || slices.Contains(r.fixed, p.Module)
 }
 
-// sameIntent reports whether two placements are the same, ignoring their progress.
+// sameIntent reports whether two placements have the same ID, version and disks, and are both running
+// or both suspended. It ignores how far their node has got in applying them.
 func sameIntent(a, b api.BlueprintPlacement) bool {
 	sameVersion := a.ID == b.ID && a.Version == b.Version
 	sameDisks := a.Disk == b.Disk && a.Transient == b.Transient
@@ -154,7 +159,8 @@ func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
 			continue
 		}
-		// Decisions about data and requests to the application from that time no longer apply.
+		// The older blueprint's decisions to abandon data, and its requests that the application evacuate
+		// the placement or agree to a stop, no longer apply.
 		p.Abandoned, p.AbandonedFor, p.AbandonedPath = false, 0, false
 		p.Evacuation, p.StopCheck = nil, nil
 		if current != nil {
@@ -198,8 +204,8 @@ func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 	n.IDCounter = max(n.IDCounter, oldNode.IDCounter)
 }
 
-// removeAddedLater ends p, a writable placement of node n that the older blueprint does not have. It
-// leaves p unchanged if p would have to be evacuated first.
+// removeAddedLater ends p, a placement of node n that the older blueprint does not have. It modifies p
+// in place, so p must be a copy. It leaves p unchanged if its data would have to be moved away first.
 func (r *restorer) removeAddedLater(n *api.BlueprintNode, p *api.BlueprintPlacement) {
 	title := api.NodeTitle(n.ID, n.Hostname, "")
 	m := r.target.modules[key{p.Module, p.Version}]
@@ -210,6 +216,7 @@ func (r *restorer) removeAddedLater(n *api.BlueprintNode, p *api.BlueprintPlacem
 		return
 	}
 	if hasStarted && m.Commands().Forget != nil {
+		// Have the module's forget command tell the application that this member is gone.
 		p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
 	}
 	if !p.HasEnded() && HasData(p, m) {
@@ -228,9 +235,9 @@ func (r *restorer) removeAddedLater(n *api.BlueprintNode, p *api.BlueprintPlacem
 }
 
 // restoreRunState sets the state and generations of p, a placement copied from the older blueprint.
-// It starts from the run state of current, the same placement in the target, and moves to running or
-// suspended as the older blueprint intended. current may be nil. generation is that of the node's
-// new declaration.
+// The argument current is the same placement in the target blueprint, or nil. p starts from its run
+// state, and moves to running or suspended as the older blueprint intended. The argument generation is
+// that of the node's new declaration.
 func restoreRunState(p, current *api.BlueprintPlacement, generation int64) {
 	if current == nil {
 		current = &api.BlueprintPlacement{RunState: api.RunUnstarted}
@@ -253,8 +260,8 @@ func restoreRunState(p, current *api.BlueprintPlacement, generation int64) {
 }
 
 // wasHandedOver reports whether p, a placement of the older blueprint, has since ended and its
-// module has an evacuate or forget command. The application then no longer counts it as a member, so
-// it must not return. current is the same placement in the target, or nil.
+// module has an evacuate or forget command. The application then no longer counts p as a member, so
+// p must not be restored. The argument current is the same placement in the target blueprint, or nil.
 func (r *restorer) wasHandedOver(p, current *api.BlueprintPlacement) bool {
 	if current != nil && (!current.HasEnded() || current.Retained) {
 		return false
@@ -274,8 +281,9 @@ func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 	b.Rollouts = slices.Clone(b.Rollouts)
 	for i := range b.Rollouts {
 		rollout := &b.Rollouts[i]
-		// The current version is the rollout's, unless an earlier restore has replaced that everywhere. So
-		// take the newest version in the target that is not newer than the rollout's.
+		// Find the module's current version. Normally that is the version that the rollout leads to, but an
+		// earlier restore may have replaced it on every node. So take the newest version in the target
+		// blueprint that is not newer than the rollout's.
 		var current *module.Module
 		for _, m := range r.target.modules {
 			if m.Name != rollout.Module || m.Version > rollout.To.Version {
@@ -294,11 +302,13 @@ func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 				olderKeys = append(olderKeys, Keys(m)...)
 			}
 		}
+		// Work out which keys of the older versions must stay revoked.
 		u := Undo(previous, current, olderKeys)
 		if len(u.RevokedKeys) == 0 {
 			continue
 		}
 		rollout.Undone = &u
+		// Give a new declaration to each node on which that changes the granted keys.
 		for k := range b.Nodes {
 			n := &b.Nodes[k]
 			keysChange := func(p api.BlueprintPlacement) bool {
@@ -311,9 +321,9 @@ func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 	}
 }
 
-// outdateAnswers discards the ok_to_stop checks in b and marks its evacuations as outdated, if the
-// restore has changed any node. The applications' answers were about the placements before the
-// restore.
+// outdateAnswers invalidates what applications have answered when asked whether a placement may stop
+// (ok_to_stop) or has moved its data away (an evacuation). Those answers assumed the placements from
+// before the restore. It does nothing if the restore has changed no node.
 func (r *restorer) outdateAnswers(b *api.Blueprint) {
 	if len(r.bumped) == 0 {
 		return
@@ -332,7 +342,7 @@ func (r *restorer) outdateAnswers(b *api.Blueprint) {
 				p.Evacuation = new(*p.Evacuation)
 				p.Evacuation.Outdated = true
 			}
-			n.Placements = slices.Clone(n.Placements)
+			n.Placements = slices.Clone(n.Placements) // the slice may be shared with the target blueprint
 			n.Placements[at] = p
 		}
 	}
@@ -365,7 +375,8 @@ func (r *restorer) bumpGeneration(n *api.BlueprintNode) int64 {
 	return n.Generation
 }
 
-// cancelOrphanedMoves cancels the moves whose replacement was removed.
+// cancelOrphanedMoves keeps a moving placement where it is, if the restore has removed the placement
+// that was to replace it.
 func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 	replaced := map[string]bool{}
 	for i := range b.Nodes {
@@ -386,7 +397,7 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 				n.Placements, isCopied = slices.Clone(n.Placements), true
 			}
 			n.Placements[at].State = api.PlacementPlaced
-			// The source of a live move declares other resources, so the node needs a new declaration.
+			// A placement's resources can differ while it is being moved, so the node needs a new declaration.
 			n.Placements[at].Since = r.bumpGeneration(n)
 			r.reportDone(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}

@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// BootStage describes a machine's last boot request, or returns "" if it has made none after since.
-// Unlike the summary, the text names no age, so it changes only when the boot advances.
+// BootStage describes a machine's last boot request, or returns "" if it has made none after the given
+// time. Unlike x.Summary, the text does not say how long ago that was, so it changes only when the boot
+// advances.
 func BootStage(x api.BootExplanation, since time.Time) string {
 	steps := slices.DeleteFunc(slices.Clone(x.Steps), func(s api.ExplainedStep) bool {
 		// Messages such as a DHCP RELEASE, or requests from the operating system, are not part of a boot.

@@ -55,7 +55,7 @@ func Tombstone(x api.Expunged, relative TimeFormat) string {
 	return text
 }
 
-// BooterConfirmations counts the booters that have confirmed an expunge, and names those that have not. It
+// BooterConfirmations counts the booters that have confirmed learning of an expunge, and names those that have not. It
 // returns "" if there are no booters.
 func BooterConfirmations(booters []api.BooterConfirmation, relative TimeFormat) string {
 	if len(booters) == 0 {

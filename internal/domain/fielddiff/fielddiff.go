@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// Compare returns the fields that differ between the JSON encodings of from and to,
+// Compare returns the fields that differ between the JSON encodings of its two arguments,
 // sorted by path, as in "networks[0].prefix". A nil value has no fields. Compare panics
 // if a value cannot be encoded.
 func Compare(from, to any) (changes []api.FieldChange) {

@@ -46,8 +46,9 @@ type PoolMember struct {
 	// Incoming is true if the disk is replacing another and does not have all its data
 	// yet.
 	Incoming bool `json:"newcomer,omitempty"`
-	// Spare is true if the disk is a hot spare that stands in for the last member before it
-	// that is not Incoming. The two share a slot until that member is replaced.
+	// Spare is true if the disk is a hot spare that stands in for another disk: the nearest earlier one
+	// in PoolGroup.Members that is not Incoming. The two count as one position (slot) of the group until
+	// the other disk is replaced.
 	Spare  bool       `json:"spare,omitempty"`
 	Errors PoolErrors `json:"errors,omitzero"`
 }
@@ -78,7 +79,7 @@ func (e PoolErrors) String() string {
 
 // Identify records that the member is the attached disk d.
 func (m *PoolMember) Identify(d api.Disk) {
-	d.KnownAs = ""
+	d.KnownAs = "" // use the identity that the hardware reports, without the control plane's override
 	m.Identity, m.Alias = d.Identity(), ""
 	if precise := d.PreciseIdentity(); precise != m.Identity {
 		m.Alias = precise
@@ -116,13 +117,14 @@ func (g *PoolGroup) countSlots() (n int) {
 	return n
 }
 
-// countUnavailable returns the number of slots in which no disk is online and has the data.
+// countUnavailable returns how many of the group's disks are not online and have no online spare
+// standing in for them. It ignores replacements that are still receiving their data.
 func (g *PoolGroup) countUnavailable() int {
 	return g.countUnavailableWithout(func(*PoolMember) bool { return false })
 }
 
-// countUnavailableWithout is like countUnavailable, but assumes that the members for which gone returns
-// true have been removed.
+// countUnavailableWithout is like countUnavailable, but assumes that the members for which the function
+// gone returns true have been removed.
 func (g *PoolGroup) countUnavailableWithout(gone func(*PoolMember) bool) (n int) {
 	// Each regular member begins a slot, and the spares listed after it share that slot. A slot is counted
 	// as unavailable when it begins, and uncounted when one of its disks turns out to be online.
@@ -187,8 +189,8 @@ func (p *Pool) IsSynced(identity string) bool {
 	return !g.Uneven && p.Busy == "" && p.Damaged == ""
 }
 
-// HasReplaced reports whether the disk has finished replacing old. From then on the
-// pool depends on it, and the replacement cannot be reverted.
+// HasReplaced reports whether the disk with the first identity has finished replacing the disk with the
+// second. From then on the pool depends on the new disk, and the replacement cannot be reverted.
 func (p *Pool) HasReplaced(identity, old string) bool {
 	_, m := p.Find(identity)
 	return m != nil && !m.Incoming && !p.Uses(old)
@@ -197,7 +199,7 @@ func (p *Pool) HasReplaced(identity, old string) bool {
 // FindSlot returns the group and member that a replacement for the disk would take
 // over: the disk itself if the pool lists it, or else a missing member. Missing members
 // cannot be told apart. That does not matter within one group, but if several groups
-// have one, FindSlot returns nil, nil.
+// are missing a member, FindSlot returns nil, nil.
 func (p *Pool) FindSlot(identity string) (*PoolGroup, *PoolMember) {
 	if g, m := p.Find(identity); m != nil {
 		return g, m
@@ -257,9 +259,9 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 	return ""
 }
 
-// SharedDeviceBlocker returns the reason why d cannot replace the disk old if it is on one
-// physical device with another member of the group, and "" otherwise. attached lists the
-// machine's disks.
+// SharedDeviceBlocker checks d as a replacement for the member whose identity is old. It returns a
+// reason to refuse d if d is on the same physical device as another member of that member's group, and
+// "" otherwise. The argument attached lists the machine's disks.
 func (p *Pool) SharedDeviceBlocker(old string, d api.Disk, attached []api.Disk) string {
 	g, slot := p.FindSlot(old)
 	if g == nil {
@@ -332,8 +334,8 @@ func (p *Pool) RemovalImpact(identity string) string {
 }
 
 // RemovalBlocker returns the reason why the disk cannot be removed with all data
-// staying readable, given that the disks in leaving are also being removed. It returns
-// "" if removal is safe or the pool no longer uses the disk.
+// staying readable, given that the disks whose identities are listed in the argument leaving are also
+// being removed. It returns "" if removal is safe or the pool no longer uses the disk.
 func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
 	if reason := cmp.Or(p.unreadableReason(), p.ambiguityReason(identity)); reason != "" {
 		return reason
@@ -356,7 +358,7 @@ func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
 		}
 	}
 	if member.State != MemberOnline {
-		out = out[1:] // the pool already does without the disk that is being removed
+		out = out[1:] // the disk to be removed is not online, so removing it loses nothing
 	}
 	also := ""
 	if len(out) > 1 {

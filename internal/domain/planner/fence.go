@@ -7,10 +7,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A fenceWait identifies a module that waits for a node to be fenced.
+// A fenceWait identifies a module that waits for a node to be fenced, that is, known to have stopped
+// its workloads.
 type fenceWait struct{ module, node string }
 
-// isExclusive reports whether pl must not run twice.
+// isExclusive reports whether the module of placement pl forbids a second copy of it to run at the
+// same time.
 func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
 	var desired *module.Module
 	if mod := p.moduleStates[pl.Module]; mod != nil {
@@ -32,6 +34,7 @@ func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
 func (p *plan) releaseIfFenced(n *node, at int) {
 	pl := &n.planned.Placements[at]
 	if n.input.Unfenced && p.isUnfenced(n, pl) {
+		// Tell the operator why the replacement cannot start, and which command ends the wait.
 		w := p.copyWait(placementRef{n.index, at})
 		p.awaitedNodes[fenceWait{pl.Module, n.planned.ID}] = true
 		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, "%s", w.reason)

@@ -16,6 +16,8 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.updateOverlayPeers()
 	p.bumpDependents()
 	p.bumpSuperseded() // last, because it only concerns nodes that have no new generation yet
+	// After the database was restored, the DNS zone or the overlay's peer list may need a new version even
+	// if its content is the same.
 	sharedChanged := p.reissuesShared() || zoneChanged
 	listsChanged := p.droppedNode || p.rolloutsChanged || p.guestsChanged
 	changed := sharedChanged || listsChanged
@@ -57,13 +59,13 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	}
 	b.Modules = blueprint.UsedModules(&b, known)
 	b.Groups = blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
-	p.versionShared(&b)
+	p.versionShared(&b) // sets the versions of the DNS zone and the overlay's peer list
 	p.report.Blueprint = b.ID
 	return b, p.report
 }
 
 // updateKinds updates the Kind of the node's placements whose new version makes their module a base
-// module, or stops it from being one.
+// module (one that a node needs before any other), or stops it from being one.
 func (p *plan) updateKinds(n *node) {
 	for at := range n.planned.Placements {
 		if pl := &n.planned.Placements[at]; pl.Kind != api.PlacementService {
@@ -82,8 +84,9 @@ func (p *plan) blueprintNodes() []api.BlueprintNode {
 	return all
 }
 
-// bumpDependents gives a new declaration generation to each node whose templates use a member list,
-// address or hostname that has changed. It covers only changes that restart nothing; refreshInputs
+// bumpDependents gives a new declaration generation to each node whose templates use something that has
+// changed: a list of a module's placements (such as db.addresses), or the node's address or hostname.
+// It covers only changes that restart nothing; refreshInputs
 // handles the others.
 func (p *plan) bumpDependents() {
 	usesChangedList, usesOwnAddress := p.affectedModules()
@@ -112,8 +115,8 @@ func (p *plan) bumpDependents() {
 
 // bumpSuperseded gives a new declaration generation to each node whose agent may have received a
 // higher generation than the blueprint's, and so would reject the blueprint's declaration. That
-// happens after an older blueprint is restored, or after a declaration that lacks the node's
-// placements.
+// happens after an older blueprint is restored, or after the node was sent a declaration that lacks
+// its placements.
 func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -123,8 +126,8 @@ func (p *plan) bumpSuperseded() {
 		if n.planned.Generation == 0 || n.generationFloor() <= n.planned.Generation {
 			continue
 		}
-		// The higher generation may already contain the blueprint's, as after a change to the node's own
-		// resources.
+		// Nothing is needed if the declaration with the higher generation was made from this blueprint's
+		// generation, as after a change to the resources that are declared directly on the node.
 		if n.input.Planned == n.planned.Generation && n.generationFloor() == n.input.Floor {
 			continue
 		}
@@ -140,8 +143,9 @@ func (p *plan) bumpSuperseded() {
 // ignores variables whose change restarts the placement.
 func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey]bool) {
 	usesChangedList, usesOwnAddress = map[versionKey]bool{}, map[versionKey]bool{}
-	// Compare the admitted lists directly. They also change when a stop is confirmed, which markChanged
-	// does not record.
+	// The template variable module.Admitted lists the placements of a module and of the modules that depend
+	// on it. Compare its old and new value directly, because it also changes when an agent confirms that a
+	// placement has stopped, which markChanged does not record in changedNode.
 	for v, m := range p.versions {
 		inputs := p.inputsOf(m)
 		if !inputs.usesAdmitted || slices.Contains(inputs.pinned, module.Admitted) || p.input.Parent == nil {
@@ -166,6 +170,7 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey
 			}
 			switch {
 			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
+				// A change of this variable restarts the placement, which refreshInputs handles.
 			case !isList:
 				usesOwnAddress[v] = usesOwnAddress[v] || name == "node.address" || name == "node.hostname"
 			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].changedNode != noNode:
@@ -177,8 +182,8 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey
 }
 
 // onlySelfChanged reports whether pl, on node i, is the only changed placement of its module, and
-// the module uses no member list but peers. That list omits pl itself, so the declaration of pl is
-// then unchanged.
+// the only list of placements that the module's templates use is "peers". That list omits pl itself,
+// so the declaration of pl is then unchanged.
 func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 	m := p.versionOf(pl)
 	if p.moduleStates[pl.Module].changedNode != i {

@@ -38,10 +38,12 @@ type Input struct {
 	Cleaned map[string]bool
 	// Lost says, by node ID, what each node may be running after the database was restored from a backup.
 	Lost map[string]blueprint.LostState
-	// Incarnation increases each time that an admin accepts such a restore. See checkpoint.Checkpoint.
+	// Incarnation increases each time that an admin accepts that the database has returned to an earlier
+	// state, as in a restore from a backup. See checkpoint.Checkpoint.
 	Incarnation int64
-	// Accepting lists the IDs of the held nodes that an admin is accepting now. Their GuestClaims take
-	// effect.
+	// Accepting lists the IDs of nodes whose agent has a declaration that a restored database has lost
+	// (see Node.Held), and for which an admin is accepting that difference now. The GuestClaims of
+	// these nodes take effect.
 	Accepting []string
 	// Behind lists the periods in which the control plane was overloaded. They postpone deadlines; see
 	// hasMissed.
@@ -63,25 +65,26 @@ type Node struct {
 	Serial       string // machine serial number; names a node without a hostname
 	Address      string
 	Disputed     string                // why the address reported by the agent was rejected, if it was
-	Registration api.RegistrationState // the planner leaves the node unchanged unless this is approved
+	Registration api.RegistrationState // the planner changes the node only in the state Approved
 	Policy       api.NodePolicy
-	PolicySeq    int64 // number of the audit entry that set Policy; the lowest gets the budget first
+	PolicySeq    int64 // number of the audit entry that set Policy; the node with the lowest is first to use the disruption budget
 	State        api.NodeState
 	Labels       map[string]string
-	Values       map[string]string   // the node's own values, which override those of modules
+	Values       map[string]string   // template values set on the node, which override those of modules
 	Forced       bool                // an operator exempted the node's drain or removal from the disruption budget
 	Reservoir    module.Capacity     // reserved capacity, never allocated to placements
 	Disks        []Disk              // adopted disks
 	Claims       []string            // external schedulers that hold a workload claim on the node or one of its disks
 	Disconnected bool                // the agent is not connected
-	Floor        int64               // the newest generation declared for the node from any source
-	Planned      int64               // the blueprint's generation from which the declaration Floor was made
-	Own          blueprint.Own       // the node's own resources, which no module may conflict with
+	Floor        int64               // the generation of the node's newest declaration, whatever caused it
+	Planned      int64               // the node's generation in the blueprint from which its newest declaration was made
+	Own          blueprint.Own       // resources declared directly on the node; no module may conflict with them
 	OwnDisks     []blueprint.OwnDisk // the disks that Own mounts, even those that are no longer in Disks
 	Seen         *Seen               // nil if the agent has never reported
 
-	// EvidenceLeeway is added to MaxEvidenceAge for this node. It is negative to leave time for storing
-	// the plan, and positive if the node's answers are too slow ever to arrive in time.
+	// EvidenceLeeway is added to MaxEvidenceAge, the age up to which the planner relies on this node's
+	// health probes. It is negative to leave time for storing the plan, and positive if the node's
+	// answers are so slow that they would always be too old.
 	EvidenceLeeway time.Duration
 	// LastContact is when a disconnected agent last polled or reported. On a slow network,
 	// reports still arrive while the agent counts as disconnected between two polls.
@@ -108,16 +111,18 @@ type Node struct {
 	// KeyHolder means that an admin has allowed the node to run the control plane.
 	KeyHolder bool
 
-	// FaultySince is when the oldest of its unacknowledged critical conditions began, or zero if it has none.
+	// FaultySince is when the node's oldest unacknowledged critical fault (condition) began, or zero if
+	// it has none.
 	FaultySince time.Time
 
-	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
+	// Unfenced means that the node is expunged, with no evidence yet that its workloads have stopped.
 	Unfenced bool
 
-	// Quorum is the trust quorum to which the node is assigned, or nil. It must not be modified.
+	// Quorum is the node's trust quorum, the group of nodes that together hold the secret that unlocks
+	// their encrypted disks, or nil. It must not be modified.
 	Quorum *membership.Quorum
-	// QuorumWait says what the node waits for while it has yet to join its quorum, or to leave it for
-	// its removal. It is "" otherwise.
+	// QuorumWait says what the node waits for while it has yet to join its quorum, or has yet to leave
+	// the quorum before it can be removed. It is "" otherwise.
 	QuorumWait string
 
 	Boot Boot
@@ -159,7 +164,7 @@ type Seen struct {
 	ZoneVersion       int64 // the version of the DNS zone that the node has loaded
 	// Reverts lists the changes in the agent's declaration that it has reverted, and that are not in effect.
 	Reverts   []resource.Revert
-	OwnFailed bool // one of the node's own resources could not be applied
+	OwnFailed bool // a resource declared directly on the node, not by a module, could not be applied
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
 	// HealthAt is when the control plane last received a change in the health of any placement.
@@ -177,7 +182,7 @@ type Seen struct {
 	Placements  []SeenPlacement
 	Tasks       map[string][]api.TaskResult // by placement ID
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
-	// reason.
+	// reason for thinking so.
 	Pooled map[string]string
 }
 
@@ -191,7 +196,7 @@ type SeenDisk struct {
 type SeenPlacement struct {
 	ID       string
 	Healthy  bool
-	CaughtUp bool   // also true if it has nothing to catch up with
+	CaughtUp bool   // it has caught up with its replicas, or has nothing to catch up with
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
 	// Doubtful means that the placement is not Healthy, but no probe has found it down. For example, a
 	// process usually keeps serving when one of its files cannot be changed.
@@ -205,7 +210,7 @@ type SeenPlacement struct {
 	Failed    bool         // one of its resources could not be applied
 	Kept      bool         // a resource differs from its declaration, and the agent waits for a person
 	Locked    bool         // it is waiting for the key of an encrypted disk
-	CanGiveUp resource.Ref // a resource that the agent has failed to remove or stop, or ""
+	CanGiveUp resource.Ref // a resource that the agent has failed to remove or stop, and could be told to give up on; or ""
 	Shared    bool         // it should have stopped, but something else declares the same workloads
 	Since     time.Time    // start of the current healthy period, by the node's clock
 	// HealthyFor is a lower bound on the length of the current healthy period, from the node's reports.

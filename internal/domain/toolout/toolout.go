@@ -47,7 +47,7 @@ func Cause(output string, limit int) string {
 	return firstWords(text, head) + " … " + lastWords(text, limit-head)
 }
 
-// firstWords returns at most the first n bytes of text, which must be longer than n. It avoids cutting a
+// firstWords returns at most the first n bytes of text. The text must be longer than n. It avoids cutting a
 // word, because the word could be a secret, and the code that masks secrets would not recognize half of one.
 func firstWords(text string, n int) string {
 	if space := strings.LastIndexByte(text[:n+1], ' '); space > 0 {

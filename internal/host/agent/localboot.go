@@ -33,10 +33,11 @@ const (
 // control plane.
 type Trial struct{ Image, BootID string }
 
-// IsDue reports whether the boot t must be watched as a trial. goodImage is the last working image,
-// which is on the EFI partitions, or "". last is the latest trial that ended with neither a connection
-// nor a fallback to goodImage. If the fallback from an image has failed, that image runs without a
-// trial, so that a machine never reboots endlessly.
+// IsDue reports whether the boot t is a trial, in which the machine falls back to goodImage if it
+// misses a deadline. goodImage is the last working image,
+// which is on the EFI partitions, or "". The argument last is the latest trial that neither connected
+// to the control plane nor succeeded in falling back to goodImage. The image of that trial gets no
+// further trial, so that a machine never reboots endlessly.
 func (t Trial) IsDue(goodImage string, last Trial) bool {
 	if goodImage == "" || goodImage == t.Image {
 		return false

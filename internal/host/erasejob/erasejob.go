@@ -1,8 +1,8 @@
 // Package erasejob runs an agent's erasures in the background.
 //
 // The control plane offers an erasure in every poll until the agent lists it as running, so a job
-// needs no record of its own to survive a restart. The agent asks for permission before it starts
-// or resumes, and stops when the permission is withdrawn.
+// needs no record of its own to survive a restart. The agent asks the control plane for permission
+// before it starts or resumes an erasure, and stops when the permission is withdrawn.
 package erasejob
 
 import (
@@ -30,14 +30,14 @@ type Machine interface {
 	Disks() ([]api.Disk, error)
 	// Pool returns the node's storage pool, or nil if it has none.
 	Pool() (*inventory.Pool, error)
-	// Erase has the contract of erase.Run.
+	// Erase erases the disk that req names, and must behave as erase.Run does.
 	Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error)
 	// SendInventory tries to tell the control plane what the disks contain now.
 	SendInventory(ctx context.Context)
 	Log(text string)
 }
 
-// A ControlPlane receives reports. See api.LinkService.
+// A ControlPlane receives the reports on erasures. See api.LinkService.
 type ControlPlane interface {
 	LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error)
 }
@@ -95,7 +95,7 @@ func (r *Runner) ids() []string {
 	return slices.Sorted(maps.Keys(r.jobs))
 }
 
-// IsErasing reports whether d is being erased. Reading it may then block for hours.
+// IsErasing reports whether d is being erased. A read from such a disk may block for hours.
 func (r *Runner) IsErasing(d api.Disk) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -107,7 +107,8 @@ func (r *Runner) IsErasing(d api.Disk) bool {
 	return false
 }
 
-// Start starts the offered erasures that are not running, and sends all later reports to plane.
+// Start starts those of the erasures offered by the control plane that are not running yet. From then
+// on, all erasures send their reports to the given ControlPlane.
 func (r *Runner) Start(offered []api.ErasureRequest, plane ControlPlane) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -177,7 +178,7 @@ func (r *Runner) run(ctx context.Context, j *job) {
 		delete(r.jobs, j.req.ID)
 	}()
 	result, err := r.erase(ctx, j)
-	j.interrupt(nil)
+	j.interrupt(nil) // only releases the job's context
 	close(j.released)
 	if r.ctx.Err() != nil {
 		return
@@ -217,7 +218,7 @@ func (r *Runner) erase(ctx context.Context, j *job) (result api.ErasureResult, e
 		if attempt == maxAttempts {
 			return result, fmt.Errorf("%d attempts failed: %w", attempt, err)
 		}
-		_ = ctxtime.Sleep(ctx, r.interval) // obtainPermission reports an interruption
+		_ = ctxtime.Sleep(ctx, r.interval) // if ctx ends, the next obtainPermission returns the cause
 	}
 }
 
@@ -261,7 +262,7 @@ func (r *Runner) findUnusedDisk(approved api.Disk) (api.Disk, error) {
 	if pool != nil && slices.ContainsFunc(approved.Identities(), pool.Uses) {
 		return d.Disk, errors.New("the node's pool uses the disk")
 	}
-	return disklayout.AtRest(d.Disk), nil
+	return disklayout.AtRest(d.Disk), nil // omits the disk's current users from its contents
 }
 
 var errWithdrawn = errors.New("the control plane has ended the erasure")
@@ -306,8 +307,9 @@ func (r *Runner) deliver(ctx context.Context, report api.ErasureReport) error {
 	return r.retry(ctx, func() (api.ErasureReport, error) { return report, nil })
 }
 
-// retry calls next and sends its report, and repeats both until the control plane accepts or rejects a
-// report. It returns early if next fails or ctx ends.
+// retry calls the function next and sends the report that it returns,
+// and repeats both until the control plane accepts or rejects a report.
+// It returns early if next fails or ctx ends.
 func (r *Runner) retry(ctx context.Context, next func() (api.ErasureReport, error)) error {
 	for delay := r.interval; ctx.Err() == nil; delay = backoff.Next(delay, r.interval, maxRetryDelay) {
 		report, err := next()

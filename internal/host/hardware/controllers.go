@@ -31,7 +31,8 @@ func (m *System) ControllersWithoutDriver() (all []api.Controller) {
 		read := func(name string) string {
 			return strings.TrimPrefix(ReadAttribute(m.Sys, path.Join(pciBus, d.Name(), name)), "0x")
 		}
-		// A virtual function (it has a physfn) is often left unbound for a guest.
+		// Also skip SR-IOV virtual functions, which have a physfn link. They are often left without a
+		// driver on purpose, to be passed to a virtual machine.
 		if has("driver") || has("physfn") {
 			continue
 		}

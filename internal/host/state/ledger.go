@@ -20,7 +20,7 @@ import (
 
 const (
 	ledgerName      = "owned"
-	typicalLineSize = 300 // typical size of a file's entry in bytes, for presizing buffers
+	typicalLineSize = 300 // typical size in bytes of the entry for a file resource, for presizing buffers
 )
 
 // An entry is one line of the ledger. It either stores a resource's current record or
@@ -31,7 +31,7 @@ type entry struct {
 	Forget resource.Ref    `json:"forget,omitempty"`
 }
 
-// A Ledger records the resources that the agent owns. It is an append-only journal,
+// A Ledger records the resources that the agent manages on its node. It is an append-only journal,
 // kept in two copies and compacted occasionally.
 type Ledger struct {
 	dir     *Dir
@@ -42,7 +42,7 @@ type Ledger struct {
 	lines   int         // lines in each file
 	pending []byte      // lines not yet written
 	dirty   bool        // the files may have changes that are not durable
-	// Lost describes what could not be read, and is empty if the ledger is complete. It
+	// Lost describes the part of the ledger that was unreadable, and is empty if none was. It
 	// persists until Recovered is called.
 	Lost string
 }
@@ -111,8 +111,9 @@ func (d *Dir) Ledger() (*Ledger, error) {
 
 const lostName = "lost"
 
-// persistLoss makes l.Lost survive the repair of the ledger's files. If l.Lost is set, it saves it in a
-// record of its own. Otherwise it loads l.Lost from a record that an earlier run has saved.
+// persistLoss keeps the note that entries were lost (l.Lost), because repairing the ledger's files
+// removes all signs of the damage. If l.Lost is set, persistLoss saves it separately in the state
+// directory. Otherwise it loads any note that an earlier run has saved into l.Lost.
 func (l *Ledger) persistLoss() error {
 	if l.Lost != "" {
 		return l.dir.Save(lostName, l.Lost)
@@ -128,7 +129,7 @@ func (l *Ledger) persistLoss() error {
 	return err
 }
 
-// Recovered clears Lost, once everything recoverable has been restored.
+// Recovered clears Lost. Call it once the lost records have been rebuilt as far as possible.
 func (l *Ledger) Recovered() error {
 	l.Lost = ""
 	return l.dir.Drop(lostName)
@@ -328,7 +329,7 @@ func (l *Ledger) close() {
 }
 
 // LedgerWritten returns when the ledger in a state directory was last written, or zero
-// if that is unknown. It does not need the lock.
+// if that is unknown. The caller need not hold the directory's lock.
 func LedgerWritten(path string) (at time.Time) {
 	for _, file := range (&Dir{path: path}).copyPaths(ledgerName) {
 		if info, err := os.Stat(file); err == nil && info.ModTime().After(at) {

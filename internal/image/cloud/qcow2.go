@@ -18,14 +18,16 @@ import (
 
 const qcow2Magic = "QFI\xfb"
 
-// The incompatible features of a qcow2 header that an import refuses.
+// Bits of a qcow2 header's field incompatible_features. An image with either bit is not imported.
 const (
 	qcow2Corrupt      = 1 << 1
 	qcow2ExternalData = 1 << 2
 )
 
-// checkQcow2Header must pass before the library sees a file. The library would open a
-// backing file, which can be any file on this computer, and allocate what the header asks for.
+// checkQcow2Header refuses a qcow2 file that is unsafe or unsupported, given its first sector and its
+// size. Call it before the qcow2 library opens the file. The library would open the backing file that
+// the header names, which can be any file on this computer, and would allocate as much memory as the
+// header asks for.
 func checkQcow2Header(head []byte, size int64) error {
 	be32, be64 := binary.BigEndian.Uint32, binary.BigEndian.Uint64
 	version := be32(head[4:])
@@ -77,8 +79,8 @@ var configureQcow2 = sync.OnceFunc(func() {
 	})
 })
 
-// A fullReader fills the buffer or fails. The library calls Read once for each compressed
-// cluster, and treats an io.EOF that accompanies the last bytes as a failure.
+// A fullReader fills the buffer or fails. It is needed because the qcow2 library calls Read only
+// once for each compressed cluster, and treats an io.EOF that accompanies the last bytes as a failure.
 type fullReader struct{ io.ReadCloser }
 
 func (r fullReader) Read(p []byte) (int, error) { return io.ReadFull(r.ReadCloser, p) }

@@ -8,7 +8,7 @@ import (
 // ErrFull is returned by Deliver when a destination queue is full.
 var ErrFull = errors.New("amqp: the client's queue is full")
 
-// Routes returns the number of queues that match key and have a consumer.
+// Routes returns the number of queues that match the routing key and have a consumer.
 func (s *Session) Routes(key string) int {
 	n := 0
 	for _, q := range s.queues {
@@ -28,7 +28,7 @@ func (q *sessionQueue) matchesKey(key string) bool {
 	return false
 }
 
-// Deliver adds a message once to every queue that matches its key, and returns the
+// Deliver adds a message once to every queue that matches its routing key, and returns the
 // number of such queues. If any of them is full, it queues nothing and returns ErrFull.
 func (s *Session) Deliver(m Message) (int, error) {
 	if s.state != running {
@@ -79,8 +79,9 @@ func (s *Session) dispatch(q *sessionQueue) {
 	}
 }
 
-// nextConsumer returns the first consumer with capacity and moves it to the end of the
-// list.
+// nextConsumer returns the first consumer whose channel is not paused and may take another
+// unacknowledged delivery, or nil. It moves that consumer to the end of q.consumers, so that the
+// consumers take turns.
 func (q *sessionQueue) nextConsumer(s *Session) *consumer {
 	for i := range q.consumers {
 		k := q.consumers[i]
@@ -136,7 +137,8 @@ func (s *Session) cancelConsumer(n uint16, c *sessionChannel, tag string) {
 }
 
 // acknowledge processes an acknowledgment or, if refused is set, a rejection of the delivery with
-// this tag. With multiple set, it also covers all earlier deliveries, and tag 0 covers all deliveries.
+// the given tag. If the argument multiple is true, it also covers all earlier deliveries, and tag 0
+// covers all deliveries.
 func (s *Session) acknowledge(c *sessionChannel, tag uint64, multiple, refused bool) error {
 	if tag == 0 && !multiple || tag > c.lastTag {
 		return errorf(PreconditionFailed, "unknown delivery tag %d", tag)

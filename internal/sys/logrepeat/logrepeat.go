@@ -17,7 +17,7 @@ const (
 	Interval = time.Minute
 
 	maxRepeats  = 3    // lines per kind of message and subject before they are summarized
-	maxSubjects = 10   // subjects per kind of message and interval
+	maxSubjects = 10   // subjects that get lines of their own, per kind of message and interval
 	maxKinds    = 1000 // kinds of message that are counted separately
 )
 
@@ -31,12 +31,13 @@ type Limiter struct {
 // kindState counts one kind of message during an interval.
 type kindState struct {
 	subjects  map[string]int    // the number of messages, by subject
-	previous  map[string]int    // subjects as it was at the end of the previous interval
+	previous  map[string]int    // the same counts for the previous interval
 	omitted   int               // the number of messages that were not printed
-	summarize func(omitted int) // from the last omitted message
+	summarize func(omitted int) // the function that was passed to Allow with the last omitted message
 }
 
-// Allow reports whether to print a message of some kind about a subject. If messages of a kind
+// Allow reports whether to print a message. The argument kind identifies the message, for example by
+// its fixed text, and subject says what it is about, such as a node. If messages of a kind
 // are omitted, the summarize function that came with the last of them is called at the end of the
 // interval. Once a subject's messages are omitted, that continues until it has been quiet for a
 // whole interval.

@@ -81,7 +81,7 @@ var (
 	loggedAt = map[string]time.Time{} // by function
 )
 
-// Recovered returns the panics so far.
+// Recovered returns how many panics this process has recovered from, and describes the last.
 func Recovered() Panics {
 	mu.Lock()
 	defer mu.Unlock()
@@ -109,7 +109,8 @@ func isDueForLog(function string) bool {
 	return true
 }
 
-// findPanickingFunction returns the first function outside the runtime that precedes the panic on the stack.
+// findPanickingFunction returns the name of the function that caused the current panic: the innermost
+// caller of runtime.gopanic that is not part of the runtime. It must be called from a deferred function.
 func findPanickingFunction() string {
 	callers := make([]uintptr, 32)
 	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])

@@ -18,17 +18,17 @@ func RunStates(ctx context.Context, names []string, timeout time.Duration) ([]ag
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	all := make([]agent.RunState, len(names))
-	for k, name := range names {
-		i, err := e.inspectContext(ctx, name)
+	for i, name := range names {
+		info, err := e.inspectContext(ctx, name)
 		if err != nil {
 			return nil, err
 		}
-		all[k] = containerState(name, i)
+		all[i] = containerState(name, info)
 	}
 	return all, nil
 }
 
-// containerState returns the state of a container. i is nil if it does not exist.
+// containerState returns the state of a container. i is nil if the container does not exist.
 func containerState(name string, i *containerInfo) agent.RunState {
 	if i == nil {
 		return agent.RunState{Problem: "container " + name + " does not exist"}

@@ -15,12 +15,13 @@ import (
 	"muster.internal/api"
 )
 
-// A patcher describes how to patch with one package manager.
+// A patcher describes how to install updates with one package manager.
 type patcher struct {
-	// dir holds the plan, with copies of the package lists in lists/ and the downloads in cache/. It is
+	// dir holds the list of planned updates, with copies of the package lists in lists/ and the downloads in cache/. It is
 	// next to the package manager's own state, so that it belongs to the same root file system.
 	dir string
-	// copyLists fills the private package lists, and upgrade returns the command that uses them.
+	// copyLists puts the patch's own copy of the package lists into dir, and upgrade returns the upgrade
+	// command that uses that copy.
 	copyLists func(*patchRun) (output string, err error)
 	upgrade   func(dir string) []string
 	// download holds the options with which the upgrade command only downloads, and perform those with
@@ -28,17 +29,17 @@ type patcher struct {
 	download, perform []string
 	// exclude, followed by a package's name, is the option that makes the command leave that package alone.
 	exclude string
-	// simulate returns an error unless the updates can be installed without a removal. The error is
-	// errChangesKept if a kept package is in the way.
+	// simulate returns an error unless the updates can be installed without removing a package. The error
+	// is errChangesKept if they would change a package that must stay as it is (see patchRun.kept).
 	simulate func(*patchRun, []api.PackageUpdate) error
 	// checkIntact returns an error if an earlier run of the package manager did not finish. The error is
 	// errInterrupted if the agent can complete that run.
 	checkIntact func(*patchRun) error
 
-	listSources   []string // prints a line for each repository, which begins with its name
-	listFiles     []string // prints the paths of the packages that follow it
-	archSeparator string
-	anyArch       string // the architecture of packages that are independent of the CPU
+	listSources   []string // a command that prints one line per repository, beginning with the repository's name
+	listFiles     []string // a command that prints the files of the packages named in further arguments
+	archSeparator string   // between a package's name and its architecture
+	anyArch       string   // the architecture of packages that are independent of the CPU
 }
 
 var patchers = map[string]*patcher{
@@ -50,7 +51,7 @@ var patchers = map[string]*patcher{
 				"-o", "Dir::Cache::archives=" + dir + "/cache/archives", "install", "--only-upgrade",
 				"--mark-auto"}) // otherwise a dependency would count as manually installed from now on
 		},
-		// The download takes no lock, so that the agent can install declared packages meanwhile.
+		// The download takes no lock, so that the agent can install declared packages while it runs.
 		download:    []string{"--no-remove", "--download-only", "-o", "Debug::NoLocking=true"},
 		perform:     []string{"--no-remove"},
 		simulate:    simulateApt,
@@ -105,6 +106,7 @@ func simulateApt(r *patchRun, updates []api.PackageUpdate) error {
 	}
 	var removed []string
 	for line := range strings.Lines(out) {
+		// apt prints "Inst NAME[:ARCH] ..." or "Remv NAME[:ARCH] ..." for each package that it would change.
 		f := strings.Fields(line)
 		if len(f) < 2 || f[0] != "Inst" && f[0] != "Remv" {
 			continue
@@ -114,8 +116,8 @@ func simulateApt(r *patchRun, updates []api.PackageUpdate) error {
 			return errChangesKept
 		}
 		if f[0] == "Remv" {
-			// Keep a foreign architecture in the name. The cause of the removal may be that the mirror
-			// for that architecture is behind.
+			// Report the name with any :ARCH suffix. The cause of the removal may be that the package
+			// repository is out of date for that architecture.
 			removed = append(removed, f[1])
 		}
 	}
@@ -135,7 +137,7 @@ func simulateDnf(r *patchRun, updates []api.PackageUpdate) error {
 	try := func(command []string) (string, error) {
 		out, err := r.run(r.manager, command)
 		if dnfDeclined(out) {
-			err = nil
+			err = nil // with --assumeno, dnf exits with an error even though the transaction is possible
 		}
 		return out, err
 	}
@@ -143,7 +145,8 @@ func simulateDnf(r *patchRun, updates []api.PackageUpdate) error {
 	command := slices.DeleteFunc(r.command(updates, "--assumeno"), func(arg string) bool { return arg == "-q" })
 	out, err := try(command)
 	if err != nil {
-		// If the command works without excluding the kept packages, one of those is in the way.
+		// If the command works without excluding the packages that must stay as they are, the updates
+		// need to change one of those.
 		unrestricted := slices.DeleteFunc(command, func(arg string) bool { return strings.HasPrefix(arg, r.exclude) })
 		if _, err := try(unrestricted); err == nil {
 			return errChangesKept
@@ -201,10 +204,11 @@ func (r *patchRun) restoreConfiguration(paths []string) error {
 	return nil
 }
 
-// confirmKeptBack simulates an update that a full upgrade would keep back, because the package manager
-// tries harder for a package that is named. It returns u without the mark Blocked if the update can be
-// installed. It also clears the mark if the update would change a kept package or remove a package,
-// because resolve later reports those cases with a more exact reason.
+// confirmKeptBack checks whether an update that a full upgrade would skip (keep back) is really
+// blocked. It simulates that update alone, because the package manager tries harder for a package that
+// is named explicitly. It returns u with Blocked cleared if the update can be installed. It also clears
+// Blocked if the update would remove a package or change one that must stay as it is, because
+// patchRun.resolve later reports those cases with a more exact reason.
 func (r *patchRun) confirmKeptBack(u api.PackageUpdate) api.PackageUpdate {
 	if u.Blocked != api.UpdateKeptBack {
 		return u

@@ -29,7 +29,8 @@ var unitDirs = []string{
 }
 
 // Survey returns the report on the state of the machine's systemd units. It leaves the report's boot ID
-// for the caller to set. declared is the result of agent.DeclaredUnits.
+// for the caller to set. The argument declared holds the units in the node's declaration, as returned by
+// agent.DeclaredUnits.
 func Survey(ctx context.Context, declared map[string]bool) api.Services {
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
 		return api.Services{Unchecked: "it does not run systemd"}
@@ -118,12 +119,13 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 		}
 		units[status.Name] = agent.Unit{State: state}
 		isListening := state == agent.UnitActive && isTrigger(status.Name)
+		// The states after UnitActive are starting, running, restarting and failed.
 		if state > agent.UnitActive || isListening {
 			queue = append(queue, status.Name)
 		}
 	}
 
-	// Read the details, and follow the dependencies upward until they reach a boot target.
+	// Read the details, and go on to the units that want each unit, until a boot target is reached.
 	detailed := map[string]bool{}
 	for len(queue) > 0 {
 		name := queue[0]
@@ -174,8 +176,9 @@ func unitState(s dbus.UnitStatus) agent.UnitState {
 
 // exitedState returns the state of a service that is active without a process. If the service has an
 // ExecStop command and can be enabled, it keeps something up, such as a firewall or a tunnel, and counts as
-// running. Any other service is a finished job. That counts only as active, because the job need not be
-// there after a reboot: it may run at the first boot only, or for a device whose name changes.
+// UnitRunning. Any other service is a finished job, and counts only as UnitActive, because it should
+// not be expected again after a reboot: it may run at the first boot only, or for a device whose name
+// changes.
 func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitState, error) {
 	stop, err := bus.GetServicePropertyContext(ctx, name, "ExecStop")
 	if err != nil {
