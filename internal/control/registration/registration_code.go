@@ -364,7 +364,7 @@ func rejectApprovalCode(t *store.Tx, code string) error {
 		return err
 	}
 	if reg == nil {
-		return nil
+		return unknownCodeError()
 	}
 	p := api.Problemf(api.CodeConflict, "this approval code was already used, for machine %s; codes are single-use", uuid)
 	p.State = string(reg.State)
