@@ -22,7 +22,8 @@ import (
 // is safe for concurrent use, and clients that share one fail over together.
 type Addresses struct {
 	// OnFailover, unless it is nil, is called when an address responds after another has failed.
-	// An outage of all addresses therefore causes at most one call. Set it before the first request.
+	// So an outage of all addresses causes at most one call, when it ends. Set OnFailover before the
+	// first request.
 	OnFailover func(Failover)
 	// Proxy, unless it is nil, replaces http.ProxyFromEnvironment. Set it before creating a Client.
 	Proxy func(*http.Request) (*url.URL, error)
@@ -35,7 +36,7 @@ type Addresses struct {
 	mu         sync.Mutex
 	list       []string // all addresses; the first is in use
 	saved      []string // the list when it was last saved
-	advertised string   // the last api.AddressesHeader
+	advertised string   // the latest value of the response header api.AddressesHeader
 	pending    Failover // the first failure since an address last responded
 }
 
@@ -54,12 +55,13 @@ func (f Failover) String() string {
 	return fmt.Sprintf("the control plane at %s failed (%v); now using %s", f.From, cause, f.To)
 }
 
-// NewAddresses returns the addresses in configured, which has the form
+// NewAddresses parses its first argument, which has the form
 // https://HOST:PORT[,https://HOST:PORT]... It returns an error if an address is malformed or has a
 // user name.
 //
-// To remember addresses across restarts, store each list that is passed to save, and pass the
-// newest list as saved. save and saved may be nil. save must not call a Client.
+// To remember addresses across restarts, supply a save callback that stores the list it is given, and
+// pass the most recently stored list as the argument saved. Both may be nil. The callback must not
+// call a Client.
 func NewAddresses(configured string, saved []string, save func([]string)) (*Addresses, error) {
 	a := &Addresses{save: save}
 	for _, text := range strings.Split(configured, ",") {
@@ -154,7 +156,7 @@ func (a *Addresses) markFailed(address string, cause error) {
 	}
 }
 
-// reportFailover is called when address has responded. It calls OnFailover if another address had
+// reportFailover is called when the given address has responded. It calls OnFailover if another address had
 // failed before.
 func (a *Addresses) reportFailover(address string) {
 	var f Failover
@@ -169,9 +171,11 @@ func (a *Addresses) reportFailover(address string) {
 	}
 }
 
-// markWorking records that address has responded. advertised is the response's api.AddressesHeader,
-// from which the list is updated. The list is saved here, and not after each failure, so that an
-// outage does not cause a write for every attempt.
+// markWorking records that the given address has responded, and updates a.list from the argument
+// advertised, which is the response's api.AddressesHeader.
+//
+// The list is saved here, and not after each failure, so that an outage does not cause a write for
+// every attempt.
 func (a *Addresses) markWorking(address, advertised string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -183,7 +187,7 @@ func (a *Addresses) markWorking(address, advertised string) {
 		rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 		a.list = union([]string{address}, others, a.configured)
 	}
-	// The order of the addresses after the first is random, so it is no reason to save.
+	// The order of the addresses after the first is random, so a change in that order alone is not saved.
 	hasNewAddress := slices.ContainsFunc(a.list, func(s string) bool { return !slices.Contains(a.saved, s) })
 	hasChanged := a.list[0] != a.saved[0] || len(a.list) != len(a.saved) || hasNewAddress
 	if a.save != nil && hasChanged {

@@ -20,11 +20,12 @@ type call struct {
 	query   url.Values
 	in, out any           // JSON request and response bodies
 	wait    time.Duration // long-poll duration
-	stream  io.Reader     // raw request body, instead of in
+	stream  io.Reader     // raw request body, for a request that has no JSON body
 	key     string        // the idempotency key, the same in every attempt
 }
 
-// newCall returns a call of o. Its placeholders must be filled with withPath or withFilter.
+// newCall returns a call of the operation o. Placeholders in its path, such as {id}, must then be
+// filled with withPath or withFilter.
 func newCall(o *api.Operation) call { return call{op: o, path: o.Path(), query: url.Values{}} }
 
 // withPath fills a placeholder of the path with the escaped value.
@@ -72,7 +73,7 @@ func (k call) withFilter(filter any) call {
 	return k
 }
 
-// withBody sends in as JSON.
+// withBody returns k with the given value as its JSON request body.
 func (k call) withBody(in any) call {
 	k.in = in
 	return k

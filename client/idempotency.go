@@ -25,7 +25,8 @@ const (
 	keysIgnored
 )
 
-// observe updates s from a response. A server that honors keys says how long it remembers them.
+// observe updates s from a response. A server that honors idempotency keys is recognized by the
+// response header that says how long it remembers them.
 func (s *keySupport) observe(resp *http.Response) {
 	switch {
 	case resp.Header.Get(api.IdempotencyTTLHeader) != "":

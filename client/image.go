@@ -26,8 +26,8 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 	return err == nil, err
 }
 
-// PutBlob uploads size bytes from r as the blob with the given digest. It has no timeout other than
-// ctx, and is never retried once the server has received a part of the request.
+// PutBlob uploads the given number of bytes from r as the blob with the given digest. It has no
+// timeout other than ctx, and is never retried once the server has received a part of the request.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	k := newCall(api.OpPutBlob).withPath("digest", digest)
 	k.stream = r
@@ -44,7 +44,8 @@ func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error)
 	return c.download(ctx, newCall(api.OpBlob).withPath("digest", digest))
 }
 
-// download returns the body of a response, which may take any time as long as data arrives.
+// download sends k and returns the body of the response. Reading the body has no overall time limit,
+// but fails if the server stops sending data for too long.
 func (c *Client) download(ctx context.Context, k call) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	resp, err := c.send(ctx, k, nil, 0)

@@ -7,8 +7,9 @@ import (
 )
 
 // A Command is a program and its arguments, which may contain template variables. The agent
-// runs the command as root, without a shell. Exit status 0 means yes or done, and anything else
-// means no. The agent runs a command repeatedly, so the command must be idempotent.
+// runs the command as root, without a shell. Exit status 0 means that a check has passed or that a
+// task, such as an evacuation, is complete. The agent runs a command repeatedly, so the command
+// must be idempotent.
 type Command []string
 
 const (
@@ -64,8 +65,8 @@ func (m *Module) HasCommands() bool {
 // Evacuates reports whether a placement of m, which may be nil, must be evacuated before it is removed.
 func (m *Module) Evacuates() bool { return len(m.Commands().Evacuate) > 0 }
 
-// HasMoveResources reports whether m, which may be nil, has resources that replace its regular ones
-// during a live move: hand_over.leaving or hand_over.arriving.
+// HasMoveResources reports whether m, which may be nil, sets hand_over.leaving or hand_over.arriving.
+// Those lists take the place of m.Resources while a running placement moves to another node.
 func (m *Module) HasMoveResources() bool {
 	if m == nil || m.HandOver == nil {
 		return false

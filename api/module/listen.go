@@ -5,12 +5,14 @@ import (
 	"strings"
 )
 
-// maxListenPorts bounds the planner's search for conflicts.
+// maxListenPorts is the most ports that Module.Listens may cover. The planner checks each port
+// separately for conflicts with other placements, so the limit bounds that work.
 const maxListenPorts = 2000
 
-// anyFreePort is the Occupancy.Want of each port in a range of Listens. Two programs that both look
-// for a free port can share a range. They conflict with a program that needs one particular port of
-// the range, because they could take that port first.
+// anyFreePort is the Occupancy.Want of each port in a range in Module.Listens. Placements with an
+// equal, non-empty Want may share a port, so two programs that each take any free port can have
+// overlapping ranges. Both still conflict with a program that needs one particular port of the
+// range, because they could take that port first.
 const anyFreePort = "any that is free"
 
 // parseListen parses an element of Listens, such as "5432/tcp" or "6800-7568/udp".
@@ -71,7 +73,8 @@ func (m *Module) ListensOn(port int, protocol string) (found bool) {
 }
 
 // portOccupancies returns an Occupancy for each port in m's Health, Database, Overlay and Listens.
-// A single port is exclusive, and the ports of a range can be shared with other ranges.
+// No other placement on the node may use a port that is listed singly. A port that is listed as
+// part of a range may also be in a range of another placement's Listens.
 func (m *Module) portOccupancies() (all []Occupancy) {
 	m.eachListen(func(r PortRange, protocol string) {
 		want := ""

@@ -21,8 +21,8 @@ import (
 type Module struct {
 	Name    string `json:"module"`
 	Version int64  `json:"version,omitempty"`
-	// Shipped names a built-in module that provides the fields which this module omits. It is valid
-	// only in a file for the CLI, which merges the two modules before it uploads the result.
+	// Shipped names a built-in module that provides the fields which this module omits. The CLI merges
+	// the two modules before uploading, so Shipped is valid only in a file that the CLI reads.
 	Shipped string `json:"shipped,omitempty"`
 	// Base modules are placed first, while a node is initializing. The node enters
 	// service only once they are healthy.
@@ -33,9 +33,9 @@ type Module struct {
 	// OnDrain says whether the workloads of an each_node module keep running on a drained
 	// node. By default they do.
 	OnDrain DrainAction `json:"on_drain,omitempty"`
-	// Moves is the strategy for moving a replica to another node or version. By default, a module
-	// with a single placement changes nodes as with Restart, any other module as with Surge, and a
-	// new version is installed in place.
+	// Moves is the strategy for moving a replica to another node or version. If Moves is empty, a move
+	// to another node uses Restart for a module with a single placement and Surge for other modules,
+	// and a new version is installed in place.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
@@ -46,13 +46,14 @@ type Module struct {
 	// Values are the defaults of {{ values.NAME }}. A node's own values override them.
 	Values map[string]string `json:"values,omitempty"`
 	// GenerateSecrets names secrets that are set to 64 random hexadecimal digits if they do
-	// not exist when the module becomes desired.
+	// not exist yet when this version is chosen as the version of the module to run.
 	GenerateSecrets []string `json:"generate_secrets,omitempty"`
 	// Ports is a range from which each placement gets a port that is unique on its
 	// node.
 	Ports *PortRange `json:"ports,omitempty"`
-	// Listens lists the other ports that a placement opens on its node, such as "5432/tcp". A range,
-	// such as "6800-7568/tcp", means that the placement takes whichever of those ports are free.
+	// Listens lists ports that a placement opens on its node and that no other field declares, such as
+	// "5432/tcp". A range, such as "6800-7568/tcp", means that the placement takes whichever ports of
+	// the range are free.
 	Listens   []string `json:"listens,omitempty"`
 	OnExpunge []Hook   `json:"on_expunge,omitempty"`
 	// DNS makes the module a server of the fleet's DNS records.
@@ -94,9 +95,9 @@ type Rule struct {
 type Capacity struct {
 	CPUMillis int64 `json:"cpu_millis,omitempty"` // thousandths of a CPU
 	MemoryMiB int64 `json:"memory_mib,omitempty"`
-	DiskMiB   int64 `json:"disk_mib,omitempty"` // space in the node's pool
+	DiskMiB   int64 `json:"disk_mib,omitempty"` // space in the node's storage pool
 	// DurableMiB and TransientMiB each request space on one disk. Losing the durable
-	// disk loses the placement. Losing the transient disk restarts it on the same node.
+	// disk loses the placement. Losing the transient disk restarts the placement on the same node.
 	DurableMiB   int64 `json:"durable_mib,omitempty"`
 	TransientMiB int64 `json:"transient_mib,omitempty"`
 }
@@ -125,8 +126,8 @@ const (
 	DrainStop DrainAction = "stop"
 )
 
-// RunsWhileDrained reports whether m, which may be nil, is host configuration that stays in
-// force on a drained node.
+// RunsWhileDrained reports whether the placements of m keep running on a drained node. That is true
+// of an each_node module, unless it sets on_drain to stop. m may be nil.
 func (m *Module) RunsWhileDrained() bool {
 	return m != nil && m.Place.EachNode && m.OnDrain != DrainStop
 }
@@ -140,7 +141,8 @@ const (
 	Restart Movement = "restart"
 	// Surge stops the old replica only after the new one is healthy and caught up.
 	Surge Movement = "surge"
-	// Live is Surge with a hand-over phase. For a virtual machine, it is a live migration.
+	// Live is like Surge, but the old replica hands its work over to the new one while both exist; see
+	// HandOver.Leaving. A virtual machine is moved by live migration.
 	Live Movement = "live"
 )
 
@@ -156,7 +158,7 @@ type HandOver struct {
 	// Evacuate is run repeatedly before a running placement is removed permanently. The command
 	// starts the evacuation, and succeeds once the application is safe without the placement.
 	Evacuate Command `json:"evacuate,omitempty"`
-	// Cancel is repeated after an evacuation was canceled, until it succeeds.
+	// Cancel undoes a canceled evacuation. The agent repeats the command until it exits with status 0.
 	Cancel Command `json:"cancel,omitempty"`
 	// Forget tells the application that a placement is permanently gone. For each such placement,
 	// the command is repeated on the node of one surviving placement until it succeeds.
@@ -194,12 +196,13 @@ func (h *Health) ProbesPort() bool {
 	if h.Port != 0 || h.Path != "" || h.CaughtUp != "" {
 		return true
 	}
-	// An empty check probes the placement's port from Ports.
+	// A Health with no field set probes the port that the placement was assigned from Module.Ports.
 	hasCommand := h.Command != nil || h.OKToStop != nil || h.Warnings != nil
 	return !h.Clock && !hasCommand
 }
 
-// HasCheck reports whether h, which may be nil, has a condition for being healthy.
+// HasCheck reports whether h, which may be nil, makes a placement's health depend on a port, the
+// clock or a command. OKToStop and Warnings do not affect health, so they do not count.
 func (h *Health) HasCheck() bool {
 	if h == nil {
 		return false
@@ -207,9 +210,9 @@ func (h *Health) HasCheck() bool {
 	return h.ProbesPort() || h.Clock || h.Command != nil
 }
 
-// A PortRange is an inclusive range of ports. Each placement keeps one port of its module's range,
-// which is unique on its node. That port is available as {{ placement.port }}, and is the default
-// for the health check and for a container's host port.
+// A PortRange is an inclusive range of ports. Each placement is assigned one port from Module.Ports
+// that no other placement on the node has. The assigned port is available as {{ placement.port }},
+// and is the default for the health check and for a container's host port.
 type PortRange struct {
 	From int `json:"from"`
 	To   int `json:"to"`
@@ -237,8 +240,9 @@ type Hook struct {
 	Event   string `json:"event,omitempty"`   // name of an event to emit
 }
 
-// IsExclusive reports whether a replacement may start only when there is evidence that the old
-// placement has stopped, apart from the overlap of a live hand-over. m may be nil.
+// IsExclusive reports whether a placement of m and its replacement must never run at the same time,
+// so that the replacement may start only once the old placement is known to have stopped. The one
+// exception is a live move, during which both exist. m may be nil.
 func (m *Module) IsExclusive() bool {
 	if m == nil || m.Copies() <= 0 {
 		return false // a placement on each node or disk is never replaced elsewhere
@@ -249,18 +253,20 @@ func (m *Module) IsExclusive() bool {
 	return m.Moves == Restart || m.Moves == Live
 }
 
-// Copies returns the number of replicas or pinned nodes. It is zero for other modules.
+// Copies returns the number of replicas or pinned nodes. It is zero for an each_node or each_disk module.
 func (m *Module) Copies() int { return m.Place.Replicas + len(m.Place.Pinned) }
 
 // StartsFirst reports whether a placement that must leave its node stops only after its
 // replacement is up.
 func (m *Module) StartsFirst() bool { return m.Moves == Live || !m.IsExclusive() }
 
-// AsksAtBoot reports whether a placement waits for the control plane before it starts after a boot.
-// An exclusive placement waits, because it may have been replaced while its node was down.
+// AsksAtBoot reports whether, after a node boots, a placement of m stays stopped until the agent has
+// heard from the control plane. A placement that must never run beside its replacement (see
+// IsExclusive) waits, because it may have been replaced while its node was down.
 func (m *Module) AsksAtBoot() bool {
-	// The node may need a pinned module with Confirm in order to reach the control plane at all.
-	// Such a module therefore waits only if it sets Moves explicitly.
+	// Confirm marks a module whose changes can cut the node off from the control plane. If a pinned
+	// module of that kind provides the connection, waiting for the control plane would never end. So
+	// the module waits only if it sets Moves explicitly.
 	mayProvideConnection := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
 	return m.IsExclusive() && !mayProvideConnection
 }
@@ -276,8 +282,8 @@ func (m *Module) Surges() bool {
 	return m.ChecksCopies() || !m.HoldsData()
 }
 
-// Movable reports whether placements are stateless replicas, which can leave a quiesced
-// node.
+// Movable reports whether the placements of m are replicas that hold no data and run no virtual
+// machine, so that they can simply be recreated on another node.
 func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() && m.Guest() == nil }
 
 // Selects reports whether labels contains every pair in want.

@@ -13,7 +13,7 @@ const DefaultBatch Amount = "10%"
 type Pace struct {
 	// Minimum is the number of placements that must stay available.
 	Minimum int
-	// Batch is how many placements may be changed and not yet verified.
+	// Batch is how many placements at a time may have been changed without having proved healthy since.
 	Batch Amount
 	// Reason says why the defaults allow only one placement to be down at a time, as in "it holds
 	// data". It is empty if DefaultBatch applies, or would amount to one placement anyway.
@@ -25,7 +25,7 @@ type Pace struct {
 // of the two fields does not change the default of the other.
 func (m *Module) Pace() Pace {
 	var p Pace
-	batch := Amount("1")
+	batch := Amount("1") // the default batch, which also determines the default minimum
 	isOnEachNodeOrDisk := m.Copies() == 0
 	if isOnEachNodeOrDisk || DefaultBatch.Of(m.Copies()) > 1 {
 		p.Reason = m.statefulReason()
@@ -45,8 +45,9 @@ func (m *Module) Pace() Pace {
 // Minimum returns the number of placements that must stay available.
 func (m *Module) Minimum() int { return m.Pace().Minimum }
 
-// statefulReason returns why the placements of m should be changed one at a time, or "" if they are
-// interchangeable. Even a large cluster can lose its data or its quorum when two members are down.
+// statefulReason returns why the placements of m should be changed one at a time, or "" if several
+// may be down at once. The number of placements plays no part, because even a large cluster can
+// lose its data or its quorum when two members are down.
 func (m *Module) statefulReason() string {
 	switch commands := m.Commands(); {
 	case m.Guest() != nil:
@@ -60,8 +61,8 @@ func (m *Module) statefulReason() string {
 	case commands.OKToStop != nil:
 		return "it has an ok_to_stop command"
 	case m.Copies() == 0:
-		// A module on every node or disk that lists its peers is not a cluster. It only writes
-		// configuration, such as a hosts file.
+		// Skip the next case for an each_node or each_disk module. If such a module lists its own
+		// placements, it is assumed to write configuration, such as a hosts file, not to form a cluster.
 	case commands.Forget != nil || slices.ContainsFunc(m.Names(), m.isPeerList):
 		return "its placements know each other"
 	}

@@ -19,28 +19,28 @@ var placementNames = []string{
 	"transient.id", "transient.identity",
 }
 
-// listNames are the fields of a group of placements, as in {{ peers.addresses }}. Names, addresses
-// and endpoints (address:port) are comma-separated. hosts yields lines for a hosts file, and
-// placements yields a line for each placement with the fields that identify it.
+// listNames are the suffixes of the template variables that list a group of placements, as in
+// {{ peers.addresses }}. "names", "addresses" and "endpoints" (address:port) yield comma-separated
+// lists. "hosts" yields lines for a hosts file, and "placements" a line that identifies each placement.
 var listNames = []string{"addresses", "endpoints", "hosts", "names", "placements"}
 
 // Groups of placements that templates can refer to, in addition to named modules.
 const (
 	Peers = "peers" // the other placements of the same module
 	Fleet = "fleet" // every placement of every module
-	// Admitted is the placements of the module itself and of the modules that list it in after.
+	// Admitted is the placements of the module itself and of the modules whose After names it.
 	// A placement stays in this group until it has stopped or is lost.
 	Admitted = "admitted"
 )
 
-// Prefixes of the variables that differ from node to node at the operator's choice.
+// Prefixes of the template variables that an operator can set for each node: the node's labels, and
+// the entries of Module.Values.
 const (
 	LabelPrefix = "node.labels."
 	ValuePrefix = "values."
 )
 
-// IsNodeVariable reports whether a variable is a node label or a value. An empty label
-// or value counts as unset.
+// IsNodeVariable reports whether a template variable has the form node.labels.NAME or values.NAME.
 func IsNodeVariable(name string) bool {
 	return strings.HasPrefix(name, LabelPrefix) || strings.HasPrefix(name, ValuePrefix)
 }
@@ -80,7 +80,8 @@ func parseDefault(filter string) (text string, ok bool) {
 type Value func(name string) (string, bool)
 
 // Fill returns copies of the resources with the module's template variables substituted. It also
-// completes unit names, and gives the placement's port to each container port without a host port.
+// appends ".service" to systemd unit names that lack a suffix, and gives the placement's port to
+// each container port without a host port.
 // It returns an error, which names the resource, for an unknown variable or invalid syntax.
 func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	out := make([]resource.Resource, len(all))
@@ -110,8 +111,8 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	return out, nil
 }
 
-// expandRef expands a service reference to the full unit name. A templated name gets its
-// suffix only after substitution.
+// expandRef appends ".service" to a reference to a service whose name has no unit suffix. It leaves
+// a name that still contains a template variable unchanged, because the value may supply the suffix.
 func expandRef(ref resource.Ref) resource.Ref {
 	if ref.Kind() == resource.KindService {
 		return resource.NewRef(resource.KindService, resource.UnitName(ref.Key()))
@@ -124,7 +125,7 @@ func assignHostPorts(ports []resource.Port, value Value) {
 	for i := range ports {
 		if ports[i].Host == 0 {
 			text, _ := value("placement.port")
-			ports[i].Host, _ = strconv.Atoi(text) // validation rejects 0
+			ports[i].Host, _ = strconv.Atoi(text) // stays 0 without a port, which validation rejects later
 		}
 	}
 }
@@ -138,7 +139,8 @@ func FillRef(r *resource.Resource, value Value) (resource.Ref, error) {
 // fillText substitutes the variables in text whose names contain a dot, such as {{ node.id }}.
 //
 // isFileTemplate says that text is the template of a file, which the agent renders a second time.
-// Only such a text may contain other tags: node facts and quoted literals, which stay unchanged.
+// Only a file's template may contain the agent's tags, which fillText leaves unchanged: names
+// without a dot, such as {{ hostname }}, and quoted literals, such as {{ "{" }}.
 func fillText(text string, value Value, isFileTemplate bool) (string, error) {
 	if !strings.Contains(text, "{{") {
 		return text, nil
@@ -176,8 +178,9 @@ func fillText(text string, value Value, isFileTemplate bool) (string, error) {
 				if !isFileTemplate {
 					return "", fmt.Errorf("{{ %s }} can be used only in a file's template", name)
 				}
-				// The value of a shared set is only its header. The variable stays, for the agent
-				// to fill in the entries. An empty header means that the node gets no entries.
+				// The variable stands for the DNS zone or the overlay's peer list, and v is only the
+				// text that precedes the records or peers. The agent receives those separately, so keep
+				// the variable for the agent to substitute. If v is empty, the node is to get none.
 				if v != "" {
 					out.WriteString("{{ " + name + " }}")
 				}
@@ -206,18 +209,20 @@ func (m *Module) Secrets() []string {
 // plane substitutes in the module's resources and commands.
 func (m *Module) Names() []string {
 	names := map[string]bool{}
-	note := func(name string) (string, bool) {
+	// Substitute a dummy value for every variable, only to learn which names are looked up.
+	recordName := func(name string) (string, bool) {
 		names[name] = true
 		return "x", true
 	}
 	for _, list := range m.ResourceLists() {
-		Fill(list, note) // Parse reports errors
+		Fill(list, recordName) // errors are ignored here, because Parse reports them
 	}
-	m.commandArgs().Fill(note)
+	m.commandArgs().Fill(recordName)
 	return slices.Sorted(maps.Keys(names))
 }
 
-// SharedSets returns the names of the shared sets, such as "dns.zone", that the module's files contain.
+// SharedSets returns which of the variables "dns.zone" (the fleet's DNS records) and "overlay.peers"
+// (the fleet's WireGuard peers) the module's file templates use.
 func (m *Module) SharedSets() []string {
 	if m.DNS == nil && m.Overlay == nil {
 		return nil

@@ -6,10 +6,11 @@ import (
 	"strings"
 )
 
-// An Access is a login right that a module or the node's own declaration grants on a machine. It is
-// an SSH key of the user if Key is set, a group membership if Group is set, and else the account.
+// An Access is a login right on a machine, granted by a user resource that belongs to a module or is
+// declared directly on the node. It is an SSH key of the user if Key is set, a group membership if
+// Group is set, and otherwise the account itself.
 type Access struct {
-	Module string `json:"module,omitempty"` // empty for the node's own declaration
+	Module string `json:"module,omitempty"` // empty if the user is declared directly on the node
 	User   string `json:"user"`
 	Key    string `json:"key,omitempty"` // a hash of the key and its options
 	Group  string `json:"group,omitempty"`
@@ -27,20 +28,22 @@ func (a Access) String() string {
 }
 
 // A Revocation records that a change removed an Access. A later revert or rollback must not grant
-// that access again, although the older version that it restores still declares it.
+// that access again, although the restored older version still declares the access.
 type Revocation struct {
 	Access
-	Version int64 `json:"version"` // the Part.Version that removed the access
-	// OwnVersion is the version of the node's own declaration when the access was removed. It matters
-	// because a module's accounts and keys can come from that declaration's values.
+	Version int64 `json:"version"` // of the module, or of the node's direct declaration, that removed the access
+	// OwnVersion is the version that the declaration made directly on the node had when the access was
+	// removed. That declaration supplies {{ values.NAME }} to modules, so a change to it can remove a
+	// module's account or key while the module's version stays the same.
 	OwnVersion int64 `json:"own_version,omitempty"`
 	// Placement is the ID of the placement whose removal ended the access, if that was the cause.
 	// A different placement may then grant the access again.
 	Placement string `json:"placement,omitempty"`
 }
 
-// YieldsTo reports whether part p, which grants the revoked access, is not older than the revocation,
-// so that the revocation ends. ownVersion is the version of the OwnPart in p's declaration.
+// YieldsTo reports whether the revocation ends because p, a part of a declaration that grants the
+// access again, is not a rollback to a version from before the revocation. ownVersion is the version
+// of the resources and values declared directly on the node (OwnPart) in the same declaration.
 func (r Revocation) YieldsTo(p *Part, ownVersion int64) bool {
 	if r.Placement != "" {
 		return p.ID != r.Placement || p.Version > r.Version
@@ -77,10 +80,10 @@ func (r *Resource) Access(module string) []Access {
 // accessPaths matches the paths that decide who may log in or become root.
 var accessPaths = regexp.MustCompile(`authorized_(keys|principals)|/\.ssh(/|$)|/\.k5login$|/etc/(ssh|dropbear|sudoers|doas|pam\.|security|polkit-1)`)
 
-// ControlsAccess reports whether an outside change to r can let someone in: r is an account, has a
-// secret or SSH public keys, or configures logins.
+// ControlsAccess reports whether tampering with r on the machine could give someone access: r is an
+// account, contains a secret or SSH public keys, or configures logins.
 func (r *Resource) ControlsAccess() bool {
-	const publicKeyStart = " AAAA" // a key begins with the length of its type's name, in base64
+	const publicKeyStart = " AAAA" // an SSH public key starts with three zero bytes, which are AAAA in base64
 	if r.File != nil && strings.Contains(r.File.Content+r.File.Template, publicKeyStart) {
 		return true
 	}
@@ -107,7 +110,8 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 	for _, r := range revocations {
 		revoked[r.Access] = true
 	}
-	// Find the parts that declare each login account. No other resource is changed.
+	// For each login account, find the parts of d (placements, or the resources declared directly on the
+	// node) that declare it. Revocations affect only these accounts.
 	partsOfLogin := map[*Resource][]*Contents{}
 	for _, part := range d.Split() {
 		for _, r := range part.All {
@@ -125,7 +129,8 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 			continue
 		}
 		// withhold reports whether an access of this user is revoked for every part that declares
-		// the user. If so, it adds the access to withheld, under the alphabetically first module.
+		// the user. If so, it appends the access to withheld once, attributed to the alphabetically
+		// first of those parts' modules. The zero Access stands for the account itself.
 		withhold := func(a Access) bool {
 			a.User = r.User.Name
 			firstModule := parts[0].Module
@@ -164,6 +169,7 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 // run as u or a declared path belongs to u. parts are the parts that declare u.
 func (d *Declaration) needsAccount(u *User, parts []*Contents) bool {
 	hasWorkload := slices.ContainsFunc(parts, func(c *Contents) bool { return c.Has((*Resource).IsWorkload) })
+	// An account without SSH keys that is declared beside a workload probably exists to run it.
 	mayRunProgram := u.System || (len(u.SSHKeys) == 0 && hasWorkload)
 	return mayRunProgram || slices.ContainsFunc(d.Resources, func(r Resource) bool {
 		ownsFile := r.File != nil && r.File.Owner == u.Name

@@ -14,7 +14,7 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// MaxErrors is the number of errors that are reported for one document.
+// MaxErrors is the maximum number of errors that are reported for one document.
 const MaxErrors = 50
 
 // A FieldError is one error in a declaration, a module or another document.
@@ -22,7 +22,8 @@ type FieldError struct {
 	// Field is a path such as "resources[2].file.mode". It is empty for the whole document.
 	Field   string
 	Message string
-	// Ref identifies the resource for a reader who has no file to look at. It may be empty.
+	// Ref identifies the resource that has the error, so that the message can name it when the line
+	// is unknown. Ref may be empty.
 	Ref Ref
 	// Line is counted from 1. It is 0 if it is not known.
 	Line int
@@ -37,6 +38,7 @@ func (e FieldError) Error() string {
 	case e.Field == "":
 		return e.Message
 	case e.Line == 0 && e.Ref.Key() != "":
+		// Split the path after the resource's index, as in "resources[2]", and insert Ref there.
 		resource, field, _ := strings.Cut(e.Field, "]")
 		return fmt.Sprintf("%s] (%s): %s", resource, e.Ref, FieldError{Field: strings.TrimPrefix(field, "."), Message: e.Message})
 	}
@@ -69,8 +71,9 @@ func (e *DocumentError) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Locate returns errs with their line numbers in text, which is one YAML or JSON document named
-// source. It parses text a second time, so that decoding a valid document need not track lines.
+// Locate returns errs with their line numbers in text, which is one YAML or JSON document. source is
+// the document's name for messages. Locate parses the already decoded text again, so that the
+// decoder need not track lines for documents that turn out to be valid.
 // The errors get no line numbers if text is a single line.
 func Locate(source string, text []byte, errs []FieldError) *DocumentError {
 	var root *yaml.Node
@@ -128,7 +131,8 @@ func lineOf(n *yaml.Node, path string) int {
 	return line
 }
 
-// isWithin reports whether the path field equals the path parent, or leads to something inside it.
+// isWithin reports whether its first argument, a path such as "a.b[0]", is equal to or nested in its
+// second argument, a path such as "a.b".
 func isWithin(field, parent string) bool {
 	rest, found := strings.CutPrefix(field, parent)
 	if !found {
@@ -152,9 +156,9 @@ func ReadError(err error) FieldError {
 	return FieldError{Message: strings.TrimPrefix(err.Error(), "yaml: ")}
 }
 
-// Decode decodes a JSON text into the value that into points to. It continues after unknown fields
-// and values of the wrong type, and returns an error for each, up to MaxErrors. If the text is not
-// well-formed JSON, complete is false and errs holds only the syntax error.
+// Decode decodes a JSON text and stores the result through the given pointer. It continues after
+// unknown fields and values of the wrong type, and returns an error for each, up to MaxErrors. If the
+// text is not well-formed JSON, complete is false and errs holds only the syntax error.
 func Decode(text []byte, into any) (errs []FieldError, complete bool) {
 	in := strictjson.NewReader(text, strictjson.Options{})
 	flaws := in.Decode(into)
@@ -211,7 +215,8 @@ var foreignFields = map[string]string{
 	"replicas": "place.replicas",
 }
 
-// nearestField returns the valid field that name probably stands for, or "".
+// nearestField returns the valid field that the author probably meant by an unknown field name, or
+// "". It tries the field names of other tools, then misspellings, then a missing unit suffix.
 func nearestField(name string, valid []string) string {
 	name = strings.ToLower(name)
 	if first, _, _ := strings.Cut(foreignFields[name], "."); slices.Contains(valid, first) {

@@ -19,9 +19,10 @@ func (r Ref) HasLog() bool {
 	return false
 }
 
-// SecretTexts returns the texts in a delivered declaration that must not be shown: the
-// contents of secret files, and the values that those files use. Among the values of a grant (a
-// node's account at a provider), only those that contain the password or secret key are secret.
+// SecretTexts returns the texts that must not be shown from d, a declaration as an agent receives
+// it: the contents of secret files, and the entries of d.Values that those files use. Values named
+// grant_PROVIDER_PART describe the node's account at a service such as a database. Of those, exactly
+// the ones that contain the password or secret key are secret.
 func (d *Declaration) SecretTexts() (texts []string) {
 	usedInSecretFiles := d.secretValues()
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {

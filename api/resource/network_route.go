@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// A Route is a static route. Without Via, its destination is on the link.
+// A Route is a static route. If Via is empty, the destination is reached without a gateway.
 type Route struct {
 	To     string `json:"to"` // a prefix, an address, or "default"
 	Via    string `json:"via,omitempty"`
@@ -30,7 +30,8 @@ const (
 // MainTable is the number of the kernel's main routing table, the default for routes and rules.
 const MainTable = 254
 
-// IsIPv6 reports whether r is an IPv6 route. r must come from AllRoutes, which resolves "default".
+// IsIPv6 reports whether r is an IPv6 route. r must come from AllRoutes, which replaces the
+// destination "default" with 0.0.0.0/0 or ::/0.
 func (r Route) IsIPv6() bool { return isIPv6(r.To) }
 
 // EffectiveScope returns Scope or its default, which depends on whether the route has a gateway.

@@ -10,7 +10,8 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// netplan reads every scalar as text, so quotes make no difference to the types in this file.
+// The types in this file accept a value with or without quotes, such as 1500 or "1500", because
+// netplan does.
 
 // A Flag is a boolean that also accepts the YAML 1.1 words that are common in netplan files.
 type Flag bool
@@ -53,7 +54,8 @@ func (s *Seconds) UnmarshalJSON(text []byte) error {
 	return unmarshalInterval(text, time.Second, "seconds", (*Number)(s))
 }
 
-// unmarshalInterval decodes a number of units, or a duration such as "1s" that is a multiple of unit.
+// unmarshalInterval decodes a time interval as a count of the given unit. The text is either that
+// count, or a duration such as "1s" that is a whole multiple of the unit.
 func unmarshalInterval(text []byte, unit time.Duration, unitName string, into *Number) error {
 	if into.UnmarshalJSON(text) == nil {
 		return nil

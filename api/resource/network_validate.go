@@ -43,11 +43,12 @@ func (c checker) in(path string) checker {
 }
 
 // A claimFunc reserves something that must be unique in the network, such as "the name eth0", for
-// the current interface. If it is already reserved, the function reports an error in the field.
+// the interface being validated. The argument what describes the thing to reserve. If that thing is
+// already reserved, the function reports an error for the given field.
 type claimFunc func(report reportFunc, field, what string)
 
-// check validates n. otherIDs are further interfaces that those of n may be built on, such as the
-// tunnels of a NetworkFile.
+// check validates n. otherIDs names interfaces that are defined outside n, such as the tunnels of a
+// NetworkFile. The bonds, bridges and VLANs of n may refer to them.
 func (n *Network) check(c checker, otherIDs []string) {
 	if n.Version != 0 && n.Version != 2 {
 		c.invalid("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
@@ -142,8 +143,9 @@ func (l Link) checkLower(byID map[string]Link, c checker) {
 	}
 }
 
-// isBuiltOn reports whether the interface upper is built on lower, directly or through others. seen
-// collects the interfaces that have been visited, so that a cycle ends the search.
+// isBuiltOn reports whether the interface with the ID upper is built on the one with the ID lower,
+// as a bond is on its members, directly or through other interfaces. The map seen collects the
+// visited IDs, so that a cycle ends the search.
 func isBuiltOn(byID map[string]Link, upper, lower string, seen map[string]bool) bool {
 	if seen[upper] {
 		return false
@@ -212,7 +214,8 @@ func (s *LinkSettings) validateAutomatic(c checker) {
 	if s.DHCP4 && s.DHCP6 && s.DHCP4Overrides.options() != s.DHCP6Overrides.options() {
 		c.invalid("dhcp6-overrides", "must equal dhcp4-overrides, as netplan requires when dhcp4 and dhcp6 are both on")
 	}
-	for _, version := range s.LinkLocal { // checkChoice would accept an empty entry as unset
+	for _, version := range s.LinkLocal {
+		// checkChoice accepts "", so replace an empty entry with a word that it rejects.
 		checkChoice(cmp.Or(version, "nothing"), "link-local", c.invalid, "ipv4", "ipv6")
 	}
 	needsIPv6LinkLocal := bool(s.DHCP6 || (s.AcceptRA != nil && *s.AcceptRA))
@@ -237,7 +240,7 @@ func (r Route) validateFields(report reportFunc) {
 		return address == "" || (isHostAddress(a) && a.Is4() == to.Addr().Is4())
 	}
 	switch {
-	case r.To == "default": // canonical has found no address from which to take the IP version
+	case r.To == "default": // Route.canonical leaves "default" only if both Via and From are empty
 		report("via", "a default route needs a gateway; for one without, write 0.0.0.0/0 or ::/0")
 	case !to.IsValid():
 		report("to", "%q must be default, an address or a network, such as 192.0.2.0/24", r.To)
@@ -315,7 +318,8 @@ func (e Ethernet) validateFields(id string, c checker, claim claimFunc) {
 	}
 	for _, pattern := range []string{m.Name, m.Driver} {
 		report := c.invalid
-		// systemd-networkd also accepts lists and negations, so those are only unsupported.
+		// systemd-networkd also accepts space-separated lists and negation with "!". Report a pattern
+		// that uses those as unsupported rather than invalid.
 		if isPlainWord(pattern, "*?[]! ") {
 			report = c.unsupported
 		}
@@ -395,7 +399,8 @@ func checkLinkName(name, field string, report reportFunc) {
 	}
 }
 
-// macPolicies are the words that netplan accepts in place of an interface's own address.
+// macPolicies are the words that netplan accepts in place of a MAC address in an interface's
+// macaddress setting.
 var macPolicies = []string{"permanent", "random", "stable", "stable-ssid", "preserve"}
 
 // isHardwareAddress reports whether text consists of the given number of octets, each written as
@@ -412,7 +417,7 @@ func isUnicastMAC(mac string) bool {
 	return isHardwareAddress(mac, 6) && consistsOf(mac[1:2], "02468ace")
 }
 
-// checkMAC validates an optional MAC address in either case.
+// checkMAC validates an optional MAC address, which may be in upper or lower case.
 func checkMAC(mac, field string, c checker) {
 	const infiniBandOctets = 20
 	switch lower := strings.ToLower(mac); {

@@ -8,8 +8,8 @@ const (
 
 const whyMembersAreNotAdopted = "pool members cannot be adopted; the agent already manages them"
 
-// A PoolMember is a disk that replaces another disk in the machine's pool. The agent adds the new
-// disk only if it is blank, and leaves it in the pool when the resource is no longer declared.
+// A PoolMember is a disk that replaces another disk in the machine's storage pool. The agent adds the
+// new disk only if it is blank, and leaves it in the pool when the resource is no longer declared.
 type PoolMember struct {
 	Identity string `json:"identity"`   // of the new disk, in the form of DataDisk.Identity
 	Replaces string `json:"instead_of"` // the identity of the old disk
@@ -37,13 +37,13 @@ func (*PoolMember) desiredState(map[string]string) (State, error) {
 	return State{FieldType: string(KindPoolMember)}, nil
 }
 
-// A FormerMember is a disk to remove from the machine's pool. The agent removes the disk only if
-// all data stays readable, and does not erase the disk. When the resource is no longer declared,
-// the disk rejoins the pool if its slot still exists.
+// A FormerMember is a disk to remove from the machine's storage pool. The agent removes the disk only
+// if all data stays readable, and does not erase the disk. When the resource is no longer declared,
+// the disk rejoins the pool if its former place in the pool still exists.
 type FormerMember struct {
 	Identity string `json:"identity"` // in the form of DataDisk.Identity
-	// UnlessReplaced is the identity of the disk that this disk was meant to replace. If that
-	// replacement has already completed, this disk stays in the pool.
+	// UnlessReplaced is the identity of an old disk that the disk named by Identity was added to
+	// replace. If the replacement has already completed, the agent does not remove the new disk.
 	UnlessReplaced string `json:"unless_instead_of,omitempty"`
 }
 

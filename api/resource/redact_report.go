@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// DifferenceFormat is the format in which an agent describes a Difference in a reason. Its arguments
-// are the field, the actual value and the declared value.
+// DifferenceFormat is the format in which an agent describes a Difference in the Reason texts of its
+// reports. The arguments are the field, the actual value and the declared value.
 const DifferenceFormat = "%s is %s and should be %s"
 
 var (
@@ -18,8 +18,9 @@ var (
 	stateHash = regexp.MustCompile(stateHashPattern(DifferenceFormat))
 )
 
-// stateHashPattern returns a pattern for the hashes in a difference that was written with format. Its
-// group is the text before the hash. The pattern is derived, so that it follows any change of the wording.
+// stateHashPattern returns a regular expression that matches each hash in a text such as "content is
+// sha256:... and should be sha256:...". Its capture group is the words before the hash. Those words
+// are taken from the given format, so that the expression still matches if the format is reworded.
 func stateHashPattern(format string) string {
 	between := strings.Split(regexp.QuoteMeta(format), "%s")
 	beforeCurrent, beforeDeclared := between[1], between[2]
@@ -28,9 +29,9 @@ func stateHashPattern(format string) string {
 
 func hideHashes(text string) string { return anyHash.ReplaceAllString(text, "${1}"+Hidden) }
 
-// HideStateHashes replaces the hashes of contents and environments in an agent's reason with Hidden.
-// Such hashes allow guessing secrets, and reasons are copied to rollouts, explanations and the
-// audit log.
+// HideStateHashes replaces the hashes of file contents and of environment variables with Hidden in a
+// message from an agent's report. Anyone who sees such a hash can test guesses of a secret against
+// it, and these messages are copied to rollouts, explanations and the audit log.
 func HideStateHashes(reason string) string {
 	if !strings.Contains(reason, "sha256:") {
 		return reason
@@ -38,7 +39,8 @@ func HideStateHashes(reason string) string {
 	return stateHash.ReplaceAllString(reason, "${1}"+Hidden)
 }
 
-// WithHiddenHashes returns a copy of r without the hashes of contents and environments.
+// WithHiddenHashes returns a copy of r in which the hashes of file contents and of environment
+// variables, against which guesses of a secret could be tested, are replaced with Hidden.
 func (r Report) WithHiddenHashes() Report {
 	r.Reverts, r.Lines = slices.Clone(r.Reverts), slices.Clone(r.Lines)
 	for i := range r.Reverts {
@@ -54,8 +56,8 @@ func (r Report) WithHiddenHashes() Report {
 	return r
 }
 
-// WithHiddenHashes returns a copy of o without the hashes of contents and environments, and without
-// the digests that are derived from those hashes.
+// WithHiddenHashes returns a copy of o in which the hashes of file contents and of environment
+// variables are replaced with Hidden. It also clears the digests that are derived from those hashes.
 func (o Owned) WithHiddenHashes() Owned {
 	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
 	for _, state := range []State{o.Applied, o.Found} {

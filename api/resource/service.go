@@ -14,10 +14,10 @@ type Service struct {
 	Name    string `json:"name"`              // ".service" is appended if there is no suffix
 	Enabled *bool  `json:"enabled,omitempty"` // start at boot; default true
 	Running *bool  `json:"running,omitempty"` // default true
-	// RestartOn lists earlier resources. If any of them changed, a running service is
-	// restarted once.
+	// RestartOn lists resources that are applied before this service. If any of them changed, the
+	// service is restarted once, provided that it is running.
 	RestartOn []Ref `json:"restart_on,omitempty"`
-	// ReloadOn is like RestartOn, but reloads the service. A restart replaces a reload.
+	// ReloadOn is like RestartOn, but reloads the service. If both are due, it is only restarted.
 	ReloadOn []Ref `json:"reload_on,omitempty"`
 }
 
@@ -45,7 +45,7 @@ func (s *Service) eachText(visit visitFunc) {
 	visitEach(visit, "reload_on", s.ReloadOn)
 }
 
-// validate also expands the name to its full form.
+// validate checks the unit's name. It modifies s: a name without a unit suffix gets ".service".
 func (s *Service) validate(_ scope, report reportFunc) {
 	s.Name = UnitName(s.Name)
 	checkName(s.Name, unitName, "name", "a unit", report)
@@ -59,8 +59,8 @@ func (s *Service) desiredState(map[string]string) (State, error) {
 var unitSuffixes = []string{".service", ".socket", ".timer", ".target", ".mount", ".automount", ".path", ".swap", ".slice", ".scope", ".device"}
 
 // UnitName returns a systemd unit name with ".service" appended unless it ends in a unit
-// type. As in systemctl, "php8.2-fpm" is a service. A name with a module variable gets
-// its suffix after substitution.
+// type. As in systemctl, "php8.2-fpm" is a service. A name that contains a template variable is
+// returned unchanged, because its ending is not known until the variable is substituted.
 func UnitName(name string) string {
 	if name == "" || slices.Contains(unitSuffixes, path.Ext(name)) || strings.Contains(name, "{{") {
 		return name

@@ -27,13 +27,14 @@ const (
 // A TaskID identifies a task within one placement.
 type TaskID struct {
 	Kind TaskKind `json:"kind"`
-	// Request is the generation of the declaration that first had the task. A result counts only if
-	// it has the same Request, so the result of an earlier run never answers a newer request.
+	// Request is the generation of the first declaration that listed the task. The agent reports it
+	// with the task's result, so that the result of an earlier task of the same kind cannot be
+	// mistaken for the result of this one.
 	Request int64  `json:"request"`
-	Gone    string `json:"gone,omitempty"` // ID of the placement to forget
+	Gone    string `json:"gone,omitempty"` // for TaskForget, the ID of the placement that is permanently gone
 }
 
-// A Task is a module command that the agent repeats while its declaration has it.
+// A Task is a module command that the agent repeats for as long as the node's declaration lists the task.
 type Task struct {
 	TaskID
 	Command     []string `json:"command"`

@@ -11,9 +11,9 @@ import (
 // values.
 var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_codename", "os_version", "server_uuid"}
 
-// Text returns the file's content, or "" for a file that is downloaded. names maps the variables of
-// a template to their values. Text returns an error for an invalid template, a variable that names
-// lacks, invalid base64, and a Source that has not been loaded.
+// Text returns the file's content, or "" for a file that is downloaded. The given map has the values
+// of the template's variables. Text returns an error for an invalid template, a variable missing from
+// the map, invalid base64, and a Source that has not been loaded.
 //
 // Templates only substitute variables. They have no conditions or loops, because larger differences
 // between machines belong in separate declarations.
@@ -56,8 +56,9 @@ func checkTemplate(template string, values map[string]string) error {
 	})
 }
 
-// UsesGrant reports whether f's template refers to the node's credential at the named provider. An
-// empty provider matches every provider.
+// UsesGrant reports whether f's template uses a variable grant_PROVIDER_PART, which describes the
+// node's account at the given provider (a service such as a database). If the argument is empty, a
+// variable of any provider counts.
 func (f *File) UsesGrant(provider string) (uses bool) {
 	eachVariable(f.Template, func(name string) {
 		if p, part := splitGrantValue(name); part != "" && (p == provider || provider == "") {

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// MigrationPort is the TCP port on which a destination listens while it expects a guest.
+// MigrationPort is the TCP port on which the destination node of a live migration listens for the
+// incoming virtual machine.
 const MigrationPort = 7444
 
 // A Migration tells one end of a live migration what to do. Both ends must declare the same
@@ -32,7 +33,7 @@ const (
 	MigrationDestination MigrationRole = "destination"
 )
 
-// A MigrationAction is the control plane's current instruction for an attempt.
+// A MigrationAction is what the control plane currently tells a node to do in a live migration.
 type MigrationAction string
 
 const (
@@ -45,13 +46,13 @@ const (
 	// MigrationFinish passes on what the other end has reported. It tells the destination that
 	// the source has released the guest, and the source that the destination has accepted it.
 	MigrationFinish MigrationAction = "finish"
-	// MigrationRecover tells a node that the other end cannot run the guest: the other end is fenced,
-	// or is the destination and has reported MigrationFailed. The node ends the attempt. If the node
-	// does not have the guest but the guest's disks have survived, the node boots the guest.
+	// MigrationRecover tells a node that the other end cannot run the guest: the other end is fenced
+	// (known to have stopped), or is the destination and has reported MigrationFailed. The node ends the
+	// attempt. If the node does not have the guest but the guest's disks have survived, the node boots it.
 	MigrationRecover MigrationAction = "recover"
 )
 
-// A MigrationStep is how far one end has come.
+// A MigrationStep is the progress of a live migration on its source or its destination node.
 type MigrationStep string
 
 const (
@@ -66,7 +67,7 @@ const (
 	MigrationFailed MigrationStep = "failed"
 )
 
-// IsFinal reports whether the attempt is over at this end.
+// IsFinal reports whether the migration attempt is over on the node that reports s.
 func (s MigrationStep) IsFinal() bool { return s == MigrationDone || s == MigrationFailed }
 
 // A GuestState is the state of a virtual machine on one node.
@@ -83,11 +84,13 @@ const (
 type GuestStatus struct {
 	State GuestState `json:"state"`
 	// Addresses are the IPv4 addresses that the guest has most recently claimed in ARP broadcasts. Anyone on
-	// its network can forge those, so they are only displayed.
+	// the guest's network can forge such broadcasts, so muster uses the addresses only for display.
 	Addresses []string `json:"addresses,omitempty"`
-	// BootedAt is when this node booted the guest, by its own clock. It is zero for a guest that has migrated here.
+	// BootedAt is when this node booted the guest, by the node's clock. It is zero for a guest that
+	// has migrated here.
 	BootedAt time.Time `json:"booted_at,omitzero"`
-	// The remaining fields describe the latest migration attempt, even if that is no longer declared.
+	// The remaining fields describe the latest migration attempt, even after the node's declaration
+	// has stopped mentioning the attempt.
 	Attempt string        `json:"attempt,omitempty"`
 	Role    MigrationRole `json:"role,omitempty"`
 	Peer    string        `json:"peer,omitempty"`
@@ -114,7 +117,8 @@ type Hypervisor struct {
 }
 
 // Blocker returns why h cannot run v, as in "it has no bridge br0", or "" if it can. h is nil for a
-// node without libvirt. from is the source's hypervisor for a live migration, and otherwise nil.
+// node without libvirt. The second argument is the source node's hypervisor if v is to arrive by live
+// migration, and otherwise nil.
 func (h *Hypervisor) Blocker(v *VM, from *Hypervisor) string {
 	switch {
 	case h == nil:
@@ -134,7 +138,8 @@ func (h *Hypervisor) Blocker(v *VM, from *Hypervisor) string {
 	return ""
 }
 
-// String returns the FieldMigration of m, which may be nil.
+// String formats m as in "start attempt 7 as source", or returns "" if m is nil. The text is also the
+// value of FieldMigration in a virtual machine's State.
 func (m *Migration) String() string {
 	if m == nil {
 		return ""
@@ -142,8 +147,8 @@ func (m *Migration) String() string {
 	return fmt.Sprintf("%s attempt %s as %s", m.Action, m.Attempt, m.Role)
 }
 
-// checkNoInstructions returns an error for each field of a resource that only the control plane may
-// set: a guest's Migration, Stopped and Exclusive.
+// checkNoInstructions returns errors for the resources of d that set a field which only the control
+// plane may set: VM.Migration, Resource.Stopped or Resource.Exclusive.
 func (d *Declaration) checkNoInstructions() (errs []FieldError) {
 	for i := range d.Resources {
 		if v := d.Resources[i].VM; v != nil && v.Migration != nil {

@@ -24,7 +24,7 @@ import (
 type Options struct {
 	MaxDepth  int // how deeply lists and objects may be nested
 	MaxValues int // how many values the text may have, counting each list and object too
-	MaxBytes  int // how long the value that one call of Decode reads may be
+	MaxBytes  int // the maximum size of a value that one call of Reader.Decode reads
 
 	IgnoreUnknown bool // skip the fields that a struct lacks
 	RefuseNUL     bool // reject NUL in strings and names, as databases do
@@ -49,11 +49,11 @@ type Reader struct {
 
 	values           int    // the number of values read so far
 	maxOffset        int    // the offset that Decode must not pass, or 0
-	line, lineOffset int    // the last result of lineAt, and its argument
+	line, lineOffset int    // the line and the offset of the latest call of lineAt
 	unquoted         []byte // a buffer that unquote reuses
 }
 
-// maxFlaws bounds the flaws that are reported for one value.
+// maxFlaws is the most non-fatal errors, such as repeated fields, that are reported for one value.
 const maxFlaws = 100
 
 // NewReader returns a Reader of text. The Reader neither copies nor changes text.
@@ -90,15 +90,15 @@ func (r *Reader) lineAt(offset int) int {
 	return r.line
 }
 
-// Members reads an object; Peek must have returned '{'. It calls read with the name of each member,
-// and read must read the member's value. A repeated or invalid name stops the reader, and so does an
-// error from read. Members returns the error that stopped the reader, or nil.
+// Members reads an object; Peek must have returned '{'. It passes the name of each member to the
+// callback, which must consume the member's value. A repeated or invalid name stops the reader, and
+// so does an error from the callback. Members returns the error that stopped the reader, or nil.
 func (r *Reader) Members(read func(name string) error) error {
 	seen := map[string]bool{}
 	r.flaws = nil
 	r.members(func(name string) {
 		r.checkRepeat(seen[name])
-		r.stop(r.flaws.First())
+		r.stop(r.flaws.First()) // does nothing unless the name is repeated or invalid
 		if r.err == nil {
 			r.stop(read(name))
 		}
@@ -108,8 +108,8 @@ func (r *Reader) Members(read func(name string) error) error {
 	return r.err
 }
 
-// Elements reads a list; Peek must have returned '['. It calls read for each element, and read must
-// read that element. The paths in errors are relative to the element, so that the caller can identify
+// Elements reads a list; Peek must have returned '['. The callback is called once for each element,
+// and must consume it. The paths in errors are relative to the element, so that the caller can identify
 // the element in its own way. Elements returns the error that stopped the reader, or nil.
 func (r *Reader) Elements(read func() error) error {
 	outer := r.path
@@ -123,7 +123,8 @@ func (r *Reader) Elements(read func() error) error {
 	return r.err
 }
 
-// Value reads the next value, and returns its text and its flaws.
+// Value reads the next value, and returns its JSON text and the non-fatal errors in it, such as
+// repeated fields and invalid Unicode.
 func (r *Reader) Value() ([]byte, Errors) {
 	r.flaws = nil
 	text := r.checkedText()
@@ -133,7 +134,8 @@ func (r *Reader) Value() ([]byte, Errors) {
 // Offset returns the number of bytes read so far.
 func (r *Reader) Offset() int { return int(r.in.InputOffset()) }
 
-// Since returns the text of the value that was read since an earlier Offset.
+// Since returns the text that has been read from the given offset on, without leading white space,
+// commas and colons. The offset must be an earlier result of Offset.
 func (r *Reader) Since(offset int) []byte {
 	return bytes.TrimLeft(r.text[offset:r.Offset()], space+",:")
 }
@@ -168,8 +170,8 @@ func (r *Reader) Close() error {
 	return &Error{Flaw: TrailingData, Message: "unexpected data after " + end, Offset: offset, Line: r.lineAt(offset)}
 }
 
-// firstError returns the error of Close or, if there is none, the first flaw. A syntax error takes
-// precedence because it may have caused the other flaws.
+// firstError returns the error of Close or, if there is none, the first non-fatal error in r.flaws.
+// The error of Close takes precedence because bad syntax may have caused the others.
 func (r *Reader) firstError() error { return cmp.Or(r.Close(), r.flaws.First()) }
 
 // stop stops the reader with err, unless err is nil or the reader has already stopped.
@@ -229,8 +231,9 @@ func (r *Reader) stopAtSyntaxError(err error) {
 	e := &Error{Flaw: Syntax, Field: r.path.String(), Message: "unexpected end of input", Offset: len(r.text)}
 	if cause, ok := errors.AsType[*jsontext.SyntacticError](err); ok && !errors.Is(err, io.ErrUnexpectedEOF) {
 		e.Message, e.Offset = cause.Err.Error(), int(cause.ByteOffset)
-		// encoding/json says more precisely what it expected, so its error is preferred unless it is
-		// at an earlier position. Its offset is that of the byte after the faulty one.
+		// Parse the text again with encoding/json, whose messages say more precisely what was expected.
+		// Use its error unless that lies before the tokenizer's. The offsets of encoding/json point one
+		// byte past the faulty byte, hence the -1.
 		other, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(r.text, new(struct{})))
 		if ok && int(other.Offset) >= max(e.Offset, 1) {
 			e.Message, e.Offset = other.Error(), int(other.Offset)-1
@@ -240,7 +243,7 @@ func (r *Reader) stopAtSyntaxError(err error) {
 	r.err = e
 }
 
-// hasElement reports whether the open list or object continues.
+// hasElement reports whether the list or object being read has another element or member.
 func (r *Reader) hasElement() bool {
 	if r.err != nil {
 		return false
@@ -249,8 +252,8 @@ func (r *Reader) hasElement() bool {
 	return kind != '}' && kind != ']'
 }
 
-// members reads an object, and calls read to read the value of each member. During that call, r.path
-// ends in the member's name.
+// members reads an object, and has the callback consume the value of each member. During the
+// callback, r.path ends in the member's name.
 func (r *Reader) members(read func(name string)) {
 	r.next() // the opening brace
 	for r.hasElement() {
@@ -268,8 +271,8 @@ func (r *Reader) members(read func(name string)) {
 	r.next() // the closing brace
 }
 
-// elements reads a list, and calls read to read each element. During that call, r.path ends in the
-// element's index.
+// elements reads a list, and has the callback consume each element. During the callback, r.path ends
+// in the element's index.
 func (r *Reader) elements(read func()) {
 	r.next() // the opening bracket
 	for i := 0; r.hasElement(); i++ {
@@ -324,8 +327,8 @@ func (r *Reader) checkText(problem string) {
 	r.report(NotText, problem)
 }
 
-// checkRepeat handles a repeated field. seen says whether the current member's name has already
-// occurred in its object.
+// checkRepeat passes a repeated field to Options.OnRepeat or, if that is nil, records an error. The
+// argument says whether the current member's name has already occurred in its object.
 func (r *Reader) checkRepeat(seen bool) {
 	switch {
 	case !seen:
@@ -336,14 +339,14 @@ func (r *Reader) checkRepeat(seen bool) {
 	}
 }
 
-// report records a flaw of the current value.
+// report records an error in the value at r.path, without stopping the reader.
 func (r *Reader) report(flaw Flaw, message string) {
 	if len(r.flaws) < maxFlaws {
 		r.flaws = append(r.flaws, &Error{Flaw: flaw, Field: r.path.String(), Name: r.path.lastName(), Message: message})
 	}
 }
 
-// checkedText reads a value of any type, records its flaws, and returns its text.
+// checkedText reads a value of any type, adds its non-fatal errors to r.flaws, and returns its text.
 func (r *Reader) checkedText() []byte {
 	from := r.Offset()
 	r.readTree(false)

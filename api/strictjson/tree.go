@@ -20,11 +20,13 @@ func (o Options) Check(text []byte) error {
 	return r.firstError()
 }
 
-// readTree reads a value of any type, and records its flaws. If keep is set, it returns the value as
-// encoding/json would store it in an any. Otherwise the result is meaningless.
+// readTree reads a value of any type, and adds its non-fatal errors to r.flaws. If the argument is
+// true, it returns the value as json.Unmarshal would decode it into an interface value. Otherwise the
+// result is meaningless.
 func (r *Reader) readTree(keep bool) any {
 	switch kind := r.Peek(); {
 	case len(r.path) == 1 && r.path[0].name == r.options.Unchecked && r.options.Unchecked != "":
+		// This is the top-level member that Options.Unchecked names. Return a stand-in of the same type.
 		r.skip()
 		placeholders := map[byte]any{'{': map[string]any{}, '[': []any{}, '"': "", '0': 0.0, 't': true, 'f': false}
 		return placeholders[kind]

@@ -15,7 +15,7 @@ import (
 // A healthMonitor simulates the health checks of a host's placements. The real agent's tracker
 // decides when to probe, and whether a placement counts as healthy.
 type healthMonitor struct {
-	updates chan struct{} // signals new health to report
+	updates chan struct{} // signals that a placement's health has changed and must be reported
 
 	mu      sync.Mutex
 	tracker agent.HealthTracker
@@ -38,9 +38,10 @@ func (m *healthMonitor) stopTimer() {
 	}
 }
 
-// interruptible returns a context for a poll. The context ends when there is a change in health to
-// report, which also interrupts a real agent's poll. The caller must call interrupted, which
-// releases the context and reports whether such a change has ended it.
+// interruptible returns a context for the host's long poll of musterd. The context ends when a
+// placement's health changes, because a real agent also interrupts its poll to report that. The
+// caller must call the returned function, which releases the context and reports whether a change
+// in health has ended it.
 func (m *healthMonitor) interruptible(parent context.Context) (_ context.Context, interrupted func() bool) {
 	ctx, cancel := context.WithCancel(parent)
 	result := make(chan bool, 1)
@@ -107,8 +108,8 @@ func (h *simulatedHost) Probe() {
 	h.scheduleProbe()
 }
 
-// verdicts returns the health of the host's placements. It also clears a pending signal in
-// m.updates, which would otherwise interrupt the next poll.
+// verdicts returns the health of the host's placements, and whether all of them have been probed yet.
+// It also clears a pending signal in m.updates, which would otherwise interrupt the next poll.
 func (m *healthMonitor) verdicts() (all []api.PlacementHealth, complete bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -84,7 +84,8 @@ func readProcessUsage(pid int) (u usage, err error) {
 	return u, err
 }
 
-// resetPeakMemory lowers the peak to the present resident memory; see proc_pid_clear_refs(5).
+// resetPeakMemory resets the kernel's record of a process's peak resident memory to the current
+// amount. Writing 5 to clear_refs does that; see proc_pid_clear_refs(5).
 func resetPeakMemory(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
 }

@@ -16,11 +16,13 @@ import (
 	"syscall"
 )
 
-// packages are installed on every Debian system.
+// packages are the packages that each measured tool must find installed. Every Debian system has
+// them, so no tool has to install anything.
 var packages = strings.Fields("base-files bash coreutils dash debianutils diffutils dpkg findutils grep gzip " +
 	"hostname login mawk ncurses-base passwd perl-base sed sysvinit-utils tar util-linux")
 
-// A workload is the state that every tool must produce, each in its own directory.
+// A workload describes the files and directories that each measured configuration tool must create.
+// Each tool works in its own subdirectory of dir.
 type workload struct {
 	dir                string
 	files, directories int
@@ -83,7 +85,8 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 	return tools, missing, nil
 }
 
-// floorList returns the input of runFloor. Each line has a path, a tab, and the file's content with
+// floorList returns the input of runFloor, the minimal implementation that serves as the baseline.
+// Each line has a path, a tab, and the file's content with
 // NUL in place of each newline. A directory has no content.
 func (w workload) floorList() string {
 	b := new(strings.Builder)

@@ -19,7 +19,7 @@ import (
 )
 
 // The server and the load generator run in separate namespaces joined by a veth pair.
-// The subnet is 10.0.0.0/8, so that 100,000 reservations fit.
+// The subnet is 10.0.0.0/8, so that it has room for 100,000 DHCP reservations.
 const (
 	serverIP        = "10.0.0.1"
 	loadIP          = "10.0.0.2"
@@ -40,7 +40,7 @@ func newBench(s settings) (*bench, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(dir, 0o755); err != nil { // servers drop their privileges
+	if err := os.Chmod(dir, 0o755); err != nil { // servers must read the directory after they drop root privileges
 		return nil, err
 	}
 	id := strconv.Itoa(os.Getpid())
@@ -82,12 +82,12 @@ func (b *bench) setUp(id string) error {
 			return fmt.Errorf("%s: %w: %s", c, err, out)
 		}
 	}
-	var more strings.Builder
+	var commands strings.Builder
 	for n := range clientAddresses {
-		fmt.Fprintf(&more, "addr add 10.0.1.%d/8 dev c0\n", n)
+		fmt.Fprintf(&commands, "addr add 10.0.1.%d/8 dev c0\n", n)
 	}
 	add := exec.Command("ip", "-n", b.load, "-batch", "-")
-	add.Stdin = strings.NewReader(more.String())
+	add.Stdin = strings.NewReader(commands.String())
 	if out, err := add.CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot add the client addresses: %w: %s", err, out)
 	}
@@ -115,8 +115,8 @@ func (b *bench) inLoadNamespace(f func() error) error {
 		return err
 	}
 	err := f()
-	if back := unix.Setns(int(b.ownNS.Fd()), unix.CLONE_NEWNET); back != nil {
-		panic(back) // this thread would keep opening sockets in the wrong namespace
+	if restoreErr := unix.Setns(int(b.ownNS.Fd()), unix.CLONE_NEWNET); restoreErr != nil {
+		panic(restoreErr) // otherwise this thread would keep opening sockets in the wrong namespace
 	}
 	return err
 }
@@ -126,7 +126,7 @@ type server struct {
 	name string
 	args []string
 	env  []string
-	peer bool // a third-party server, whose failure is a result rather than an error
+	peer bool // a third-party server, whose failure is recorded and does not abort the benchmark
 }
 
 // A serverRun is one run of a server.
@@ -164,7 +164,8 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 		}
 		select {
 		case <-t.stopped:
-			if t.listPIDs() == "" { // otherwise the command has left a child that may still become ready
+			// A server that daemonizes exits but leaves a child, so fail only if no process remains.
+			if t.listPIDs() == "" {
 				return nil, fmt.Errorf("%s exited: %s", s.name, t.logTail())
 			}
 		default:
@@ -281,7 +282,8 @@ func (b *bench) compare(ctx context.Context, c *comparison, servers []server, re
 }
 
 // measureServer starts a server, runs the workload against it once, and adds the measurements to r.
-// what names the profile, if one is taken. scale multiplies the CPU seconds per unit of work.
+// The argument what becomes part of the file name of the perf profile, if one is taken. The CPU
+// seconds per unit of work are multiplied by scale before they are recorded.
 func (b *bench) measureServer(
 	ctx context.Context, s server, what string, r *result, ready func(server) bool, w workload, scale float64,
 ) error {

@@ -2,7 +2,7 @@
 
 // Plan benchmarks the planner. It places replicas across 50 racks on an empty fleet,
 // replans with no change, and replans after one node is expunged. The baseline is a
-// bare scan of all nodes for each replica. It measures the CPU time of the whole
+// bare scan of all nodes for each replica. The benchmark measures the CPU time of the whole
 // process, including garbage collection.
 package main
 
@@ -35,8 +35,8 @@ func main() {
 // A result holds the medians for one problem size.
 type result struct {
 	nodes, count                int
-	first, none, expunged, bare float64 // CPU seconds
-	placed                      int     // the result of bareScan
+	first, none, expunged, bare float64 // CPU seconds for the first plan, a replan without changes, a replan after an expunge, and bareScan
+	placed                      int     // how many replicas bareScan placed
 }
 
 func run(rounds int) error {
@@ -62,8 +62,8 @@ func run(rounds int) error {
 	return errors.Join(measureDNS(1000, 100), measureDNS(1000, 1000), measureDNS(10_000, 1000), checkGoals(all))
 }
 
-// measureProblem measures the planner and the bare scan with count replicas on the given number of
-// nodes. It also checks each plan, and fails if one is wrong.
+// measureProblem measures the planner and the bare scan for the given numbers of nodes and
+// replicas. It also checks each plan, and fails if one is wrong.
 func measureProblem(nodes, count, rounds int) (result, error) {
 	r := result{nodes: nodes, count: count}
 	var first, none, expunged, bare []float64
@@ -105,7 +105,7 @@ func measureProblem(nodes, count, rounds int) (result, error) {
 	return r, nil
 }
 
-// measureCPU returns the CPU seconds per call of do. Fast functions are repeated so
+// measureCPU returns the CPU seconds per call of the given function. Fast functions are repeated so
 // that their share of garbage collection is included. Earlier garbage is collected
 // first.
 func measureCPU(do func()) float64 {

@@ -17,7 +17,8 @@ import (
 
 const racks = 50
 
-// newProblem returns identical nodes in 50 racks and one module with count replicas.
+// newProblem returns a planner input with identical nodes in 50 racks, and one module that has the
+// given number of replicas.
 func newProblem(nodes, count int) planner.Input {
 	minimum := count - 1
 	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Budget: api.DefaultBudget, Modules: []module.Module{{
@@ -63,9 +64,9 @@ func afterApply(in planner.Input, b *api.Blueprint) planner.Input {
 	return in
 }
 
-// bareScan is the baseline placement: for each replica it checks every node's capacity,
-// rack and replica count. It produces no IDs, explanations or blueprint, and returns the number of
-// replicas that it has placed.
+// bareScan is the minimal algorithm with which the planner is compared. For each replica it checks
+// every node's capacity, rack and replica count. It produces no IDs, explanations or blueprint, and
+// returns the number of replicas that it has placed.
 func bareScan(nodes, count int) int {
 	type node struct{ cpu, memory, disk, rack, n int32 }
 	all := make([]node, nodes)
@@ -80,7 +81,8 @@ func bareScan(nodes, count int) int {
 			if n.cpu < 100 || n.memory < 64 || n.disk < 10 {
 				continue
 			}
-			// The key orders nodes by the number of replicas in their rack, and then on the node itself.
+			// The key orders nodes by the number of replicas in their rack, and breaks ties by the
+			// number of replicas on the node.
 			if key := int64(rack[n.rack])<<32 | int64(n.n); key < least {
 				best, least = i, key
 			}

@@ -40,15 +40,16 @@ type hall struct {
 	machines []machine
 }
 
-// build enrolls n machines. For each machine, it starts a simulated BMC and confirms it with musterd.
+// build enrolls n machines. For each machine, it starts a simulated BMC and tells musterd that
+// the BMC belongs to that machine.
 func (h *hall) build(ctx context.Context, n int) error {
 	for i := range n {
 		if err := h.add(ctx, i); err != nil {
 			return err
 		}
 	}
-	// Wait for musterd's first health check of each BMC, so that it cannot be mistaken for one of the
-	// checks that a round starts.
+	// Wait for musterd's first health check of each BMC, so that this check cannot be mistaken for one
+	// that the benchmark triggers and measures later.
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	for _, m := range h.machines {
@@ -62,8 +63,8 @@ func (h *hall) build(ctx context.Context, n int) error {
 }
 
 // startHealthChecks makes musterd check the health of a tenth of the machines, chosen among those with
-// working BMCs, and returns once each check has asked for the sensors. If hang is set, each of these
-// BMCs then answers nothing until musterd gives up on the request for the sensors.
+// working BMCs, and returns once musterd has requested the temperature sensors of each of those BMCs.
+// If the argument hang is true, each of them then answers nothing until musterd abandons that request.
 func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 	var waiting atomic.Int32
 	for i := 1; i < len(h.machines); i += hangingShare {
@@ -80,7 +81,7 @@ func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 			}
 			return nil
 		}})
-		// Confirming the BMC again makes its health check due.
+		// Submitting the BMC's address and login again makes musterd check its health right away.
 		if _, err := h.admin.ConfirmBMC(ctx, m.id, m.request); err != nil {
 			return err
 		}
@@ -138,9 +139,9 @@ func (h *hall) close() {
 	}
 }
 
-// powerOff runs one round, in which one request powers the machines off. If hang is set, the request
-// includes machines whose BMCs hang. powerOff returns the longest time that musterd took to power
-// off a machine with a working BMC.
+// powerOff runs one round, in which one request powers the machines off. If the argument hang is
+// true, the request includes machines whose BMCs never answer. powerOff returns the longest time that
+// musterd took to power off a machine with a working BMC.
 func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()

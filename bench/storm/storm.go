@@ -23,7 +23,8 @@ import (
 // maxApprovals is the number of approvals that the operator has in progress at once.
 const maxApprovals = 8
 
-// measureHall runs both boot storms with size machines, and prints a row of the table for each storm.
+// measureHall boots the given number of machines together, twice: first as unknown machines, and then
+// as nodes while musterd is down. It prints a row of results for each of these two boot storms.
 func measureHall(ctx context.Context, set settings, size int) ([]result, error) {
 	s, err := newSite(ctx, set, size)
 	if err != nil {
@@ -80,8 +81,8 @@ func (s *site) bootWithoutControlPlane(ctx context.Context) (result, error) {
 	return s.powerOn(ctx, "enrolled, musterd down", dev.BootedAsNode, func() (bool, error) { return true, nil })
 }
 
-// powerOn starts the machines and measures the servers until all have reached goal and
-// the servers have settled.
+// powerOn starts the machines, and measures the CPU time of musterd and the booter until every machine
+// has reached the given milestone and the callback reports that both servers have finished their work.
 func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone, settled func() (bool, error)) (result, error) {
 	control, booter := s.control.Pid(), s.booterCmd.Process.Pid
 	controlBefore, booterBefore := measure.CPU(control), measure.CPU(booter)
@@ -105,7 +106,7 @@ func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone, set
 }
 
 // approveAll approves each machine whose disk survey appears in the audit log, until ctx is
-// done. It returns the errors of its calls.
+// done. It returns the errors of the API calls that failed.
 func (s *site) approveAll(ctx context.Context) (failures []error) {
 	var mu sync.Mutex
 	record := func(err error) {

@@ -1,5 +1,5 @@
 // Command apigen generates code from the operations that package api declares: the list of
-// operations, the client's methods, the server's bindings, and the stub that tests the two.
+// operations, the client's methods, the server's bindings, and a stub service for testing both.
 // See api.Operation for the rules. "go generate ./api" runs it.
 //
 // It only parses package api, so it also works while the generated code does not compile.
@@ -63,8 +63,8 @@ func generate(root string) (map[string][]byte, error) {
 	return files, nil
 }
 
-// imports returns the import declaration that code needs, or "". It searches code for references to
-// the few packages that generated code can use.
+// imports returns the import declaration that the given source text needs, or "". It searches the text
+// for references to the few packages that generated code can use.
 func imports(code []byte) (declaration string) {
 	for _, group := range [][]string{
 		{"context", "io", "time"},

@@ -95,7 +95,8 @@ func qualify(t ast.Expr) string {
 	return unqualifiedType.ReplaceAllString(types.ExprString(t), "${1}api.${2}")
 }
 
-// resolve fills in o from its api.Operation literal and from the method of the same name.
+// resolve fills in o from its api.Operation literal and from the service method that has o's name. An
+// operation marked Custom needs no method, and only o.Custom is set for it.
 func (pkg *apiPackage) resolve(o *operation) error {
 	fields := pkg.elements(o.literal)
 	o.Custom = pkg.text(fields["Custom"]) == "true"

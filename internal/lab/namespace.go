@@ -34,9 +34,9 @@ func (s *Namespace) enter() error {
 // leave ends the namespace's thread. The kernel then kills the processes that Start has started.
 func (s *Namespace) leave() { close(s.closed) }
 
-// runThread joins the namespace, sends the outcome to ready, and then runs the functions of RunInside.
-// The thread must live as long as the segment, because the kernel kills a child process when the
-// thread that started it exits.
+// runThread joins the namespace, sends the error or nil on the given channel, and then runs the
+// functions that are passed to RunInside. The thread must live as long as the namespace is in use,
+// because Start asks the kernel to kill each child process when the thread that started it exits.
 func (s *Namespace) runThread(ready chan<- error) {
 	runtime.LockOSThread() // never unlocked, so the runtime does not reuse the thread
 	ns, err := os.Open("/run/netns/" + s.Name)
@@ -72,8 +72,8 @@ func (s *Namespace) RunInside(f func() error) error {
 	}
 }
 
-// Start starts a process in the namespace. It is killed when the segment is closed or
-// this process dies.
+// Start starts a process in the namespace. The new process is killed when the Segment that the
+// namespace belongs to is closed, or when the calling process dies.
 func (s *Namespace) Start(c *exec.Cmd) error {
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	return s.RunInside(c.Start)

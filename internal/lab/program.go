@@ -27,8 +27,9 @@ type Program struct {
 	exited chan struct{}
 }
 
-// NewProgram returns an unstarted program whose output goes to a file in logDir, and to its transcript
-// with times since start. command is called for each start of the program.
+// NewProgram returns an unstarted program whose output goes to a file in logDir and to its
+// Transcript. Output lines are timed relative to the argument start. The callback must return a new
+// exec.Cmd each time the program is started.
 func (s *Namespace) NewProgram(name, logDir string, start time.Time, command func() *exec.Cmd) *Program {
 	return &Program{
 		Transcript: NewTranscript(name),

@@ -19,8 +19,8 @@ type qmp struct {
 	ready bool // capabilities have been negotiated
 }
 
-// newQMP returns a client and the socket for QEMU to inherit. A socket pair has no path
-// that could be too long or be left behind.
+// newQMP returns a client and the socket for QEMU to inherit. It uses a socket pair, because the path
+// of a named Unix socket could exceed the length limit or be left behind.
 func newQMP() (*qmp, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -41,7 +41,7 @@ func (q *qmp) do(command string, args map[string]any) error {
 	return err
 }
 
-// query executes one command and returns its result, skipping events.
+// query executes one command and returns its result. It ignores QEMU's asynchronous event messages.
 func (q *qmp) query(command string, args map[string]any) (json.RawMessage, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -51,7 +51,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 		return nil, err
 	}
 	s := &Segment{Bridge: "br0", Namespace: newNamespace("")}
-	// Take the first name whose lock is free, counting up from the process ID.
+	// Name the segment after a number. Count up from the process ID until the name's lock file is free.
 	for n := os.Getpid(); ; n++ {
 		s.Name = segmentPrefix + strconv.Itoa(n)
 		f, err := lockSegment(s.Name)
@@ -113,7 +113,7 @@ func (s *Segment) Forward(to string) (string, error) {
 }
 
 // proxyConn copies data in both directions between a connection from outside the segment and a new
-// connection to the address to inside it.
+// connection to the given address inside the segment.
 func (s *Segment) proxyConn(out net.Conn, to string) {
 	defer out.Close()
 	in, err := s.Dial(context.Background(), "tcp", to)
@@ -221,7 +221,7 @@ func removeSegment(ctx context.Context, name string) error {
 	for _, file := range all {
 		ns := filepath.Base(file)
 		if ns != name && !strings.HasPrefix(ns, name+"-") {
-			continue // another segment with the same prefix
+			continue // belongs to another segment whose name merely starts with this one's
 		}
 		if err := removeNamespace(ctx, ns); err != nil {
 			return err

@@ -29,7 +29,7 @@ import (
 type Site struct {
 	*Segment
 	Dir      string
-	Programs string // directory of the programs
+	Programs string // directory with musterd, muster-booter, muster-host and muster
 	URL      string // control plane URL, reachable from outside the segment
 	CA       string // path of the control plane's CA certificate
 	Token    string // the first operator's token
@@ -55,7 +55,7 @@ type SiteConfig struct {
 	// package or, with FetchLoaders, one downloaded from a newer Debian release.
 	Loaders      string
 	FetchLoaders bool
-	// Progress, if set, receives one line per step.
+	// Progress, if set, receives one line for each step of NewSite.
 	Progress io.Writer
 	// Watch, if set, receives every output line of the programs and machines.
 	Watch func(who string, l Line)
@@ -153,7 +153,7 @@ func (s *Site) Login(ctx context.Context, dir string) error {
 	if err != nil {
 		return fmt.Errorf("musterd ca: %w", err)
 	}
-	// The output has the fingerprint after the certificate.
+	// "musterd ca" prints a fingerprint after the certificate. Keep only the certificate.
 	pem, _, ok := strings.Cut(string(ca), "-----END CERTIFICATE-----")
 	if !ok {
 		return errors.New("musterd ca printed no certificate")
@@ -216,8 +216,8 @@ func (s *Site) setPolicy(ctx context.Context) error {
 	return err
 }
 
-// JoinBooter creates and saves the keys of the named booter, for the admin network. If an earlier run
-// has left a key for that booter, JoinBooter revokes it first.
+// JoinBooter creates and saves the API keys with which the named booter serves AdminNetwork.
+// If an earlier run has left a key for that booter, JoinBooter revokes it first.
 func (s *Site) JoinBooter(ctx context.Context, name string) error {
 	if old, err := os.ReadFile(s.keyFile(name, api.ScopeBooter)); err == nil {
 		if err := s.Operator.RevokeKey(ctx, credential.KeyID(strings.TrimSpace(string(old)))); err != nil {
@@ -250,7 +250,8 @@ func (s *Site) startBooter(ctx context.Context) error {
 }
 
 // NewBooter returns an unstarted booter in ns, with the given extra flags. Call JoinBooter with the
-// same name before starting it. All booters share the password of the boot bus.
+// same name before starting it. All booters require the same password from the new machines that
+// connect to them.
 func (s *Site) NewBooter(ns *Namespace, name, iface string, extraFlags ...string) *Program {
 	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
 	b := ns.NewProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
@@ -279,7 +280,8 @@ func (s *Site) keyFile(booter string, scope api.Scope) string {
 	return filepath.Join(s.Dir, booter+"."+string(scope)+".key")
 }
 
-// BusPasswordFile returns the path of the file that holds the password of the booters' bus.
+// BusPasswordFile returns the path of the file that holds the password with which new machines connect
+// to the booters.
 func (s *Site) BusPasswordFile() string { return filepath.Join(s.Dir, "bus.password") }
 
 // WaitStaged waits until a booter has downloaded the image and can serve it.
@@ -325,8 +327,8 @@ func (s *Site) NewMachine(ctx context.Context, n int, f Firmware) (*Machine, err
 	return m, nil
 }
 
-// WaitRegistration waits until the machine's registration satisfies want, and gives up if the machine
-// is off. what describes the condition in errors.
+// WaitRegistration waits until the machine's registration satisfies the callback, and gives up if the
+// machine is off. The string argument describes the awaited condition for error messages.
 func (s *Site) WaitRegistration(
 	ctx context.Context, m *Machine, what string, want func(api.Registration) bool,
 ) (api.Registration, error) {

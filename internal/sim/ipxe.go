@@ -77,7 +77,7 @@ func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 
 // runLine executes one line from left to right. A command after || runs if the previous
 // one failed, and one after && if it succeeded. An empty command succeeds. A goto, boot
-// or reboot ends the line. label is the target of a goto, and boot is set if the machine boots.
+// or reboot ends the line. The results are the target of a goto, or what the machine is to boot.
 func (p *ipxe) runLine(ctx context.Context, line string) (label string, boot *Boot, err error) {
 	words := strings.Fields(line)
 	shouldRun := true
@@ -105,7 +105,8 @@ func (p *ipxe) runLine(ctx context.Context, line string) (label string, boot *Bo
 	}
 }
 
-// runCommand runs one command. label is the target of a goto, and boot is set if the machine boots.
+// runCommand runs one iPXE command. It returns the target label if the command is a goto, and what to
+// boot if the command boots the machine.
 func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, boot *Boot, err error) {
 	if len(words) == 0 {
 		return "", nil, nil
@@ -186,7 +187,8 @@ func skipOptions(args []string) []string {
 	return nil
 }
 
-// loadImage runs the command kernel, initrd or module. args holds the URL, and then a kernel's arguments.
+// loadImage runs the iPXE command "kernel", "initrd" or "module". args holds the URL to load,
+// followed for "kernel" by the kernel's arguments.
 func (p *ipxe) loadImage(ctx context.Context, command string, args []string) error {
 	if len(args) == 0 {
 		return fmt.Errorf("%s: missing URL", command)

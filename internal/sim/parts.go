@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Parts describes a machine's components and BIOS settings. muster compares only machines that have Parts
-// with the other machines of their model.
+// Parts describes a machine's components and BIOS settings. muster looks for hardware differences
+// between machines of the same model, and a simulated machine takes part only if it has Parts.
 type Parts struct {
 	BIOSVersion  string            `json:"bios_version"`
 	BMCFirmware  string            `json:"bmc_firmware"`

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// PoolStatus returns the machine's pool as its agent would observe it, or nil.
+// PoolStatus returns the machine's storage pool as its agent would observe it, or nil if there is none.
 func (m *Machine) PoolStatus() *inventory.Pool {
 	if len(m.Pools) == 0 {
 		return nil
@@ -46,12 +46,14 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	return status
 }
 
-// lastScrub returns the scrub state of the pool with this GUID. A simulated pool has always finished its
-// latest scrub at the moment when that was due.
+// lastScrub returns the scrub state of the pool with this GUID. Simulated scrubs take no time and
+// are never late, so the latest one finished exactly one period before the next is due.
 func (m *Machine) lastScrub(guid string) api.Scrub {
 	if m.TrueTime == nil {
 		return api.Scrub{}
 	}
+	// NextScrub skips a third of a period after the given time. Subtract that third to get the first
+	// scheduled scrub from now on.
 	due := inventory.NextScrub(guid, m.TrueTime().Add(-inventory.ScrubPeriod/3), false)
 	return api.Scrub{FinishedAt: due.Add(-inventory.ScrubPeriod), DueAt: due}
 }
@@ -72,9 +74,9 @@ func (m *Machine) SetBootArgs(args []string) {
 	}
 }
 
-// LocalBoot returns the state of the machine's EFI partitions, or nil if it has none. image is the
-// running image. Simulated partitions are written instantly, so every online disk counts as having
-// that image.
+// LocalBoot returns the state of the machine's EFI partitions, or nil if it has none. The argument
+// names the image that the machine runs. Simulated partitions are written instantly, so every online
+// disk counts as having that image.
 func (m *Machine) LocalBoot(image string) *api.LocalBoot {
 	if len(m.Pools) == 0 || !m.Pools[0].LocalBoot {
 		return nil
@@ -90,7 +92,7 @@ func (m *Machine) LocalBoot(image string) *api.LocalBoot {
 }
 
 // ReadMembership returns the state of a pool_member or former_member resource, or nil if
-// the pool does not match it.
+// the resource is not yet satisfied: a new member is not fully synced, or a former one is still in use.
 func (m *Machine) ReadMembership(ref resource.Ref) resource.State {
 	p := m.PoolStatus()
 	switch {

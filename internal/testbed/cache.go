@@ -14,9 +14,9 @@ import (
 )
 
 // Cached returns a directory that is built once for the given inputs, and kept for later runs in
-// MUSTER_LAB_CACHE or ~/.cache/muster. build must create the directory that it is given, and depend
-// only on name and inputs. If another process is building the same directory, Cached waits for that
-// process. Callers must not change the directory.
+// MUSTER_LAB_CACHE or ~/.cache/muster. The callback must create the directory that it is given, and
+// its result must depend only on the other two arguments. If another process is building the same
+// directory, Cached waits for that process. Callers must not change the directory.
 func Cached(name string, inputs []string, build func(dir string) error) (string, error) {
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -59,8 +59,9 @@ func Cached(name string, inputs []string, build func(dir string) error) (string,
 	return dir, os.Rename(built, dir)
 }
 
-// DebianRoot returns a cached root directory of a Debian release, with additional packages that are separated by
-// commas. The options are passed to mmdebstrap. Building the root needs the network.
+// DebianRoot returns a cached root file system of a Debian release. The second argument is a
+// comma-separated list of additional packages. The options are passed to mmdebstrap.
+// Building the root needs the network.
 func DebianRoot(release, packages string, options ...string) (string, error) {
 	names := strings.Split(packages, ",")
 	slices.Sort(names)

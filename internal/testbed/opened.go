@@ -9,8 +9,9 @@ import (
 
 // OpenedVariable is an environment variable that names a directory. Each test process logs the files
 // that it opens there, in the format of -test.testlogfile. scripts/suite learns from the logs which
-// documentation pages each part of the suite depends on. A log contains relative paths, so its location
-// records where they start: a process that starts in /a/b writes its log to the subdirectory a/b.
+// documentation pages each part of the suite depends on. A log contains paths relative to the
+// process's working directory, so the log's location records that directory: a process that starts in
+// /a/b writes its log to the subdirectory a/b.
 const OpenedVariable = "MUSTER_OPENED_FILES"
 
 // init adds the flag -test.testlogfile if OpenedVariable is set. The suite cannot pass that flag itself,

@@ -34,18 +34,19 @@ var placeholders = []struct {
 	{regexp.MustCompile(`(\S) +`), "$1 "},
 }
 
-// CompareOutput returns an error unless printed, the output of a command, matches shown, the output
-// on a documentation page. The two must be equal, with these exceptions:
+// CompareOutput returns an error unless the output that a documentation page shows (the first argument)
+// matches what the command really printed (the second). The two must be equal, with these exceptions:
 //
 //   - An ID, key, digest, time, duration, percentage, size with a fraction, port or simulated address
 //     equals any other value of its kind.
-//   - Two texts are equal if the same regular expression in varying matches both.
+//   - Two texts are equal if one of the regular expressions in the remaining arguments matches both.
 //   - Blank lines and the widths of columns do not matter.
-//   - A line "..." in shown stands for any number of lines.
-//   - shown may leave out the progress lines of --wait, even without "...".
+//   - A line "..." on the page stands for any number of lines.
+//   - The page may leave out the progress lines of --wait, even without "...".
 func CompareOutput(shown, printed string, varying ...string) error {
 	want, got := normalizeOutput(shown, varying), normalizeOutput(printed, varying)
-	// ends holds, in order, each number of printed lines that the shown lines so far can account for.
+	// Because lines can be skipped, the page's lines so far may match the real output in several ways.
+	// ends holds, in ascending order, each index into got at which one of those matches ends.
 	ends := skipLines([]int{0}, got, progressPrefix)
 	for _, line := range want {
 		if line == "..." {
@@ -69,8 +70,8 @@ func CompareOutput(shown, printed string, varying ...string) error {
 	return nil
 }
 
-// skipLines returns each index into lines that can be reached from an index in starts, by skipping
-// zero or more lines that begin with prefix. starts and the result are in ascending order.
+// skipLines returns each line index that can be reached from one of the given start indexes by skipping
+// zero or more lines that begin with the prefix. The start indexes and the result are in ascending order.
 func skipLines(starts []int, lines []string, prefix string) (ends []int) {
 	reached := false
 	for n := starts[0]; n <= len(lines); n++ {

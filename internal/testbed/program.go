@@ -9,12 +9,12 @@ import (
 	"testing"
 )
 
-// Program returns the path of a program that scripts/packages installs. Without it, the
-// test is skipped, or fails if the variable CI is set.
+// Program returns the path of a program that scripts/packages installs. If the program is missing, the
+// test is skipped, or fails if the environment variable CI is set.
 func Program(t testing.TB, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
-	if err != nil { // Debian gives only root this directory in PATH
+	if err != nil { // on Debian, only root has /usr/sbin in PATH
 		path, err = exec.LookPath(filepath.Join("/usr/sbin", name))
 	}
 	if err != nil {
@@ -34,8 +34,8 @@ func Missing(t testing.TB, format string, args ...any) {
 }
 
 // NodeModules returns a node_modules directory with the npm packages that
-// source/package-lock.json pins. Only a thorough run downloads them; later runs find them
-// in the user's cache.
+// the package-lock.json in the given directory lists. If they are not yet in the user's cache, it
+// downloads them when MUSTER_SUITE=thorough is set, and otherwise skips the test.
 func NodeModules(t testing.TB, source string) string {
 	t.Helper()
 	check := func(err error) {

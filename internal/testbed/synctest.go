@@ -33,7 +33,7 @@ var oneThread struct {
 	users, previous int
 }
 
-// useOneThread sets GOMAXPROCS to 1, until every caller has called restore.
+// useOneThread sets GOMAXPROCS to 1, until every caller has called the function that it got back.
 func useOneThread() (restore func()) {
 	oneThread.Lock()
 	defer oneThread.Unlock()

@@ -18,16 +18,17 @@ const systemPatience = 8 * time.Minute
 // extendedPatience is the longest time.Duration that this process has passed to ExtendPatience.
 var extendedPatience atomic.Int64
 
-// ExtendPatience lets the waits of this process last for limit. Call it from a system test whose steps
-// install packages on several machines, or take longer still.
+// ExtendPatience makes Poll and WaitFor wait for at least the given duration before they give up, in
+// all tests of this process. Call it from a system test with very slow steps, such as installing
+// packages on several machines.
 func ExtendPatience(limit time.Duration) {
 	extendedPatience.Store(max(extendedPatience.Load(), int64(limit)))
 }
 
 func currentPatience() time.Duration { return max(Patience, time.Duration(extendedPatience.Load())) }
 
-// WaitFor calls done until it returns true, and ends the test if Poll gives up. The failure names
-// what the test was waiting for.
+// WaitFor calls the callback until it returns true, and fails the test if that takes longer than Poll
+// allows. The string argument describes the awaited condition for the failure message.
 func WaitFor(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	if !Poll(done) {
@@ -48,8 +49,9 @@ func WaitForSuccess(t testing.TB, what string, check func() error) {
 	}
 }
 
-// Poll calls done until it returns true, and reports whether it did. It gives up after Patience, or
-// later in a system test. Use it outside the test's goroutine, or to describe a failure yourself.
+// Poll calls the callback until it returns true, and reports whether it did. Poll gives up after
+// Patience, or later in a system test. Use it instead of WaitFor outside the test's goroutine, or to
+// write your own failure message.
 //
 // The pause between two calls is a quarter of the time waited so far, so that a short wait ends
 // promptly and a long one costs little CPU time. In a synctest bubble, the pauses advance the fake clock.
@@ -62,7 +64,7 @@ func Poll(done func() bool) bool {
 }
 
 // PollEvery is Poll with a fixed pause. Use it only if the rate of the calls matters, for example
-// because done samples an invariant or advances a fake clock.
+// because the callback samples an invariant or advances a fake clock.
 func PollEvery(pause time.Duration, done func() bool) bool {
 	return poll(currentPatience(), pause, pause, done)
 }

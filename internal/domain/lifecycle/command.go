@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// commandGroups holds the CLI's noun for each subject.
+// commandGroups maps each kind of object to the words with which its CLI commands begin.
 var commandGroups = map[Subject]string{
 	Registrations: "machine", Nodes: "machine", Machines: "machine identity", BootRecords: "boot", Disks: "disk",
 }
 
-// commands maps an API verb to its CLI command, wherever the command is not simply the subject's
-// noun followed by the verb.
+// commands maps an API verb to its CLI command, wherever the command is not simply the entry in
+// commandGroups followed by the verb.
 var commands = map[Subject]map[string]string{
 	Registrations: {"approve-setup": "machine approve", "delete": "machine forget"},
 	Nodes: {
@@ -31,8 +31,8 @@ func Command(on Subject, verb string) string {
 }
 
 // CommandForAllowed returns the CLI command for one of the verbs in api.Problem.Allowed, or the verb
-// itself if there is no such command. noun is the first word of the command that was refused, such
-// as "disk". It decides between nodes and disks, which share some verbs.
+// itself if there is no such command. The argument noun is the first word of the command that the
+// server refused. If that word is "disk", a verb that nodes and disks share yields the disk command.
 func CommandForAllowed(noun, verb string) string {
 	if resource, found := strings.CutPrefix(verb, "resolve "); found {
 		return "machine config resolve MACHINE " + resource
@@ -46,7 +46,7 @@ func CommandForAllowed(noun, verb string) string {
 			return Command(on, verb)
 		}
 	}
-	if verb == "replace" { // replacing a disk is not an event of the table, so ByVerb does not know it
+	if verb == "replace" { // replacing a disk is not a lifecycle event, so ByVerb does not know it
 		return Command(Disks, verb)
 	}
 	return verb

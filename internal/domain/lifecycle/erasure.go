@@ -20,7 +20,8 @@ const (
 	ExpireErasure   api.Event = "expire_erasure"
 )
 
-// erasureLifecycle has no field in State, because an erasure outlives its disk and its machine.
+// erasureLifecycle is the state machine of a disk erasure. An erasure's state is not part of the
+// per-machine State, because the record of an erasure outlives those of its disk and its machine.
 var erasureLifecycle = defineErasure()
 
 func defineErasure() *lifecycle {

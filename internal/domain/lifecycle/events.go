@@ -8,7 +8,7 @@ type Actor string
 const (
 	Operator  Actor = "operator"             // a person, or an API key acting for a person
 	Anonymous Actor = "anonymous machine"    // has no credential
-	Poller    Actor = "polling machine"      // holds the poll token of its registration
+	Poller    Actor = "polling machine"      // has asked to join, and holds the token for polling for its approval
 	Redeemer  Actor = "machine with a token" // holds an enrollment token issued by an operator
 	Booter    Actor = "booter"
 	Host      Actor = "host"          // the agent, authenticated by the machine's key
@@ -20,7 +20,7 @@ const (
 var Actors = []Actor{Operator, Anonymous, Poller, Redeemer, Booter, Host, Clock, Control}
 
 // A Subject is the kind of object that an event applies to. It is also the first
-// segment of the event's route.
+// segment of the event's API path.
 type Subject string
 
 const (
@@ -92,8 +92,9 @@ type Info struct {
 	By      Actor // who triggers the event
 	Subject Subject
 	Owner   string // the name of the lifecycle that accepts or rejects the event
-	// Verb is the last segment of the operator's route. For a route without such a segment, it is
-	// "set" for PATCH and "delete" for DELETE. It is empty if the event has no route of its own.
+	// Verb is the last segment of the API path with which an operator triggers the event, such as
+	// "approve". If the HTTP method alone selects the event, Verb is "set" for PATCH and "delete" for
+	// DELETE. It is empty if the event has no API path of its own.
 	Verb string
 	Doc  string
 }

@@ -4,47 +4,50 @@ import "muster.internal/api"
 
 // Facts are the conditions outside State that the caller checked for an event.
 // Unchecked facts are false, so the zero value satisfies no precondition.
+//
+// Several fields concern a new machine's connection to its booter, which the messages in this package
+// call a boot bus session. An operator's approval of a setup is valid for one such connection only.
 type Facts struct {
-	Attempt             bool // the request names the setup attempt of the current or last approval
-	Session             bool // the request names the boot bus session that the approval or announcement is bound to
-	SessionAlive        bool // the boot bus session on which the machine announced itself is still connected
-	SessionOver         bool // the boot bus session that the setup approval is bound to has ended
-	OtherSession        bool // another boot bus session holds, or tried to hold, the machine's queue name
-	OtherKey            bool // the competing boot bus session announced another public key
+	Attempt             bool // the request carries the attempt number of the machine's most recently approved setup
+	Session             bool // the request names the connection to the booter on which the machine was announced or approved
+	SessionAlive        bool // the connection to the booter on which the machine announced itself is still open
+	SessionOver         bool // the machine's connection to the booter for which the setup was approved has ended
+	OtherSession        bool // a second connection to the booter has used, or tried to use, this machine's name
+	OtherKey            bool // a second connection under this machine's name did not show the approved public key
 	Proof               bool // the proof of success in the setup's final output line is valid
-	Surveyed            bool // the disks were inspected during the boot bus session on which the machine announced itself
+	Surveyed            bool // the disks were inspected over the connection to the booter on which the machine announced itself
 	PlanSeen            bool // the setup plan has the same digest as the plan that the operator reviewed
-	Layout              bool // the layout can be built from these disks
+	Layout              bool // the requested disk layout can be built from the machine's disks
 	Confirmed           bool // the operator confirmed the machine's serial number
 	EnrollmentImage     bool // the boot policy has an enrollment image
 	Code                bool // the approval code in the request is the code that the machine shows
 	SameMachine         bool // the machine's UUID, serial number, NICs and disks do not match another machine
 	Overdue             bool // the deadline of the current state has passed, or no deadline is set
 	WindowOpen          bool // an auto-approve window (a period of automatic approval) is open, with a free slot
-	Admitted            bool // auto_enroll is on, or an enrollment window has a free slot
+	Admitted            bool // auto_enroll is on, or an operator has opened enrollment for a time and its quota is not used up
 	TokenValid          bool // the enrollment token exists and is not used, revoked or expired
-	MayReplace          bool // the token names the machine's node, or created the key being replaced
-	InheritsRemoval     bool // the token's node is marked for removal
-	InheritsQuiesce     bool // the token's node has policy quiesce
-	InheritsNoProvision bool // the token's node has policy no_provision
+	MayReplace          bool // the enrollment token was issued for the machine's node, or created its current agent key
+	InheritsRemoval     bool // the node for which the enrollment token was issued is marked for removal
+	InheritsQuiesce     bool // the node for which the enrollment token was issued has policy quiesce (drain)
+	InheritsNoProvision bool // the node for which the enrollment token was issued has policy no_provision (cordon)
 	AutoEnroll          bool // the boot policy has auto_enroll on
-	OnAllowlist         bool // the allowlist is empty or has this MAC or service tag
-	TagWanted           bool // the allowlist has service tags, and this machine's is not known
+	OnAllowlist         bool // the boot policy's allowlist is empty, or matches the machine's MAC or service tag
+	TagWanted           bool // the allowlist has service tags, and this machine's service tag is not known yet
 	NetworkKnown        bool // the request came from one of the boot policy's networks
 	AddressFree         bool // the network that the request came from has a free address
 	NothingPlaced       bool // the node has only base, per-node and per-disk modules
-	NoReservation       bool // no placement is reserved on the node, waiting to be placed
-	NoMove              bool // no unfinished move names the node
+	NoReservation       bool // no placement that is stopped or still starting is assigned to the node
+	NoMove              bool // no placement is being moved to or from the node
 	Acknowledged        bool // an operator has acknowledged every workload on the node that muster does not manage
 	Inventory           bool // the node's inventory has arrived
 	NothingRuns         bool // the agent reports that it stopped the workloads that could not move
-	Unclaimed           bool // no external scheduler holds a workload claim on the node or one of its disks
+	Unclaimed           bool // no external scheduler has declared that it is using the node or one of its disks
 	HostConfirmed       bool // the agent confirmed that it no longer uses the disk, or the agent is gone
-	PoolSpares          bool // the disk is not in its node's pool, or the pool stays readable without it
+	PoolSpares          bool // the disk is not in its node's storage pool, or the pool stays readable without it
 	KeepRecords         bool // the operator removing the node chose to keep its boot records
 	CaseAllows          bool // the requested action is a valid resolution for this kind of identity conflict
 	Incumbent           bool // the other machine in the identity conflict is still registered
-	UniqueUUID          bool // the machine has a unique UUID, or one can be derived
+	UniqueUUID          bool // the machine has a unique UUID, or one can be derived from its serial number or MAC
 	Unwanted            bool // no machine announced itself through the NIC, and no operator edited its boot record
 }
 
@@ -57,7 +60,8 @@ type Fact struct {
 	// Field names the request field that is invalid if the condition is unmet. If Field is set, the
 	// error is a bad request.
 	Field string
-	// Closed means that an operator must first allow the operation, so the error is "forbidden".
+	// Closed makes the error "forbidden" if the condition is unmet. It is set for a condition that an
+	// operator controls in order to allow the operation.
 	Closed bool
 
 	// holds evaluates the condition. member is the index of the boot record or disk, or -1.
@@ -67,8 +71,8 @@ type Fact struct {
 	reads func(*Facts) *bool
 }
 
-// callerFact returns a fact that the caller supplies in Facts. is and otherwise describe the fact when
-// it holds and when it does not. reads selects its field of Facts.
+// callerFact returns a fact that the caller supplies in Facts. The second and third arguments become
+// Fact.Is and Fact.Else. The callback returns the field of Facts that holds the fact's value.
 func callerFact(name, is, otherwise string, reads func(*Facts) *bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: reads,
 		holds: func(_ *State, _ int, f *Facts) bool { return *reads(f) }}
@@ -88,20 +92,22 @@ func gateFact(name, is, otherwise string, reads func(*Facts) *bool) *Fact {
 	return f
 }
 
-// stateFact returns a fact that is derived from the State. holds also gets the index of the boot record
-// or disk that the fact is about.
+// stateFact returns a fact that is derived from the State. The callback evaluates the fact. Its
+// argument m is the index of the boot record or disk that the fact is about, or -1.
 func stateFact(name, is, otherwise string, holds func(s *State, m int) bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise,
 		holds: func(s *State, m int, _ *Facts) bool { return holds(s, m) }}
 }
 
-// either returns the fact "a or b". Only b may depend on Facts, because a Fact records only one field.
+// either returns the fact "a or b". The argument a must depend on State alone, because Fact.reads can
+// name only one field of Facts, and is taken from b.
 func either(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,
 		holds: func(s *State, m int, f *Facts) bool { return a.holds(s, m, f) || b.holds(s, m, f) }}
 }
 
-// both returns the fact "a and b". Only b may depend on Facts, because a Fact records only one field.
+// both returns the fact "a and b". The argument a must depend on State alone, because Fact.reads can
+// name only one field of Facts, and is taken from b.
 func both(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,
 		holds: func(s *State, m int, f *Facts) bool { return a.holds(s, m, f) && b.holds(s, m, f) }}
@@ -255,8 +261,8 @@ var (
 		func(s *State, _ int) bool { return s.Past == NoPast && s.Registration != api.Disabled })
 	codeOpen = stateFact("code open", "its approval code is open", "its approval code has expired",
 		func(s *State, _ int) bool { return s.Code == CodeOpen })
-	// autoApproved holds if an auto-approve window accepts the machine. A window never
-	// accepts a previously disabled machine.
+	// autoApproved holds if the machine is approved without an operator, because a period of automatic
+	// approval is in progress. A previously disabled machine is never approved that way.
 	autoApproved = both("let in",
 		"an auto-approve window has a free slot, and the machine was never disabled",
 		"no auto-approve window has a free slot, or the machine was previously disabled",
@@ -322,7 +328,8 @@ var (
 	boundElsewhere = stateFact("another's", "it is bound to another machine", "it is not bound to another machine",
 		func(s *State, m int) bool { return s.Boots[m].Bound == BoundOther })
 	// enrolls selects the boot records that a completed setup enrolls: those that are
-	// enrolling and not bound to another machine, provided an image is pinned.
+	// enrolling and not bound to another machine, provided that an image was chosen for the machine
+	// when its setup was approved.
 	enrolls = stateFact("to be enrolled",
 		"the machine was being set up with a pinned image, and the record is enrolling and not bound to another machine",
 		"the machine was not being set up, no image was pinned, or the record is not enrolling or is bound to another machine",
@@ -332,7 +339,7 @@ var (
 			return isInSetupWithImage && b.State == api.Enrolling && b.Bound != BoundOther
 		})
 	// joins selects the NICs that an operator can attach to an installed machine. They
-	// get the machine's pinned image.
+	// then boot the image that was chosen when the machine's setup was approved.
 	joins = stateFact("to join",
 		"the machine was set up with a pinned image, and the record is unbound, has an address, and is discovered or enrolling",
 		"the machine is not set up with a pinned image, or the record has no address, is not discovered or enrolling, or is bound to a machine",

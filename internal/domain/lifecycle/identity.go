@@ -9,7 +9,7 @@ import (
 // Timeouts after which unapproved records are deleted, counted from when they were last
 // seen.
 const (
-	ConflictDeadline    = 24 * time.Hour     // for a conflicting machine
+	ConflictDeadline    = 24 * time.Hour     // for a machine whose identity conflicts with that of a known machine
 	UnapprovedDeadline  = 7 * 24 * time.Hour // for an unapproved machine, or a NIC that was never served
 	UnannouncedDeadline = 30 * time.Minute   // for an automatically reserved address whose machine never announced itself
 )
@@ -85,7 +85,8 @@ var (
 			return nodeGone.holds(s, -1, nil) && s.Past == NoPast
 		})
 	hasJoined = not(neverJoined)
-	// isPristine holds for a boot record that can be deleted without losing anything.
+	// isPristine holds for a boot record that can be deleted without losing anything: it belongs to no
+	// machine, is not being probed, and has neither rescue mode nor an assigned image.
 	isPristine = stateFact("plain",
 		"it is unbound, in normal mode, has no assigned image, and is not being probed",
 		"it is bound to a machine, in rescue mode, has an assigned image, or is being probed",
@@ -97,8 +98,8 @@ var (
 	isCustomized = not(isPristine)
 )
 
-// defineMachineLifecycles returns the machine lifecycle: a machine is either registered or held in
-// an identity conflict.
+// defineMachineLifecycles returns the machine lifecycle: a machine is either registered, or waits for
+// an operator because its UUID, serial number, NICs or disks match those of another machine.
 func defineMachineLifecycles() []*lifecycle {
 	type R = row[api.MachineState]
 	const known, conflict = api.MachineKnown, api.MachineConflict

@@ -19,7 +19,8 @@ const (
 	WithdrawMigration api.Event = "withdraw_migration"
 )
 
-// migrationLifecycle involves two machines, so it has no field in State.
+// migrationLifecycle is the state machine of a live migration. A migration involves two machines, so
+// its state is not part of the per-machine State.
 var migrationLifecycle = defineMigration()
 
 func defineMigration() *lifecycle {
@@ -33,8 +34,9 @@ func defineMigration() *lifecycle {
 	)
 	type R = row[api.MigrationState]
 	type Exit = stateExit[api.MigrationState]
-	// A timeout cannot tell which node has the guest. In the states that use stalls, the timeout
-	// therefore leaves the state unchanged, and only alerts an operator.
+	// stalls returns a timeout that leaves the state unchanged and only alerts an operator. It is for
+	// the states in which it is unknown which node has the guest, because the passing of time alone
+	// cannot answer that question.
 	stalls := func(s api.MigrationState) *Exit {
 		return &Exit{After: 2 * time.Minute, Raises: StallMigration, LeadsTo: s, OperatorExit: Expunge}
 	}

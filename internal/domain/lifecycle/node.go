@@ -50,8 +50,9 @@ func defineNodePolicy() *lifecycle {
 			R{On: e, From: in(remove), When: all(nodeLive), Stay: true},
 			R{On: e, From: in(inService, noProvision, quiesce), Stay: true, Doc: "the same node"})
 	}
-	// A machine with an active node can register only after it was disabled, and an auto-approve
-	// window never approves a machine that was disabled. No row is needed for that case.
+	// There is no row for an automatically approved Register of a machine with an active node, because
+	// it cannot happen: such a machine can register only after it was disabled, and a machine that was
+	// disabled is never approved automatically.
 	rows = append(rows,
 		R{On: Register, From: in(NoPolicy, remove, expunged), When: all(autoApproved), To: inService, Doc: "a new node"},
 		R{On: Register, From: in(NoPolicy, inService, noProvision, quiesce, remove, expunged), When: all(not(autoApproved)), Stay: true})
@@ -100,7 +101,7 @@ func defineNodeState() *lifecycle {
 		rows = append(rows,
 			R{On: e, From: in(NoNode, decommissioned), To: initializing, Doc: "a new node"})
 		if e == SetupComplete {
-			continue
+			continue // a machine in setup has no active node that it could keep
 		}
 		rows = append(rows,
 			R{On: e, From: in(initializing, serving, quiesced), Stay: true, Doc: "the same node"})
@@ -179,7 +180,7 @@ func defineDiskLifecycles() []*lifecycle {
 			S{On: e, From: in(live), To: decommissioned},
 			S{On: e, From: in(NoDisk, decommissioned), Stay: true})
 	}
-	// The disks move with their node.
+	// When the node moves to replacement hardware, its disk records go with it and leave this machine.
 	policy = append(policy, P{On: Supersede, From: in(NoDiskPolicy, inService, remove, expunged), To: NoDiskPolicy})
 	state = append(state, S{On: Supersede, From: in(NoDisk, live, decommissioned), To: NoDisk})
 	return []*lifecycle{

@@ -20,8 +20,8 @@ const (
 func (r EnrollmentOutcome) Refused() bool { return r == RefusedLive || r == RefusedExpunged }
 
 // PredictEnrollment returns the outcome of enrolling a machine in state s. tokenNamesNode says whether
-// an operator's token names the machine's active node. A machine that is in setup or awaits setup
-// can join only by completing the setup.
+// an operator's token names the machine's active node. For a machine that is in setup or awaits setup,
+// the result assumes that the setup completes, which is the only way for such a machine to join.
 func PredictEnrollment(s State, tokenNamesNode bool) EnrollmentOutcome {
 	switch {
 	case s.Tombstone == Tombstoned:

@@ -3,8 +3,8 @@ package lifecycle
 import "muster.internal/api"
 
 // Events that move a node to replacement hardware, authorized by an operator's token.
-// Supersede applies to the old machine and TakeOver to the new one. The table sees one
-// machine at a time, so the caller must commit both in one transaction; otherwise a
+// Supersede applies to the old machine and TakeOver to the new one. Apply handles one
+// machine at a time, so the caller must commit both events in one transaction; otherwise a
 // node could end up on two machines.
 const (
 	Supersede api.Event = "supersede"

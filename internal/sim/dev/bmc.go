@@ -42,7 +42,8 @@ func (d *Dev) openBMC(m *machine) error {
 		return err
 	}
 
-	// A user turns a fault on by creating a file with the fault's suffix next to the address file.
+	// The file bmcs/NAME holds the BMC's address. A user injects a fault by creating a file beside it,
+	// such as bmcs/NAME.hot.
 	addressFile := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
 	whileFileExists := func(suffix string) func() bool {
 		return func() bool {
@@ -56,7 +57,8 @@ func (d *Dev) openBMC(m *machine) error {
 	})
 
 	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
-	// A probe of the certificate disconnects after the TLS handshake, which is not worth logging.
+	// A client that only wants the BMC's certificate disconnects after the TLS handshake. That is not
+	// worth logging.
 	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0)
 	if previous, err := os.ReadFile(addressFile); err == nil {
 		if l, err := net.Listen("tcp", strings.TrimSpace(string(previous))); err == nil {
@@ -81,7 +83,7 @@ func (m *machine) closeBMC() {
 type powerSupply struct {
 	mu      sync.Mutex
 	machine *machine
-	ctx     context.Context // nil until the installation runs
+	ctx     context.Context // nil until Dev.Run calls supply
 	// cut stops the machine and waits until it has stopped. It is nil before PowerOn and after PowerOff.
 	cut func()
 	// halted is set once the machine has stopped, whether its power was cut or it shut itself down.

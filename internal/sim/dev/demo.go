@@ -19,8 +19,8 @@ import (
 //go:embed demo/*.yaml
 var demoModules embed.FS
 
-// DemoFaultyNode is the hostname of the demo fleet's node with a problem. Its own
-// declaration gives its replica of the module cache ten times the intended memory.
+// DemoFaultyNode is the hostname of the demo fleet's node with a problem. A value declared directly
+// on that node gives its replica of the module "cache" ten times the intended memory.
 const DemoFaultyNode = "r2-n04"
 
 // demoPollInterval is how often the demo checks whether a step has finished.
@@ -167,7 +167,8 @@ func (m *demo) confirmBMCs(ctx context.Context) error {
 	return nil
 }
 
-// spareDisks returns the serial numbers of the disks that stay out of a machine's pool. m may be nil.
+// spareDisks returns the serial numbers of the disks that stay out of the named machine's storage
+// pool. m may be nil.
 func (m *demo) spareDisks(name string) []string {
 	if m == nil {
 		return nil
@@ -206,6 +207,7 @@ func (m *demo) rollOut(ctx context.Context, files []string) error {
 		added = append(added, def)
 	}
 	return pollUntil(ctx, func() (bool, error) {
+		// Drop each module from the list once its rollout has completed, until the list is empty.
 		rollouts, err := api.All(ctx, m.fleet.Rollouts, api.RolloutFilter{})
 		for _, r := range rollouts {
 			if r.State == api.RolloutHalted || r.State == api.RolloutRolledBack {

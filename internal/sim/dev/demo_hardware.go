@@ -7,8 +7,9 @@ import (
 )
 
 // Hardware returns machine n of "muster dev", with the detailed parts that muster needs to compare
-// machines of the same model. Each disk layout gets its own product name, so that only SIM00011 and
-// SIM00013 differ from the other machines of their model.
+// machines of the same model. Machines with different disk layouts get different product names, so
+// that muster does not compare them. Only machine 11, which lacks a DIMM, and machine 13, which is
+// misconfigured, differ from the other machines of their model.
 func Hardware(n int) *sim.Machine {
 	m := sim.Hardware(n)
 	m.Equip(0)
@@ -49,7 +50,7 @@ type demoModel struct {
 	ssd             bool
 }
 
-// demoRack lists the machines that are in service in each rack, from the first slot.
+// demoRack lists, in slot order, the machines that are in service in each rack.
 var demoRack = []demoModel{
 	{"compute", "Compute 1U Gen3", 64, 256, 2, 1920e9, true},
 	{"compute", "Compute 1U Gen3", 64, 256, 2, 1920e9, true},

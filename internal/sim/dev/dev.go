@@ -40,12 +40,12 @@ type Config struct {
 	// rolls out modules and creates one problem; see WaitForDemo. Demo implies Linked, and
 	// replaces Machines and Hardware.
 	Demo bool
-	// SecurityUpdates makes the simulated mirror offer security updates for the image that nodes start
-	// with. Otherwise it has only an update of tzdata.
+	// SecurityUpdates makes the simulated package repository offer security updates for the image that
+	// nodes start with. Otherwise it has only an update of tzdata.
 	SecurityUpdates bool
 	// SecureBoot turns Secure Boot on in the UEFI machines, and gives the booter signed loaders.
 	SecureBoot bool
-	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
+	// Net is the network on which machines boot, a loopback prefix: .1 is the booter, .2 is the DHCP relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
 	// Speed is the factor by which the firmware's waits and the durations in Delays are shortened.
@@ -67,15 +67,15 @@ type Config struct {
 	Intercept func(api.BooterService) api.BooterService
 	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
-	// Delays, if set, returns how slow machine n is. By default no step takes time.
+	// Delays, if set, returns how long the simulated steps of machine n take. By default no step takes time.
 	Delays func(n int) Delays
 	// Probe, if set, replaces the health probes of all nodes.
 	Probe func(agent.Target) agent.Probe
 }
 
 // A Dev runs a control plane, a booter and simulated machines in one unprivileged
-// process. They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus, and the
-// API over TLS.
+// process. They use the real protocols: relayed DHCP, TFTP, HTTP, the message bus between new
+// machines and the booter, and the API over TLS.
 type Dev struct {
 	cfg      Config
 	control  *control.Control
@@ -343,9 +343,9 @@ func (d *Dev) renewEnv(ctx context.Context) {
 	}
 }
 
-// apiAddress returns the address that the control plane must listen on. file holds the address of the
-// previous run, if any, and requested is Config.API. The address cannot change between runs, because
-// nodes store it in their credentials.
+// apiAddress returns the address that the control plane must listen on. The given file holds the
+// address of the previous run, if any, and the second argument is Config.API. The address cannot
+// change between runs, because nodes store it in their credentials.
 func apiAddress(file, requested string) (string, error) {
 	b, err := os.ReadFile(file)
 	previous := strings.TrimSpace(string(b))
@@ -391,9 +391,9 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	return err
 }
 
-// joinBooter returns a client for each of a booter's two API keys: serve has the booter key, and
-// announce the enroll key. It registers the booter with the control plane, unless dir has the keys
-// from an earlier run.
+// joinBooter returns a client for each of a booter's two API keys: first for its main key, and then
+// for the key with which it announces new machines. It registers the booter with the control plane,
+// unless dir has the keys from an earlier run.
 func (d *Dev) joinBooter(ctx context.Context, name, dir string) (serve, announce *client.Client, err error) {
 	anonymous, err := d.newClient("")
 	if err != nil {

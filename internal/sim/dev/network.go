@@ -9,8 +9,8 @@ import (
 )
 
 // checkNetwork returns an error if the node's network resource has moved its address to a VLAN.
-// The simulated switches carry the control plane's network only untagged, so that users can watch
-// a change revert itself.
+// In the simulation the control plane cannot be reached from any VLAN. That lets users try a change
+// that cuts a node off, and watch the agent revert it.
 func (m *machine) checkNetwork() error {
 	applied := m.node.Resources.Entries[resource.NetworkRef].From
 	if applied == nil {

@@ -55,7 +55,7 @@ func (s *Screen) Print(e Event) {
 // Track shows an event only in the status area.
 func (s *Screen) Track(e Event) { s.update(e, "") }
 
-// update erases the status area, prints line, and draws the status area again with the new event.
+// update erases the status area, prints the given text, and draws the status area again with the new event.
 func (s *Screen) update(e Event, line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

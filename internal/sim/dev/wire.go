@@ -58,6 +58,7 @@ func (w *wire) DHCP(ctx context.Context, message []byte, timeout time.Duration) 
 	}
 	p.GIAddr = w.relay
 	p.Hops++
+	// Add option 82 with the circuit ID, and the suboption that asks for a reply to the source port.
 	info := append([]byte{dhcp.RelayCircuitID, byte(len(w.circuit))}, w.circuit...)
 	p.Set(dhcp.OptRelayInfo, append(info, dhcp.RelaySourcePort, 0))
 	c, err := net.DialUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(w.relay, 0)), net.UDPAddrFromAddrPort(w.dhcp))
@@ -65,7 +66,7 @@ func (w *wire) DHCP(ctx context.Context, message []byte, timeout time.Duration) 
 		return nil, err
 	}
 	defer c.Close()
-	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) }) // a past deadline interrupts the read
 	defer stop()
 	c.SetDeadline(time.Now().Add(w.scaleDelay(timeout)))
 	if _, err := c.Write(p.Append(nil)); err != nil {
@@ -119,7 +120,7 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 		return nil, err
 	}
 	defer c.Close()
-	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) }) // a past deadline interrupts the read
 	defer stop()
 	req := tftp.Request{Name: name, Mode: "octet", BlkSize: 1468, Window: 4, TSize: true}
 	receiver := tftp.NewReceiver(req, maxBootFile)

@@ -18,7 +18,8 @@ const (
 	memoryVariable = "MEMORY_MIB"
 )
 
-// startContainer returns why a container exits right after its start, or nil.
+// startContainer simulates starting c. It returns an error if c's MEMORY_MIB variable asks for more
+// memory than the machine has.
 func (m *machine) startContainer(c *resource.Container) error {
 	if want, err := strconv.ParseInt(c.Environment[memoryVariable], 10, 64); err == nil && want > m.hw.MemoryMiB {
 		return fmt.Errorf("container %s stopped (exit 1): cannot allocate %s=%d: the machine has %d MiB",

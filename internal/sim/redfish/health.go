@@ -49,7 +49,8 @@ func (s *Server) health() object {
 	return object{"State": "Enabled", "Health": "OK"}
 }
 
-// healthDocument returns a resource with sensors, drives or logs, or nil.
+// healthDocument returns the Redfish resource at the given path if it concerns sensors, drives or the
+// event log. For any other path it returns nil.
 func (s *Server) healthDocument(path string, query url.Values) object {
 	switch log := s.logPath(); path {
 	case chassisListPath:

@@ -32,8 +32,8 @@ type catalogEntry struct {
 }
 
 // catalog lists the modules that scenarios can deploy. Each version uses a different
-// image. Only replicated modules list their peers; otherwise each new node would change
-// every other node.
+// image. Only modules with replicas list their peers in their configuration file. If an each_node
+// module did so, every new node would change that file on all other nodes.
 var catalog = map[string]catalogEntry{
 	"time":  {fields: `"base":true,"place":{"each_node":true}`},
 	"dns":   {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
@@ -112,7 +112,7 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	var diskID, restartOn string
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
 		// Modules that share a disk must declare it identically, so all of them mark it as disposable.
-		// A module that holds data shows that through its health checks.
+		// A module still counts as holding data if it has a caught_up check or an evacuate command.
 		extra = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}",` +
 			`"path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
 		diskID = "{{ disk.id }}"

@@ -56,8 +56,9 @@ func (p *controlPlane) countTokens() int {
 }
 
 // checkClockTrusted fails if, at the end of a scenario, the control plane still doubts its clock or
-// has yet to correct the times that a wrong clock stored. It does not look for work that waits for
-// such a time: that wait lasts a day or more, so the convergence check reports it.
+// has yet to correct the future timestamps that it stored while its clock was wrong. It does not
+// look for work that is blocked until such a timestamp. That work would stay blocked for a day or
+// more, so checkConverged reports it as unfinished.
 func (p *controlPlane) checkClockTrusted() {
 	r, err := p.c.Core.ClockRecord(p.w.ctx)
 	p.w.must(err)

@@ -23,8 +23,8 @@ func (w *simulation) checkConverged() {
 	report, _ := w.plane.c.Planning.LastPlan()
 
 	// What the planner has refused, for example for lack of capacity, needs an operator and so cannot
-	// converge. A replica that is stopped in place, instead of being moved, also shows a lack of
-	// capacity.
+	// converge. If the planner stops a replica instead of moving it, no other node had room, so count
+	// that as a refusal too.
 	report.Refused = slices.Clone(report.Refused)
 	for _, l := range report.Notes {
 		if l.Reason == api.PlanStopsInPlace {
@@ -71,9 +71,9 @@ func (w *simulation) checkConverged() {
 	}
 }
 
-// isKeptOffByCordon reports whether the plan's wait l is explained by a cordon: the module runs on
-// every node, but is not host configuration, so it cannot be placed on a node that an operator has
-// left cordoned.
+// isKeptOffByCordon reports whether l, a line in which the planner says that it is waiting, is
+// explained by a node that an operator has left cordoned. An each_node module with on_drain: stop
+// cannot be placed on such a node.
 func (w *simulation) isKeptOffByCordon(l api.PlanLine) bool {
 	m := w.invariants.desired[l.Module]
 	if m == nil || l.Node == "" {
@@ -94,8 +94,8 @@ var finalStates = map[api.NodePolicy]api.NodeState{
 }
 
 // checkNodeConverged fails unless the node's state matches its policy, and its machine runs exactly
-// the placements of the target blueprint, which may be nil. refused means that the planner has
-// refused a change to this node, which excuses a wrong state.
+// the placements of the target blueprint, which may be nil. The last argument says whether the planner
+// has refused a change to this node, in which case the node's state need not match its policy.
 func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refused bool) {
 	if want := finalStates[n.Policy]; n.State != want && !refused {
 		w.fail("%s is %s, but its policy is %s", n.Hostname, n.State, n.Policy)
@@ -105,8 +105,8 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	if m == nil || m.nodeID != n.ID {
 		return // the machine has since been enrolled as another node
 	}
-	// An expunged machine must stop its workloads if it can learn of the expunge and knows that they
-	// are its own.
+	// An expunged machine must stop its workloads if it can reach the control plane, and its agent
+	// still has the record that it created them.
 	canStop := m.on && !m.isIsolated() && m.ownsRunning()
 	if n.Policy == api.PolicyExpunged && canStop && len(m.runningContainers()) > 0 {
 		w.fail("%s was expunged but still runs %s", m.name, m.runningContainers())
@@ -122,6 +122,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			saved, err := m.session.Load()
 			w.must(err)
 			w.checkGeneration(m, saved, target.Nodes[i].Generation)
+			// The agent must no longer manage resources that its declaration has dropped.
 			m.checkOwnFileReleased(saved.Declaration)
 			m.checkMissingReleased(saved.Declaration)
 			w.checkSharedConverged(m, target, &target.Nodes[i])
@@ -155,14 +156,15 @@ func (w *simulation) checkConfigured(m *machine) {
 }
 
 // checkGeneration fails unless the newest generation in the agent's saved state is the node's
-// generation in the target. The agent may be further ahead if its node was held, because a restore
-// takes the target back.
+// generation in the target blueprint, which is the last argument. The agent may be further ahead if
+// m.wasHeld is set, for example because restoring a backup has set the blueprint back.
 func (w *simulation) checkGeneration(m *machine, saved agent.PersistedState, generation int64) {
 	newest, err := w.plane.as(operator).Declaration(w.ctx, m.nodeID)
 	if !api.IsCode(err, api.CodeNotFound) {
 		w.must(err)
 	}
-	if newest.Own != nil { // a change of the node's own resources makes a generation without a new target
+	// Changing the resources declared directly on the node raises its generation without a new blueprint.
+	if newest.Own != nil {
 		generation = max(generation, newest.Generation, newest.Own.Generation)
 	}
 	if saved.Newest < generation || saved.Newest > generation && !m.wasHeld {

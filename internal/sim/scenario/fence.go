@@ -23,9 +23,10 @@ func (m *machine) fence() error {
 	return nil
 }
 
-// fenceIfAwaited fences the expunged node nodeID if the target blueprint still lists it, as "muster
-// status" would ask the operator to. During a recovery it always fences the node. After a failure it
-// tries again every minute.
+// fenceIfAwaited powers off the expunged node with the given ID and confirms that to the control plane,
+// if the target blueprint still lists the node. "muster status" would ask an operator to do the same.
+// While w.recovering is set, as after a database restore, it does so regardless of the blueprint.
+// After a failure it tries again every minute.
 func (m *machine) fenceIfAwaited(nodeID string) {
 	w := m.w
 	if m.nodeID != nodeID {

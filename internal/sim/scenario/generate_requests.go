@@ -18,7 +18,7 @@ func (g *generator) addRequest() {
 		g.addStep("reboot %s", name)
 		g.addStep("rollout reboot pause")
 		g.addWindow()
-	case 3: // a workload claim keeps the reboot's drain waiting, perhaps until the maintenance window closes
+	case 3: // an external scheduler's use of the node delays the reboot's drain, perhaps until the maintenance window closes
 		g.addStep("claim %s %s", name, formatDuration(g.faultDuration(3*time.Hour)))
 		g.addWindow()
 		g.addStep("reboot %s", name)
@@ -52,8 +52,8 @@ func (g *generator) addRequest() {
 	}
 }
 
-// addPowerCuts starts a patch or a reboot of a machine, and meanwhile asks its BMC three times to cut
-// the power.
+// addPowerCuts starts a patch or a reboot of a machine, and requests three power cuts of that machine
+// in quick succession.
 func (g *generator) addPowerCuts(name string) {
 	g.addStep(g.pickOne([]string{"patch %s", "patch %s", "reboot %s", "command %s reboot_drained"}), name)
 	for range 3 {
@@ -85,7 +85,7 @@ func (g *generator) addWindow() {
 }
 
 // addJammedFile declares a file on a machine, makes the file unwritable or unreadable, and undeclares
-// it, so that the agent cannot remove it. An operator later gives the file up.
+// it, so that the agent cannot remove it. An operator later tells the agent to stop managing the file.
 func (g *generator) addJammedFile(name string) {
 	if g.rng.IntN(2) == 0 {
 		g.addStep("jam %s write", name)
@@ -98,7 +98,8 @@ func (g *generator) addJammedFile(name string) {
 	g.cleanups = append(g.cleanups, "declare "+name+" nothing")
 }
 
-// addOwnDisk has a node's own declaration mount a disk, which is then expunged.
+// addOwnDisk mounts a disk with a resource declared directly on its node, not by a module, and later
+// expunges the disk.
 func (g *generator) addOwnDisk() {
 	d := g.idleDisk()
 	if d == nil {

@@ -8,7 +8,8 @@ func (g *generator) pin() {
 	g.addStep("pin %s %d", g.pickOne(g.active), g.pins)
 }
 
-// addHazard adds a step that could make a singleton run twice, or bring back revoked access.
+// addHazard adds a step that could provoke the control plane into running a single-placement module
+// on two nodes at once, or into restoring a revoked key.
 func (g *generator) addHazard() {
 	switch name := g.pickOne(g.active); g.rng.IntN(8) {
 	case 0, 1:

@@ -55,8 +55,8 @@ func (m *machine) stepGuests() {
 	})
 }
 
-// runningGuests returns "NAME (MODULE:VERSION)" for each guest of the target that runs on the machine.
-// target may be nil.
+// runningGuests returns "NAME (MODULE:VERSION)" for each guest of the given blueprint that runs on the
+// machine. The blueprint may be nil.
 func (m *machine) runningGuests(target *api.Blueprint) (all []string) {
 	if target == nil {
 		return nil

@@ -18,8 +18,8 @@ type monitoredSession struct {
 	m *machine
 }
 
-// Apply implements agent.Link. It also checks the outcome, and starts the migrations and probes that
-// follow.
+// Apply implements agent.Link. It also checks the report against the simulation's invariants, starts
+// advancing any live migration, and restarts the health probes.
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
 	s.m.onApplied(r)
@@ -81,13 +81,13 @@ func (m *machine) probeHealth(t agent.Target) agent.Probe {
 	result := t.Judge(checked, states)
 	if p != nil {
 		p.probedUp = result.CaughtUp
-		p.reported = p.reported && p.probedUp
+		p.reported = p.reported && p.probedUp // after a failed probe, the next success must be reported anew
 	}
 	return result
 }
 
-// stableProbes is the number of probes after which a placement's health verdict no longer changes, if the
-// placement itself does not.
+// stableProbes is the number of probes after which the health that the agent reports for a placement
+// has settled, provided that the placement keeps behaving the same.
 const stableProbes = 4
 
 // startProbing runs the agent's probes until their results are stable. Further probes
@@ -101,8 +101,8 @@ func (m *machine) startProbing() {
 }
 
 // scheduleProbe schedules the next round of health probes, which then schedules its successor. The
-// rounds end when m.probesLeft reaches zero, or when loop is no longer the machine's current probe
-// loop.
+// rounds end when m.probesLeft reaches zero, or when m.probeLoop no longer equals the argument, which
+// means that startProbing has begun a new series of rounds.
 func (m *machine) scheduleProbe(loop int) {
 	after, hasChecks := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
 	m.probing = hasChecks && m.probesLeft > 0
@@ -133,10 +133,10 @@ func (m *machine) scheduleProbe(loop int) {
 // taskInterval is how often a machine repeats the commands of modules.
 const taskInterval = 5 * time.Second
 
-// onPollParked runs when the agent's poll starts to wait, by which time the control plane
-// has all the health that the agent sent.
+// onPollParked runs when the agent's long poll has reached the control plane and starts to wait. By
+// then the control plane has received all of the agent's earlier health reports.
 func (m *machine) onPollParked() {
-	if m.healthChanged { // a verdict changed while the poll was on its way, so the agent must report again
+	if m.healthChanged { // a placement's health changed while the poll was on its way, so the agent must report again
 		m.interruptPoll()
 		return
 	}

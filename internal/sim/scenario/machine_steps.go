@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// addClaim has an external scheduler hold a workload claim on the machine for d.
+// addClaim has an external scheduler declare for the duration d that it uses the machine. Such a
+// claim keeps the node from being drained or removed.
 func (m *machine) addClaim(d time.Duration) error {
 	w := m.w
 	lease := min(max(2*d, api.MinClaimLease), api.MaxClaimLease)
@@ -25,8 +26,8 @@ func (m *machine) addClaim(d time.Duration) error {
 	return nil
 }
 
-// releaseClaim releases an external scheduler's workload claim, retrying while the
-// control plane is down.
+// releaseClaim has the external scheduler withdraw the claim that addClaim made on the machine. It
+// retries while the control plane is down.
 func (m *machine) releaseClaim(id string) {
 	m.w.invariants.noteActivity(m.w)
 	if m.w.plane.c == nil {
@@ -38,8 +39,8 @@ func (m *machine) releaseClaim(id string) {
 	m.w.logRejection(err)
 }
 
-// checkClaims fails if a node with a workload claim is decommissioned, unless an
-// operator expunged it.
+// checkClaims fails if the audit entry e decommissions a node that an external scheduler has claimed
+// and is still using, unless an operator expunged the node.
 func (w *simulation) checkClaims(e api.AuditEntry) {
 	if e.Action != "decommission_node" {
 		return
@@ -61,8 +62,8 @@ func (m *machine) addLatency(maxDelay, d time.Duration) {
 	})
 }
 
-// loseAgentState erases the agent's saved state and its ledger of owned resources, then
-// restarts the machine. The resources remain.
+// loseAgentState erases the agent's saved state and its record of which resources it manages, then
+// restarts the machine. The resources themselves remain on the machine.
 func (m *machine) loseAgentState() {
 	m.w.invariants.noteActivity(m.w)
 	m.powerOff()
@@ -72,8 +73,8 @@ func (m *machine) loseAgentState() {
 	m.w.scheduleAfter(time.Minute, m.powerOn)
 }
 
-// enrollDuplicateNIC enrolls another machine with this machine's MAC address. It must
-// not take over this machine's node.
+// enrollDuplicateNIC enrolls another machine with this machine's MAC address, and fails the scenario
+// if the other machine takes over this machine's node.
 func (m *machine) enrollDuplicateNIC() {
 	otherUUID := strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1)
 	r, err := m.enroll(otherUUID, m.node.Facts.Serial+"C", m.node.Facts.MACs)
@@ -122,7 +123,7 @@ func (l transport) activateNextKey() error {
 }
 
 // requestCertificate obtains a certificate for the key pair in id, authenticating with
-// key.
+// the given agent key.
 func (l transport) requestCertificate(id credential.Identity, key string) error {
 	m := l.machine
 	csr, err := id.Request()

@@ -13,7 +13,7 @@ const callPatch = "patch"
 
 const day = 24 * time.Hour
 
-// offerUpdates resets the machine's packages to versions for which its mirror has security updates.
+// offerUpdates resets the machine's packages to versions that have security updates available.
 func (m *machine) offerUpdates() {
 	fresh := sim.NewPackages(true)
 	m.node.Packages = cmp.Or(m.node.Packages, fresh)
@@ -32,8 +32,8 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 }
 
 // installTime is how long installing updates takes. It is long enough for other operations to overlap
-// with an installation. The agent does not poll meanwhile, so it must be too short for the node to
-// count as disconnected.
+// with an installation. The agent does not poll while it installs, so installTime must also be short
+// enough that the node does not count as disconnected.
 const installTime = 30 * time.Second
 
 // Next implements agent.Link. It adds the machine's time to the poll, and carries out the patch
@@ -66,12 +66,12 @@ func (m *machine) install() {
 	m.w.logf("%s installs updates", m.name)
 	m.checkDrained("installs updates")
 	m.installing = true
-	defer func() { m.installing = false }() // a power cut ends the wait with a panic
+	defer func() { m.installing = false }() // deferred, because a simulated power cut makes m.wait panic
 	m.wait(request{sleep: installTime})
 }
 
-// checkDrained fails if the machine runs a module that a drain must stop. event says what is
-// happening to the machine, for the failure message.
+// checkDrained fails if the machine runs a module that a drain must stop. The argument says what is
+// happening to the machine, such as "installs updates", for the failure message.
 func (m *machine) checkDrained(event string) {
 	for _, p := range m.sortedProcesses() {
 		if !m.w.versions[p.image].module.RunsWhileDrained() {
@@ -99,9 +99,9 @@ func (w *simulation) setWindow(length time.Duration) error {
 	return w.changeBudget(api.BudgetChange{Windows: &windows, PatchSelector: &selector, Confirm: true})
 }
 
-// markDaily wakes the control plane at the time first and at that time of every later day, when a
-// maintenance window opens or closes. The slowed background loops of an idle control plane would
-// otherwise miss the window.
+// markDaily wakes the control plane at the given time, and at the same time on every later day. That
+// is when a maintenance window opens or closes. The simulation runs the background loops of an idle
+// control plane so rarely that they would otherwise miss the window.
 func (w *simulation) markDaily(first time.Time) {
 	w.scheduleAt(first, func() {
 		if len(w.invariants.budget.Windows) > 0 {
@@ -112,7 +112,8 @@ func (w *simulation) markDaily(first time.Time) {
 	})
 }
 
-// isWindowClosed reports whether there is a window, and it has been closed for longer than a plan takes.
+// isWindowClosed reports whether a maintenance window is configured, and has been closed for longer
+// than planLate, the time that the planner gets to react.
 func (w *simulation) isWindowClosed() bool {
 	for _, window := range w.invariants.budget.Windows {
 		start, err := time.Parse("15:04", window.Start)

@@ -10,11 +10,11 @@ import (
 )
 
 // This file has the steps and checks for power requests. The simulation takes the place of the
-// BMCs and their drivers; the control plane's leases decide what is carried out.
+// BMCs and their drivers; it carries out the actions that the control plane returns from LeaseBMCs.
 
-// requestPower has the operator request a power action for the machine. A machine's BMC is confirmed
-// only at its first request, so that the control plane does not have to poll the BMCs of all other
-// machines.
+// requestPower has the operator request a power action for the machine. It registers the machine's
+// BMC with the control plane only at the first such request, so that the control plane does not have
+// to poll the BMCs of all other machines.
 func (m *machine) requestPower(action api.PowerAction, force bool) error {
 	w, uuid := m.w, m.node.Facts.UUID
 	s := w.plane.as(operator)
@@ -63,7 +63,8 @@ func (m *machine) observePower() power.PowerObservation {
 	return seen
 }
 
-// callBMCs enforces fences, polls the BMCs that are due, and starts their actions.
+// callBMCs runs one round of the control plane's power management. It has expunged machines kept off,
+// reports the power state of each BMC that is due for a poll, and schedules the pending power actions.
 func (p *controlPlane) callBMCs(ctx context.Context) error {
 	w, c := p.w, p.c
 	if !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.fleetOwned }) {
@@ -79,7 +80,7 @@ func (p *controlPlane) callBMCs(ctx context.Context) error {
 		}
 		w.scheduleAfter(w.randomDuration(time.Second, power.BMCLeaseTerm/2), func() {
 			if p.c != c {
-				return // the control plane was killed meanwhile, so its lease is left to expire
+				return // the control plane was killed after it leased the BMC, so the lease is left to expire
 			}
 			failure := m.runPowerAction(l)
 			w.must(c.Power.ReleaseBMC(ctx, p.now(), l, m.observePower(), failure))
@@ -89,7 +90,8 @@ func (p *controlPlane) callBMCs(ctx context.Context) error {
 	return err
 }
 
-// runPowerAction carries out the action of a lease, and returns why it has failed, or "".
+// runPowerAction carries out the power action for which the control plane has leased the machine's
+// BMC. It returns why the action failed, or "" after success.
 func (m *machine) runPowerAction(l power.BMCLease) (failure string) {
 	w, p := m.w, &m.w.plane
 	action := l.Run.Action
@@ -114,7 +116,8 @@ func (m *machine) runPowerAction(l power.BMCLease) (failure string) {
 	return ""
 }
 
-// checkPowerCut fails if a power cut that nobody has forced interrupts an installation or a workload.
+// checkPowerCut fails if a power cut that nobody has forced interrupts a workload or the installation
+// of updates.
 func (m *machine) checkPowerCut(o *api.PowerOperation) {
 	if o.Force || m.hasLeftFleet || m.w.recovering {
 		return

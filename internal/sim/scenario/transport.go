@@ -23,7 +23,7 @@ const callKey = "key"
 
 func (l transport) Call(name string, in, out any) error {
 	if name == sim.CallDigests && l.lying {
-		return nil // the agent's true digests must not replace the false ones
+		return nil // the scenario step "lie" has sent false digests for this agent; keep them in effect
 	}
 	credentials := httpapi.Credentials{Certificate: l.identity.Certificate}
 	if name == sim.CallRefresh {

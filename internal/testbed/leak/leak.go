@@ -23,9 +23,9 @@ import (
 // Usage holds amounts by name, such as "sockets". The name of a size ends in "bytes".
 type Usage map[string]int64
 
-// Growth up to these amounts does not count as a leak. They allow for pools that fill late, and for
-// files that are compacted only now and then. To detect a leak, a test must therefore repeat each
-// operation well over countSlack times.
+// Growth up to these amounts does not count as a leak. They allow for connection pools that reach
+// their full size late, and for files that are compacted only now and then. So that a leak of one
+// item per operation exceeds the allowance, a test must repeat each operation well over countSlack times.
 const (
 	countSlack = 8
 	byteSlack  = 512 << 10
@@ -34,7 +34,7 @@ const (
 // settleTimeout is how long a program has to release what its last operations used.
 const settleTimeout = time.Minute
 
-// stallTimeout is how long one round may take.
+// stallTimeout is how long one call of the callback that is passed to Check may take.
 const stallTimeout = 10 * time.Minute
 
 // A Program is one of muster's programs, built so that its process can be measured.
@@ -139,7 +139,8 @@ func (p *Program) baseline(t testing.TB) sample {
 	return lowest
 }
 
-// growth returns a description of each amount in u that has grown by more than its slack since earlier.
+// growth returns a description of each amount in u that has grown too much compared with the given
+// earlier sample. A count may grow by countSlack, and a size by byteSlack or a tenth, whichever is more.
 func (u Usage) growth(earlier Usage) (all []string) {
 	for _, name := range slices.Sorted(maps.Keys(u)) {
 		slack := int64(countSlack)
@@ -153,8 +154,9 @@ func (u Usage) growth(earlier Usage) (all []string) {
 	return all
 }
 
-// Check calls round warmUp times and then n times more, with consecutive numbers from 0. It fails
-// the test if a program's usage does not return to what it was after the warm-up, or a round stalls.
+// Check runs the callback warmUp times, measures each program, and then runs the callback n more times.
+// The callback gets consecutive numbers from 0. Check fails the test if a program's usage does not
+// return to what it was after the warm-up, or if one call takes longer than stallTimeout.
 func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program) {
 	t.Helper()
 	run := func(i int) {

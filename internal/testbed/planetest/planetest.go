@@ -70,7 +70,7 @@ func (p *Plane) StartReplica(listen string) *Plane {
 	return q
 }
 
-// Resume starts the control plane on its directory, such as after Close.
+// Resume starts the control plane with the state in p.Config.Dir. Use it to restart after Close.
 func (p *Plane) Resume() {
 	p.Helper()
 	c, err := control.Open(p.Context(), p.Config)

@@ -39,7 +39,8 @@ type Request struct {
 	Name, Placement string
 	Put             *resource.VM
 	Remove, Stop    bool
-	// Breakpoint makes the agent wait after it has recorded this step, until the breakpoint changes.
+	// Breakpoint makes the agent pause after it has recorded this step of a migration, until a later
+	// request changes the breakpoint.
 	Breakpoint *resource.MigrationStep
 }
 
@@ -71,8 +72,8 @@ type Host struct {
 	responses           *json.Decoder
 }
 
-// NewSite starts a site with its files in dir. root is the hosts' root file system, as Root returns
-// it. nspawn is the path of scripts/nspawn.
+// NewSite starts a site with its files in dir. The first argument is the hosts' root file system, as
+// the function Root returns it. The last argument is the path of scripts/nspawn.
 func NewSite(root, dir, nspawn string) (s *Site, err error) {
 	s = &Site{Dir: filepath.Join(dir, "shared"), URL: "http://" + segment + "1"}
 	defer func() {
@@ -184,8 +185,8 @@ func (s *Site) save(name string, c tls.Certificate) error {
 	return os.WriteFile(filepath.Join(s.Dir, name+".pem"), append(certificate, key...), 0o600)
 }
 
-// boot starts the host's container on a writable overlay of root, waits for its systemd, configures
-// its network and starts its agent.
+// boot starts the host's container on a writable overlay of the given root file system, waits for its
+// systemd, configures its network and starts its agent.
 func (h *Host) boot(root, nspawn string) error {
 	s := h.site
 	certificate, err := s.NodeCertificate(h.Name, true)

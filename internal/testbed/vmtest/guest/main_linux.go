@@ -19,8 +19,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The guest writes a log to its disk, behind the boot file system. Sector 0 of the log has the counter.
-// The next logSectors sectors are a ring of the counter's latest values.
+// The guest counts the "count" requests that it receives, and logs the count on its disk so that tests
+// can detect lost writes. The log starts at logOffset, after the boot file system. Its sector 0 has the
+// current count, and the next logSectors sectors are a ring buffer of the latest counts.
 const (
 	logOffset  = 24 << 20
 	logSectors = 8192
