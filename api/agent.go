@@ -9,10 +9,11 @@ import (
 // AgentService is the API that an agent calls to enroll and to report in with its agent key.
 // See LinkService for the calls that use the node certificate.
 type AgentService interface {
-	// Register requests an approval code. It needs no credentials.
+	// Register requests an approval code, with which an operator can admit the machine. It needs no
+	// credentials.
 	Register(ctx context.Context, r RegisterRequest) (RegisterReply, error)
-	// RegisterStatus waits up to wait for the registration to be approved. It needs only the poll
-	// token.
+	// RegisterStatus waits up to wait for the registration to be approved. Its only credential is
+	// the poll token that Register returned.
 	RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (RegisterStatus, error)
 	// Enroll redeems an enrollment token. It needs no other credentials.
 	Enroll(ctx context.Context, r EnrollRequest) (EnrollReply, error)
@@ -47,7 +48,8 @@ var (
 			"wait":      `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for approval"`,
 		},
 	}
-	// OpEnroll is not retried after a lost response; the caller should retry with the same nonce.
+	// The client does not retry OpEnroll by itself after a lost response. The caller should repeat
+	// the request with the same EnrollRequest.Nonce, so that the used token is accepted again.
 	OpEnroll = &Operation{
 		Route: "POST /v1/agent/enroll", Actions: []Action{ActRegister},
 		ID: "enroll", Summary: "Redeem an enrollment token for an agent key",
@@ -91,8 +93,8 @@ type RegisterRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// A RegisterReply carries the approval code for the operator and the poll token for the
-// agent.
+// A RegisterReply carries the code with which an operator approves the registration, and the
+// token with which the agent polls RegisterStatus for that approval.
 type RegisterReply struct {
 	ServerUUID          string            `json:"server_uuid"`
 	State               RegistrationState `json:"state"`

@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// A Cause says who asked for a change, and why. The audit entries of work that the control plane
-// or an agent does later have these fields in their detail.
+// A Cause says who asked for a change, and why. When the control plane or an agent carries the
+// change out later, the audit entries for that work include these fields in their detail.
 type Cause struct {
 	By      string `json:"requested_by,omitempty"` // operator:NAME or key:ID; empty if muster decided
 	Reason  string `json:"reason,omitempty"`
 	Rollout string `json:"rollout_id,omitempty"` // ID of the rollout that made the change
 }
 
-// MaxReasonBytes is the length of the longest reason.
+// MaxReasonBytes limits the length of the reason that a caller gives for a change.
 const MaxReasonBytes = 512
 
 type reasonKey struct{}
 
-// WithReason returns a context whose changes are recorded in the audit log with a reason, which
-// must be one line of text. It applies to the operations for which Operation.AcceptsReason is true.
-// With an empty reason, it returns ctx unchanged.
+// WithReason returns a context that carries a reason, which must be one line of text. API calls
+// made with that context record the reason in the audit log, if Operation.AcceptsReason is true
+// for them. With an empty reason, WithReason returns ctx unchanged.
 func WithReason(ctx context.Context, reason string) context.Context {
 	if reason == "" {
 		return ctx
@@ -35,7 +35,7 @@ func ReasonOf(ctx context.Context) string {
 }
 
 // AcceptsReason reports whether o takes the parameter "reason" for the audit log. Every operation
-// by which an operator changes something does.
+// by which an operator changes something does. The same operations accept an idempotency key.
 func (o *Operation) AcceptsReason() bool { return o.AcceptsIdempotencyKey() }
 
 // A HistoryEntry is one thing that happened to a machine.

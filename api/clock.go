@@ -14,12 +14,12 @@ const (
 	MinClockSkew = time.Minute
 )
 
-// ClockSkew returns how far a remote clock, which read theirs, is ahead of the local clock, which
-// read ours, rounded to minutes. It is negative if the remote clock is behind. It is 0 if the two
-// differ by less than MinClockSkew, or if theirs is the zero time.
-func ClockSkew(theirs, ours time.Time) time.Duration {
-	skew := theirs.Sub(ours)
-	if theirs.IsZero() || skew.Abs() < MinClockSkew {
+// ClockSkew compares the readings of two clocks, and returns how far the remote clock is ahead of
+// the local one, rounded to minutes. The result is negative if the remote clock is behind. It is 0
+// if the two differ by less than MinClockSkew, or if the remote reading is the zero time.
+func ClockSkew(remote, local time.Time) time.Duration {
+	skew := remote.Sub(local)
+	if remote.IsZero() || skew.Abs() < MinClockSkew {
 		return 0
 	}
 	// A Duration holds at most 292 years. Clamping to less keeps the rounding from overflowing.
@@ -70,7 +70,7 @@ func (b *BooterStatus) ClockProblem() string {
 	return clockProblem(time.Duration(b.ClockSkewSeconds) * time.Second)
 }
 
-// ClockRemedy ends every description of a skewed clock.
+// ClockRemedy is the advice that is appended to the description of a skewed clock.
 const ClockRemedy = "synchronize it with NTP"
 
 func clockProblem(skew time.Duration) string {
@@ -80,7 +80,7 @@ func clockProblem(skew time.Duration) string {
 	return ClockFault(skew) + "; " + ClockRemedy
 }
 
-// ClockFault describes a skewed clock, without the remedy.
+// ClockFault says how far a clock is from the control plane's, without appending ClockRemedy.
 func ClockFault(skew time.Duration) string {
 	return "its clock is " + DescribeClockSkew(skew) + " the control plane's"
 }

@@ -10,15 +10,15 @@ type PlacementData struct {
 	Disk      string `json:"disk_id,omitempty"`
 	// Ended means that the placement has ended, and has left the data behind.
 	Ended bool `json:"ended,omitempty"`
-	// Retained means that the placement ended because its module was removed, and that it returns
-	// to the data if the module is deployed again. See BlueprintPlacement.Retained.
+	// Retained means that the placement ended because its module was removed, and that the data is
+	// used again if the module is deployed again. See BlueprintPlacement.Retained.
 	Retained bool `json:"retained,omitempty"`
 }
 
 // Title names the placement and its node.
 func (d PlacementData) Title() string { return d.Name + " on " + d.NodeName }
 
-// Summary describes data that was left behind.
+// Summary says on which node an ended placement left its data, and whether the data is retained.
 func (d PlacementData) Summary() string {
 	if d.Retained {
 		return d.Name + " left data on " + d.NodeName + ", to which it returns if module " + d.Module + " is deployed again"
@@ -51,7 +51,7 @@ type ReleaseDataRequest struct {
 	Disk      string `json:"disk_id,omitempty"`
 }
 
-// ReleasedData lists the data that was given up.
+// ReleasedData lists the placements whose data a ReleaseDataRequest gave up.
 type ReleasedData struct {
 	Released []PlacementData `json:"released"`
 }

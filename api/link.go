@@ -21,7 +21,8 @@ const NodeSilence = 2 * time.Minute
 // method takes a node ID, so an agent cannot act for another node.
 type LinkService interface {
 	// LinkCertificate signs a new node certificate. It accepts the agent key or the
-	// current certificate, and is the only method that accepts an expired one.
+	// current certificate as the credential, and is the only method that accepts an expired
+	// certificate.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
 	// LinkModuleCertificate signs a certificate for one of the node's placements. It uses the CA of
 	// the placement's module, or the CA of a module that this module lists in its "after" field.
@@ -29,13 +30,14 @@ type LinkService interface {
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
-	// LinkStored returns the digests of the documents that the control plane has stored for the
-	// node, so that the agent can skip uploading those that have not changed.
+	// LinkStored returns the digests of the documents that the agent has uploaded earlier and the
+	// control plane has stored, so that the agent can skip uploading unchanged documents.
 	LinkStored(ctx context.Context, q StoredQuery) (StoredDocuments, error)
 	// LinkReport submits the result of applying a declaration. A late or duplicate
 	// report is not an error.
 	LinkReport(ctx context.Context, r resource.Report) error
-	// LinkProfile submits the machine's profile. The agent calls it when the profile changes.
+	// LinkProfile submits the agent's description of its machine, including the facts that templates
+	// can use. The agent calls it when that description changes.
 	LinkProfile(ctx context.Context, p Profile) error
 	// LinkHardware submits the machine's hardware inventory. The agent calls it when the hardware
 	// changes.
@@ -43,10 +45,10 @@ type LinkService interface {
 	// LinkSoftware submits the machine's software. The agent leaves out the PackageList, unless the
 	// receipt for its previous call asked for that list.
 	LinkSoftware(ctx context.Context, s Software) (SoftwareReceipt, error)
-	// LinkServices submits the state of the machine's systemd units. The agent reads the units for
-	// each probe, and calls LinkServices when they have changed.
+	// LinkServices submits the state of the machine's systemd units. The agent reads the units each
+	// time it checks its placements' health, and calls LinkServices when the units have changed.
 	LinkServices(ctx context.Context, s Services) error
-	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
+	// SetLinkOwned replaces the control plane's copy of the list of resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 	// LinkOwned returns the control plane's copy of the managed resources to an agent
 	// that has lost its local state.
@@ -59,9 +61,10 @@ type LinkService interface {
 	// digests let an admin see what accepting the rollback would change on the node.
 	SetLinkDigests(ctx context.Context, d DeclarationDigests) error
 	// LinkKey returns the next agent key to an agent that was asked to rekey. At first the new key
-	// is valid only for LinkCertificate. That call makes it replace the current key.
+	// is valid only for LinkCertificate. Once the agent uses it there, it replaces the current key.
 	LinkKey(ctx context.Context) (LinkKey, error)
-	// LinkLogs submits a batch of log lines. It returns CodeGone once the reader has left.
+	// LinkLogs submits a batch of log lines. It returns CodeGone once the client that requested
+	// the log has stopped reading.
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
 	// LinkErasure asks for permission to start an erasure, or reports its progress or result.
 	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
@@ -69,13 +72,13 @@ type LinkService interface {
 	LinkBurnIn(ctx context.Context, r BurnInReport) error
 	// LinkPatch submits the result of a PatchInstruction. A late or duplicate result is not an error.
 	LinkPatch(ctx context.Context, r PatchResult) error
-	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what that
-	// member must do.
+	// LinkQuorum submits the state of the node's member of the trust quorum (the group of nodes
+	// that hold shares of the disk encryption secret), and returns what that member must do.
 	LinkQuorum(ctx context.Context, r QuorumReport) (QuorumAssignment, error)
-	// LinkPackage returns the signed description of one of the agent's own packages.
+	// LinkPackage returns the signed description of an installation package of the agent program.
 	LinkPackage(ctx context.Context, ref PackageRef) (SignedPackage, error)
-	// LinkPackageFile opens the file of one of the agent's own packages. The caller must verify the
-	// content against the result of LinkPackage.
+	// LinkPackageFile opens the file of an installation package of the agent program. The caller must
+	// verify the content against the result of LinkPackage.
 	LinkPackageFile(ctx context.Context, ref PackageRef) (io.ReadCloser, error)
 }
 
@@ -101,8 +104,8 @@ var (
 		ID: "link-stored", Summary: "Get the digests of the node's stored documents",
 		Lenient: true, Limits: Limits{Body: SmallBodyLimit, Queue: NodeQueue, Stores: storesNothing},
 	}
-	// The limit on objects of OpLinkReport is so high that a real agent's report reaches the limit
-	// on values first.
+	// Limits.Objects of OpLinkReport is so high that a real agent's report would exceed
+	// Limits.Values first.
 	OpLinkReport = &Operation{
 		Route: "POST /v1/link/report", Actions: []Action{ActLink},
 		ID: "link-report", Summary: "Report the result of an apply",
@@ -167,8 +170,8 @@ var (
 		ID: "link-key", Summary: "Get the next agent key after a rekey command",
 		Limits: Limits{Stores: "one key, after a rekey command"},
 	}
-	// The body limit of OpLinkLogs is at most MediumBodyLimit. Log uploads therefore need no share
-	// of the memory budget, and never delay reports.
+	// The body limit of OpLinkLogs is at most MediumBodyLimit. Log uploads therefore do not count
+	// against the memory budget for large requests, and never make a report wait for that budget.
 	OpLinkLogs = &Operation{
 		Route: "POST /v1/link/logs", Actions: []Action{ActLink},
 		ID: "link-logs", Summary: "Send log lines that a reader requested",
@@ -208,7 +211,7 @@ var (
 	}
 )
 
-// A LinkKey is a node's next agent key.
+// A LinkKey is the new agent key that replaces a node's current one after a rekey command.
 type LinkKey struct {
 	APIKey string `json:"api_key"`
 }
@@ -228,7 +231,8 @@ const CertificateTTL = 30 * 24 * time.Hour
 // P-256 key. Everything but the key is ignored.
 type CertificateRequest struct {
 	CSR string `json:"csr"`
-	// CA is the CAConfirmation of the certificates that the agent has saved.
+	// CA tells the control plane which CA certificates the agent has saved, during a rotation of the
+	// CA. It is the result of CAConfirmation for those certificates.
 	CA string `json:"ca,omitempty" maxLength:"64"`
 }
 
@@ -259,7 +263,7 @@ type LinkPoll struct {
 	// Missed is set if the agent may have lost a response, because the agent has just started or
 	// its last poll was interrupted. Pending commands are then redelivered immediately.
 	Missed bool `json:"missed,omitempty"`
-	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
+	// Probed is set if the agent has just checked its placements' health, as LinkResponse.Probe
 	// asked, and the control plane has accepted the results.
 	Probed bool `json:"probed,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
@@ -271,10 +275,10 @@ type LinkPoll struct {
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
 	// submitted a QuorumReport since it started.
 	Quorum string `json:"quorum,omitempty"`
-	// Shared describes the agent's copies of the shared sets (the DNS zone and the overlay's
-	// peers), and acknowledges the versions that the node has loaded. It is empty in a Busy poll.
+	// Shared describes the agent's copies of the DNS zone and of the overlay network's peer
+	// list, and acknowledges the versions that the node has loaded. It is empty in a Busy poll.
 	Shared SharedCopies `json:"shared,omitzero"`
-	// Load is nil if the agent could not measure it.
+	// Load is the machine's current load, or nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
 	// Time is the reading of the machine's clock.
 	Time time.Time `json:"time,omitzero"`
@@ -289,18 +293,19 @@ func (p LinkPoll) CheckCapability() error {
 		"install a newer muster-host on the node", p.Version, p.Capability, Build, MinCapability)
 }
 
-// A LinkResponse carries pending updates, if there are any.
+// A LinkResponse answers an agent's poll. It carries the node's pending updates and work, if any.
 type LinkResponse struct {
 	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
 	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	// Shared has an update for each shared set that the declaration names, if the agent's copy is behind.
+	// Shared has updates to the DNS zone and to the overlay network's peer list. Each is sent only if
+	// the node's declaration uses it and the agent's copy is out of date.
 	Shared []SharedUpdate `json:"shared,omitempty"`
 	// Commands lists the commands that are pending for the node.
 	Commands []CommandKind `json:"verbs,omitempty"`
-	// GiveUp lists the resources of a CommandGiveUp.
+	// GiveUp lists the resources that a CommandGiveUp tells the agent to stop managing.
 	GiveUp []resource.Ref `json:"give_up,omitempty"`
-	// Probe asks the agent to probe its placements now, report any change, and poll again
+	// Probe asks the agent to check its placements' health now, report any change, and poll again
 	// with LinkPoll.Probed.
 	Probe bool `json:"probe,omitempty"`
 	// Logs lists the log requests that the agent has not answered yet.
@@ -321,20 +326,21 @@ type LinkResponse struct {
 	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
 	// empty list revokes all keys.
 	SSHKeys *[]string `json:"ssh_keys,omitempty"`
-	// Time is the reading of the control plane's clock, against which the agent checks the tickets
-	// in Logs. It is set only if Logs is not empty.
+	// Time is the reading of the control plane's clock, against which the agent checks the validity
+	// of the ticket that authorizes each request in Logs. It is set only if Logs is not empty.
 	Time time.Time `json:"time,omitzero"`
-	// Checkpoint is a signed position in the audit log that covers this response. The agent
-	// keeps it and sends it back; see CheckpointHeader.
+	// Checkpoint is a signed position in the audit log, at or after the changes in this response. The
+	// agent keeps it and sends it back, so that the control plane can notice if its database has lost
+	// entries; see CheckpointHeader.
 	Checkpoint string `json:"checkpoint,omitempty"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`
 }
 
-// HasNews reports whether the response tells the node to change something. If so, Checkpoint covers
-// that change, and the agent saves the checkpoint before it acts. A request for a probe or for logs
-// does not count as a change.
+// HasNews reports whether the response tells the node to change something. If so, the agent saves
+// the response's Checkpoint before it acts. A request for a health check or for logs does not count
+// as a change.
 func (a LinkResponse) HasNews() bool {
 	changesConfiguration := a.Declaration != nil || len(a.Shared) > 0 || a.SSHKeys != nil
 	hasJob := len(a.Erasures) > 0 || a.Patch != nil || a.BurnIn != nil
@@ -360,8 +366,8 @@ type NodeLink struct {
 	// or fallen silent. The node may have gone down together with that replica, and has a limited
 	// time to poll again.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
-	// Shared is the state of the node's copies of the shared sets. On a replica of musterd other
-	// than the one that the agent polls, it may be a minute old.
+	// Shared is the state of the node's copies of the DNS zone and of the overlay network's peer
+	// list. On a replica of musterd other than the one that the agent polls, it may be a minute old.
 	Shared SharedStatus `json:"shared,omitzero"`
 
 	// The remaining fields are known only inside the control plane. PolledAt is when the

@@ -124,20 +124,20 @@ func (s Selector) Matches(a Attributes) bool {
 	return true
 }
 
-// Mentions reports whether a term has one of the keys.
+// Mentions reports whether any term of s tests one of the given keys.
 func (s Selector) Mentions(keys ...string) bool {
 	return slices.ContainsFunc(s, func(t selectorTerm) bool { return slices.Contains(keys, t.key) })
 }
 
 // SelectorKeys describes the keys that one kind of object has besides its labels.
 type SelectorKeys struct {
-	Noun   string
+	Noun   string              // what error messages call this kind of object
 	Texts  []string            // properties that can have any value
 	Names  []string            // properties that name an object, which must exist
 	States map[string][]string // properties with their possible values
 }
 
-// Strings converts named strings to plain ones.
+// Strings converts a slice of a named string type to a []string.
 func Strings[S ~string](of []S) []string {
 	all := make([]string, len(of))
 	for i, s := range of {
@@ -146,7 +146,7 @@ func Strings[S ~string](of []S) []string {
 	return all
 }
 
-// Parse parses a selector, and checks it against all, the attributes of the objects that it will be
+// Parse parses a selector, and checks it against the attributes of all the objects that it will be
 // applied to. A key, name or state that does not exist is a CodeInvalid problem, because a mistyped
 // term would match nothing or, if negated, everything.
 func (k SelectorKeys) Parse(text string, all iter.Seq[Attributes]) (Selector, error) {
@@ -192,7 +192,7 @@ func (k SelectorKeys) check(t selectorTerm, all iter.Seq[Attributes]) error {
 		case slices.Contains(k.Names, t.key):
 			names := ListSome(slices.Collect(maps.Keys(valuesInUse)))
 			return Invalid("selector", "no %s has the %s %.70q; in use: %s", k.Noun, t.key, v, names)
-		case !isState && ValidateLabel("any", v) != nil:
+		case !isState && ValidateLabel("any", v) != nil: // the key is a dummy; only the value is checked
 			return Invalid("selector", "%.70q cannot be the value of a label; to match several values, write %s in (A,B)", v, t.key)
 		}
 	}

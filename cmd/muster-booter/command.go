@@ -139,7 +139,8 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	return b.Run(c.Context())
 }
 
-// lockDir locks the booter's directory, so that two booters on one server cannot share an install journal.
+// lockDir locks the booter's directory, so that two booters on one server cannot write to the same
+// journal of machine installations.
 func lockDir(dir string) (*flock.Lock, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -196,6 +197,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
+	// A CA that the booter has saved from the control plane takes precedence, unless --ca has changed.
 	ca := clientfile.OpenCA(filepath.Join(s.dir, "ca.json"), trust, warn)
 	trust, cfg.SavedCA = ca.Trust, ca.Confirmation
 
@@ -228,7 +230,8 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	return cfg, nil
 }
 
-// readKey reads a file that contains an API key. Errors name flag, the flag that gave the file.
+// readKey reads a file that contains an API key. The argument flag is the command-line flag
+// that named the file, for error messages.
 func readKey(flag, file string) (string, error) {
 	key, err := readSecret(flag, file)
 	if err != nil {
@@ -240,7 +243,8 @@ func readKey(flag, file string) (string, error) {
 	return key, nil
 }
 
-// readSecret reads a file that contains one secret. Errors name flag, the flag that gave the file.
+// readSecret reads a file that contains one secret. The argument flag is the command-line flag
+// that named the file, for error messages.
 func readSecret(flag, file string) (string, error) {
 	t, err := textfile.Value(os.ReadFile(file))
 	if err != nil {
@@ -252,8 +256,9 @@ func readSecret(flag, file string) (string, error) {
 	return t, nil
 }
 
-// storedBusPassword reads the boot bus password, or generates and stores one. The password
-// must persist, because booted machines keep using it after the booter restarts.
+// storedBusPassword reads the password with which new machines log in to the booter's AMQP server
+// (the boot bus), or generates and stores one. The password must persist, because booted machines
+// keep using it after the booter restarts.
 func (s *settings) storedBusPassword(who identity) (string, error) {
 	const name = "bus-password"
 	// Another user owns the directory, so do not follow symlinks out of it.

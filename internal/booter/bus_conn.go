@@ -28,9 +28,9 @@ const (
 	requestQueue      = "ur.request."     // the prefix of a machine's queue name, which continues with UUID.MAC
 )
 
-// busConn is one TCP connection. It has three goroutines: a reader, a writer and, once
-// the machine is known, one that calls the control plane. No lock is held while writing
-// to the socket.
+// busConn is a new machine's TCP connection to the booter's AMQP server. It has three goroutines:
+// a reader, a writer and, once the machine is known, one that calls the control plane. No lock is
+// held while writing to the socket.
 type busConn struct {
 	bus            *Bus
 	net            net.Conn
@@ -43,9 +43,9 @@ type busConn struct {
 	counted        int           // bytes included in bus.buffered; guarded by bus.mu
 	refused        bool          // a rejection was already logged; reader goroutine only
 
-	// Identity, parsed from the queue name. The reader goroutine writes it once, under
-	// mu, before adding the connection to bus.holders. Code that finds the connection
-	// there may read it without the lock.
+	// The machine's identity, parsed from the name of the queue that it declares; the field name is
+	// UUID.MAC. The reader goroutine writes these fields once, under mu, before adding the connection
+	// to bus.holders. Code that finds the connection there may read them without the lock.
 	name, uuid, mac string
 	routingID       string // UUID and MAC as the machine formats them in routing keys
 
@@ -144,8 +144,8 @@ func (c *busConn) retainedBytes() int {
 	return n
 }
 
-// setDeadline sets the read deadline: twice the negotiated heartbeat, or the login
-// deadline if no queue has been declared. It returns false if the session has ended.
+// setDeadline sets the read deadline to two heartbeat intervals from now, or to loginDeadline if
+// the machine has not yet declared its queue. It returns false if the AMQP session has ended.
 func (c *busConn) setDeadline(loginDeadline time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -303,10 +303,12 @@ func (c *busConn) currentPublicKey() string {
 func (c *busConn) canExecute() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// A script's routing key ends in a request ID, for which "x" stands in here.
 	return c.sysinfo != nil && c.sess.Ready() && c.sess.Routes(executeKey+c.routingID+".x") > 0
 }
 
-// deliver sends a message on this connection. It fails if no queue matches the key.
+// deliver sends a message on this connection. It fails if the machine has no queue bound to the
+// given routing key.
 func (c *busConn) deliver(key string, body []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -337,6 +339,7 @@ func (c *busConn) authorizeQueue(queue string) *amqp.Error {
 	if !ok {
 		return nil // a private queue, used only for pings
 	}
+	// refuse logs the refusal. If report is true, it also queues it for the control plane.
 	refuse := func(uuid, mac, reason string, report bool) *amqp.Error {
 		c.refused = true
 		c.bus.counts.add("bus_refused_names")

@@ -32,13 +32,14 @@ func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
 	return base64.StdEncoding.EncodeToString(signature), err
 }
 
-// VerifyTombstone reports whether signed is a statement that the machine with this
-// agent key was expunged, signed by one of the PEM certificates in ca.
+// VerifyTombstone reports whether the argument signed is a result of SignTombstone for the given
+// agent key, made with the key of one of the PEM certificates in ca. If so, the machine was expunged.
 func VerifyTombstone(ca []byte, key, signed string) bool {
 	return isSignedBy(ca, tombstoneDigest(KeyID(key)), signed)
 }
 
-// isSignedBy reports whether signed is a signature of digest by one of the PEM certificates in ca.
+// isSignedBy reports whether the argument signed is a base64 ECDSA signature of the digest, made with
+// the key of one of the PEM certificates in ca.
 func isSignedBy(ca, digest []byte, signed string) bool {
 	signature, err := base64.StdEncoding.DecodeString(signed)
 	if err != nil {

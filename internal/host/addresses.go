@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// addressFile returns the path of the learned control plane addresses in a state directory.
+// addressFile returns the path of the file in the given state directory that holds the control plane
+// addresses that the agent has learned.
 func addressFile(state string) string { return filepath.Join(state, "addresses") }
 
 // learnAddresses returns the control plane's addresses for a running agent, starting with those in
@@ -41,8 +42,8 @@ func newCommandClient(state string, c setup.Credential, t client.Trust) (*client
 	return client.NewWithAddresses(addresses, "", t)
 }
 
-// useProxy makes every client that uses addresses follow the proxy setting saved in the state
-// directory. Requests to this machine itself bypass the proxy.
+// useProxy makes every client that is built on the given address list follow the proxy setting saved in
+// the state directory. Requests to this machine itself bypass the proxy.
 func useProxy(addresses *client.Addresses, state string) {
 	proxy.UseStateDir(state)
 	addresses.Proxy = client.ExceptThisHost(proxy.ForRequest)

@@ -99,7 +99,8 @@ func checkNotEnrolled(state string, t enrolltoken.Token) error {
 		"To enroll an active node as a new one, retire it first (muster machine retire %s)", path, node, node)
 }
 
-// sameFleet reports whether a certificate in ca has the fingerprint in a token.
+// sameFleet reports whether one of the PEM certificates in ca has the given SHA-256 fingerprint, which
+// comes from an enrollment token.
 func sameFleet(ca string, fingerprint []byte) bool {
 	for block, rest := pem.Decode([]byte(ca)); block != nil; block, rest = pem.Decode(rest) {
 		if sum := sha256.Sum256(block.Bytes); subtle.ConstantTimeCompare(sum[:], fingerprint) == 1 {

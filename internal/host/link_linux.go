@@ -26,8 +26,8 @@ import (
 )
 
 // runNode runs a node that has the state directory dir and receives declarations from the control plane.
-// supervised means that a service manager restarts the agent when it exits, which lets the agent update
-// itself. It returns when ctx ends, or with one of the errors of agent.Run.
+// The argument supervised says that a service manager restarts the agent when it exits, which lets the
+// agent update itself. runNode returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
 	checkpoint := credential.LoadCheckpoint(dir)
 	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
@@ -45,7 +45,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
-	defer func() { l.releaseRunLock() }() // moveState may replace this function
+	defer func() { l.releaseRunLock() }() // read the field late, because moveState may replace it
 	var err error
 	l.keyClient, err = l.newClient(c.APIKey, l.trust())
 	if err != nil {
@@ -71,6 +71,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 		return err
 	}
 	if l.image != "" {
+		// If this is the trial boot of a new image, prove early that it can reach the control plane.
 		go l.contactDuringTrial(l.keyClient)
 	}
 	err = agent.Run(l)
@@ -120,7 +121,7 @@ type link struct {
 	powerOff func() error
 
 	ledgerWasIntact   bool                         // the ledger of owned resources was intact after the last apply
-	shared            map[string]api.SharedVersion // versions of the shared sets on disk; set by Load
+	shared            map[string]api.SharedVersion // versions of the DNS zone and the overlay's peer list on disk; set by Load
 	checkpoint        *credential.Checkpoint
 	lastPollSucceeded bool
 	loggedRefusal     string // type of the last logged error with which a recovering control plane refused a poll
@@ -173,8 +174,8 @@ func (l *link) Log(text string) {
 	}
 }
 
-// withStore calls do with the state directory locked and its ledger open, and releases
-// both afterward.
+// withStore locks the state directory and opens the ledger, the list of resources that the agent
+// manages. It then calls the given function, and releases both afterward.
 func (l *link) withStore(do func(*store) error) error {
 	return l.withLock(func(d *state.Dir) error {
 		ledger, err := d.Ledger()
@@ -185,8 +186,9 @@ func (l *link) withStore(do func(*store) error) error {
 	})
 }
 
-// withLock calls do with the state directory locked. Enrollment takes the same lock, so
-// after a re-enrollment nothing is applied or stored on behalf of the previous node.
+// withLock calls the given function with the state directory locked, unless the credential has been
+// replaced. Enrollment takes the same lock, so after a re-enrollment nothing is applied or stored on
+// behalf of the previous node.
 func (l *link) withLock(do func(*state.Dir) error) error {
 	if l.fatalErr != nil {
 		return l.fatalErr
@@ -204,8 +206,8 @@ func (l *link) withLock(do func(*state.Dir) error) error {
 	return do(d)
 }
 
-// Load reads the saved state and the versions of the shared sets. A damaged state counts as empty, so that
-// the control plane sends the declaration again.
+// Load reads the saved state, and the versions of the saved DNS zone and overlay peer list. A damaged
+// state counts as empty, so that the control plane sends the declaration again.
 func (l *link) Load() (h agent.PersistedState, err error) {
 	err = l.withStore(func(s *store) (err error) {
 		if err := l.loadSharedVersions(s.dir); err != nil {
@@ -230,8 +232,8 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 func (l *link) Save(h agent.PersistedState) error {
 	return l.withStore(func(s *store) error {
 		if h.Declaration == nil {
-			// The machine has just become a node, or a different node. Any shared sets on disk were
-			// sent to its previous identity.
+			// The machine has just become a node, or a different node. Any DNS zone or overlay peer
+			// list on disk was sent to its previous identity.
 			clear(l.shared)
 			if err := dropShared(s.dir); err != nil {
 				return err
@@ -243,7 +245,7 @@ func (l *link) Save(h agent.PersistedState) error {
 
 // LedgerLost reports whether the ledger of owned resources must be recovered from the
 // control plane. An empty ledger counts as lost, so that a node with no resources
-// checks the control plane's copy. A retiring node is exempt.
+// checks the control plane's copy, except on a node that is retiring.
 func (l *link) LedgerLost() (lost bool, err error) {
 	err = l.withStore(func(s *store) error {
 		h, err := s.loadState()
@@ -256,11 +258,11 @@ func (l *link) LedgerLost() (lost bool, err error) {
 	return lost, err
 }
 
-// Apply makes the machine match d, keeps the control plane informed while that takes, and then passes d on
-// to the subsystems that monitor it.
+// Apply makes the machine match d, and sends keepalives and health changes to the control plane while it
+// works. It then passes d on to the subsystems that monitor the declared resources.
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	// A change that needs confirmation is tested with a new connection, because a firewall may block only
-	// new connections.
+	// Drop the connection to the control plane after a network change, or a change that must be confirmed by
+	// reaching the control plane. A firewall may block only new connections, so an existing one proves nothing.
 	defer func() {
 		touchedNetwork := func(line resource.Line) bool {
 			return line.Ref == resource.NetworkRef && line.Outcome != resource.OutcomeOK
@@ -273,7 +275,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	l.erasures.SetDeclaration(d)
 	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
 	defer stopKeepalives()
-	stopVerdicts := l.sendVerdicts(busyHealthInterval)
+	stopHealthReports := l.sendVerdicts(busyHealthInterval)
 	endApply := l.patches.BeginApply(d)
 	defer func() { endApply(r, err) }()
 	defer debug.FreeOSMemory() // the next apply is minutes away
@@ -288,8 +290,8 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	dataDisks := l.e.linuxMachine().DataDisks
 	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
 	r, err = l.applyAndMoveState(dataDisks, func(s *store) (resource.Report, error) {
-		// Without its ledger the agent applies only a revert, which may be the only way to reach the
-		// control plane and recover the ledger.
+		// If the ledger of managed resources is lost, the agent only reverts to an earlier declaration.
+		// A revert may be the only way to reach the control plane and recover the ledger.
 		lostErr := l.checkLedger(s)
 		if lostErr != nil && trigger != resource.TriggerRevert {
 			return resource.Report{}, lostErr
@@ -303,7 +305,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.ledgerWasIntact = s.ledgerIntact()
 		return r, err
 	})
-	stopVerdicts()
+	stopHealthReports()
 
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
@@ -333,8 +335,8 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 const firstKeepalive = 4 * time.Second
 
 // sendKeepalives tells the control plane at the given interval that the agent is busy, until stop is called.
-// This keeps a slow apply, such as a package installation, from looking like a disconnection. generation is
-// that of the declaration which the agent has.
+// This keeps a slow apply, such as a package installation, from looking like a disconnection. The keepalives
+// report the given generation as that of the agent's current declaration.
 func (l *link) sendKeepalives(interval time.Duration, generation int64) (stop func()) {
 	if l.certClient == nil || l.identity.Certificate == nil {
 		return func() {}
@@ -361,7 +363,8 @@ func (l *link) Updated() bool {
 }
 
 // MarkProven records that the booted image and the running agent version have reached the control plane.
-// That cancels the fallback from a new image, and makes a supervised agent the target of later rollbacks.
+// A new image that is on trial then no longer falls back to the image on the disks. If a service manager
+// supervises the agent, its executable is saved as the version to roll back to after a failed update.
 func (l *link) MarkProven() error {
 	if l.image != "" {
 		if err := l.e.linuxMachine().LocalBoot.EndTrial(); err != nil {
@@ -396,7 +399,7 @@ func (l *link) DeleteIdentity() error {
 // Recover fetches the control plane's copy of the ledger of owned resources, and
 // restores the entries that are still accurate.
 func (l *link) Recover() (rejected []resource.Line, err error) {
-	mirror, err := l.certClient.LinkOwned(l.ctx)
+	remoteCopy, err := l.certClient.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
 	}
@@ -411,13 +414,13 @@ func (l *link) Recover() (rejected []resource.Line, err error) {
 			return err == nil && filepath.Dir(original) == s.dir.Originals()
 		}
 		var restored int
-		restored, rejected, err = agent.Recover(mirror, drivers, s.ledger, hasBackup)
+		restored, rejected, err = agent.Recover(remoteCopy, drivers, s.ledger, hasBackup)
 		if err != nil {
 			return err
 		}
-		if len(mirror) > 0 {
+		if len(remoteCopy) > 0 {
 			l.e.logf("the ledger of managed resources was lost; "+
-				"the control plane's copy lists %d resources, of which %d were recovered", len(mirror), restored)
+				"the control plane's copy lists %d resources, of which %d were recovered", len(remoteCopy), restored)
 		}
 		for _, line := range rejected {
 			l.e.logf("%s is no longer managed: %s", line.Ref, line.Reason)
@@ -467,7 +470,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 		p.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
 	response, err := l.poll(ctx, l.certClient, l.Node(), p)
-	l.e.standing.Note(err)
+	l.e.standing.Note(err) // record whether the control plane still accepts the node's credential
 	l.lastPollSucceeded = err == nil
 	if err == nil {
 		l.loggedRefusal = ""
@@ -490,6 +493,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	if err != nil && interrupted && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil // canceling the poll for a local event is not a failure
 	}
+	// The poll's result decides which documents must be uploaded again, and whether tasks may run.
 	l.reporting.uploads.Polled(response, err)
 	l.monitor.tasks.polled(response, err)
 	if err != nil {
@@ -502,8 +506,8 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 const checkpointSaveInterval = time.Hour
 
 // saveCheckpoint stores the checkpoint of a response, a signed statement of how far the control plane's
-// audit log has come. If the response has news, the checkpoint is on disk before the agent acts.
-// Even after a restart, the agent can then show that a restored control plane has lost that response.
+// audit log has come. If the response asks for a change, the checkpoint is on disk before the agent
+// acts. Even after a restart, the agent can then prove that a restored database has lost that change.
 func (l *link) saveCheckpoint(response api.LinkResponse) {
 	maxAge := checkpointSaveInterval
 	if response.HasNews() {
@@ -533,7 +537,8 @@ func (l *link) handleRecovery(err error) {
 }
 
 // sendDigests sends the digests of the node's declaration to a control plane that has refused a poll
-// because it holds the node after a restore. It sends nothing if the control plane already has them.
+// because its restored database lacks that declaration. It sends nothing if the control plane already
+// has the digests.
 func (l *link) sendDigests(refusal *api.Problem) error {
 	h, err := l.Load()
 	if err != nil {
@@ -550,8 +555,8 @@ func (l *link) sendDigests(refusal *api.Problem) error {
 	return nil
 }
 
-// setSSHKeys installs the boot policy's keys. After a failure, the next poll's digest
-// makes the control plane send them again.
+// setSSHKeys installs the boot policy's keys. After a failure, the SSHKeysDigest in the next poll
+// still differs from that of the policy's keys, so the control plane sends them again.
 func (l *link) setSSHKeys(keys []string) {
 	if err := l.e.linuxMachine().SetSSHKeys(api.AuthorizedKeys(keys)); err != nil {
 		l.Log(err.Error())

@@ -23,8 +23,8 @@ type savedPatch struct {
 }
 
 // patch carries out one patch instruction on a machine with the declaration d, which may be nil. It
-// implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that finds
-// a resource that the updates have broken.
+// implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that
+// apply finds a resource that the updates have broken.
 func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
 	if l.e.machine.Profile().ServiceManager != "systemd" {
 		return api.PatchResult{
@@ -76,8 +76,9 @@ func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent
 	if saved.Rollout != rollout {
 		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: l.patches.Faulty()}}
 	}
-	// If no apply has followed an earlier attempt, the versions from before that attempt stay, because
-	// workloads have yet to restart for the packages that it updated.
+	// Save the current package versions, so that the next apply can restart the workloads whose packages
+	// have changed. If no apply has followed an earlier attempt, keep the versions from before that attempt,
+	// because those restarts are still outstanding.
 	if !saved.AwaitsApply {
 		if saved.Versions, err = declaredPackageVersions(d); err != nil {
 			return agent.PatchBaseline{}, err
@@ -113,7 +114,8 @@ func declaredPackageVersions(d *resource.Declaration) (map[resource.Ref]string, 
 }
 
 // applyAfterPatch applies w for the running agent. If package updates were installed since the last apply,
-// it passes on the state from before them, and afterward unblocks the units that were suspended for them.
+// it gives the apply the state that was saved before the updates, for comparison. Afterward it unblocks the
+// systemd units that were kept from starting during the updates.
 func (s *store) applyAfterPatch(e *env, w agent.Work) (resource.Report, error) {
 	saved := loadRecord[savedPatch](e, s, patchRecord)
 	if saved.AwaitsApply {

@@ -29,7 +29,8 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, _ bool
 	return runHeartbeat(ctx, e, dir, c, false)
 }
 
-// replaceIdentity only calls store, since illumos keeps no other state.
+// replaceIdentity only calls the function store, which saves the new credential. On illumos the agent
+// keeps no other state that belongs to the previous identity.
 func replaceIdentity(_ string, _ func(string), store func() error) error { return store() }
 
 // smfCommand prints the service manifest, to be saved where SmartOS imports manifests
@@ -42,8 +43,8 @@ func smfCommand(_ context.Context, e *env) error {
 	return err
 }
 
-// setupCommand reports a failed setup and changes nothing, so that the sender learns
-// the reason immediately.
+// setupCommand reports a failed setup and changes nothing, so that whoever requested the
+// setup learns the reason immediately.
 func setupCommand(_ context.Context, e *env) error {
 	r := agent.Failed(illumos.ErrSetup)
 	fmt.Fprintln(e.out, r.Line)

@@ -64,7 +64,8 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// blueprintNumber returns the table cell with a blueprint's number, which also marks the target.
+// blueprintNumber returns the table cell with a blueprint's number, followed by "target" if the
+// control plane is applying that blueprint.
 func blueprintNumber(b api.BlueprintEntry) display.Label {
 	if b.Target {
 		return display.Label{Text: fmt.Sprint(b.Number, " target"), Severity: display.Good}
@@ -100,7 +101,8 @@ whether planning is enabled.`,
 // findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
 // returned unchanged for the server to resolve.
 func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	// About one short ID in 110 consists only of digits, so a number of that length is taken as an ID.
+	// About one short ID in 110 consists only of digits, so a number that is at least as long
+	// as a short ID is taken as an ID.
 	_, err := strconv.ParseInt(ref, 10, 64)
 	isNumber := err == nil && len(ref) < api.ShortIDLength
 	if isNumber || ref == "" || ref == "target" {
@@ -112,7 +114,7 @@ func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error)
 }
 
 // printBlueprint prints a blueprint's origin and changes, and a table in which each node is followed
-// by its placements. title returns the name to show for a node ID.
+// by its placements. The function title returns the name to show for a node ID.
 func printBlueprint(a *cmdutil.App, w io.Writer, d api.BlueprintDetail, title func(string) string) {
 	a.PrintFields(w,
 		"blueprint", d.ID,

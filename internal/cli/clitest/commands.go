@@ -31,7 +31,8 @@ func Command(t *testing.T, path string) *cobra.Command {
 	return c
 }
 
-// ForEachCommand calls do for the root and every visible command, with its path.
+// ForEachCommand calls the given function for the root and every visible command except
+// "completion". The path holds the words that follow "muster" to select the command.
 func ForEachCommand(do func(path []string, c *cobra.Command)) {
 	var walk func(path []string, c *cobra.Command)
 	walk = func(path []string, c *cobra.Command) {
@@ -69,6 +70,7 @@ func CheckCommandLine(args []string) error {
 		return err
 	}
 	c.InitDefaultHelpFlag()
+	// The callback discards each value, so that no flag of the shared tree is set.
 	err = c.Flags().ParseAll(rest, func(*pflag.Flag, string) error { return nil })
 	if err != nil && !errors.As(err, new(*pflag.ValueRequiredError)) {
 		return err

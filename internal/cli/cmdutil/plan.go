@@ -16,9 +16,9 @@ func (a *App) PrintPlanReport(w io.Writer, r api.PlanReport) { a.PrintPlanLines(
 // MaxRows is how many lines of each kind are printed for a plan or a rollout, unless -o wide is given.
 const MaxRows = 20
 
-// PrintPlanLines prints the planner's report, blockers first. doneLabel is the label for the report's
-// changes, such as "planned". Long sections are cut at MaxRows, but refusals and lines that need an
-// operator's attention are always printed.
+// PrintPlanLines prints the planner's report: what was refused, what is waiting, the changes, and
+// notes. doneLabel is the label for the changes, such as "planned". Long sections are cut at MaxRows,
+// but refusals and lines that need an operator's attention are always printed.
 func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, doneLabel string) {
 	parts := []struct {
 		title   string
@@ -32,6 +32,7 @@ func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, doneLabel string) {
 		{"note", Dim, r.Notes, false},
 	}
 	for _, part := range parts {
+		// Pad the title to the width of the longest one.
 		title := fmt.Sprintf("%s%s", a.Colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)))
 		showAll := part.showAll || a.Output == "wide"
 		hidden := 0

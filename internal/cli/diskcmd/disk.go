@@ -69,7 +69,8 @@ func diskRemove(a *cmdutil.App) *cobra.Command {
 		change.Request = func(ctx context.Context) error {
 			return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
 		}
-		// The serial number is needed only if the removal affects the pool, but --serial is always checked.
+		// Setting Hardware makes the user confirm the disk's serial number. That is required only if the
+		// removal affects the pool, but a serial number given with --serial is always checked.
 		if cost != "" || a.Flags.Serial != "" {
 			change.Hardware = diskIdentity(c.Context(), a, f, d)
 		}
@@ -151,9 +152,9 @@ disk keep" to cancel.`,
 	return c
 }
 
-// diskTransitionCmd returns a command that changes a disk's policy with the lifecycle event e. result
-// completes the line "disk NAME ..." that the command prints. If before is not nil, it runs first and
-// can abort the change.
+// diskTransitionCmd returns a command that changes a disk's policy with the lifecycle event e. The
+// argument result completes the line "disk NAME ..." that the command prints. If the function before is
+// not nil, it runs first and can abort the change by returning an error.
 func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, longHelp, result string,
 	before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
 	return &cobra.Command{
@@ -171,6 +172,7 @@ func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, longHelp, r
 			if err != nil {
 				return err
 			}
+			// Give up the data that the modules named by --abandon-data have on the disk.
 			if err := modulecmd.AbandonForRemoval(c.Context(), a, f, api.ReleaseDataRequest{Disk: d.ID}); err != nil {
 				return err
 			}
@@ -264,6 +266,7 @@ labels of their machines.`,
 // updates *d.
 func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		// Record the command that would end the wait, to be suggested if the wait is long or times out.
 		cmdutil.NoteExit(ctx, work.DiskExit(d))
 		n, err := f.Node(ctx, d.NodeID)
 		if err != nil {
@@ -300,7 +303,8 @@ changes are applied atomically. Per-disk modules select disks by label.`,
 	})
 }
 
-// diskIdentity returns the Hardware with which a user confirms a change to d by its serial number.
+// diskIdentity describes d for the prompt that asks the user to confirm a change by typing the
+// disk's serial number.
 func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
 	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial,
 		Title: "disk " + display.Clean(d.Disk.Name()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}

@@ -46,9 +46,9 @@ erasure cancel" cancels it. A verified erasure has a certificate; see "muster di
 	return a.Complete(c, completeUnadoptedDisks(false), "DISK")
 }
 
-// withEraseOption adds --erase to c, a command that removes a disk with the lifecycle event removal.
-// With that flag, c sends one request for both the removal and the erasure. reason points to the
-// value of c's --reason flag, or to an empty string.
+// withEraseOption adds --erase to c, a command that removes or expunges a disk; the argument removal
+// says which. With that flag, c sends one request for both the removal and the erasure. The argument
+// reason points to the value of c's --reason flag, or to an empty string.
 func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason *string) *cobra.Command {
 	erase := c.Flags().Bool("erase", false, `erase the disk once it is decommissioned, as "muster disk erase" does`)
 	verb := "remove"
@@ -77,7 +77,8 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 }
 
 // eraseDisk shows the disk that r names, has the user confirm its serial number, and only then
-// approves the erasure. change describes the whole command, including any removal that r asks for.
+// approves the erasure. The argument change describes the whole command for the confirmation prompt,
+// including any removal that r asks for.
 func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string, r api.EraseDiskRequest, change cmdutil.Change) error {
 	ctx := c.Context()
 	p, err := f.PlanErasure(ctx, nodeID, r.Disk)
@@ -86,7 +87,7 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 	}
 	serial, serialName := p.Confirmation() // the WWN, if the disk has no serial number
 	r.Plan = p.Digest
-	change.CheckFirst = !a.Flags.Yes
+	change.CheckFirst = !a.Flags.Yes // do not prompt for an erasure that the control plane would refuse
 	change.Warning = strings.TrimSuffix("all data on "+DescribeErasedDisk(p)+" will be destroyed; "+change.Warning, "; ")
 	change.Hardware = &cmdutil.Hardware{Kind: "disk", ID: serial, Serial: serial, SerialName: serialName, SerialOnly: true,
 		Title: "disk " + display.Clean(p.Disk.Path) + " in node " + a.NodeTitle(ctx, f, nodeID)}
@@ -142,7 +143,8 @@ func ErasedDiskName(d api.Disk) string {
 // the erasure ends in any other way. Each poll updates *e.
 func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
-		// Note the command that ends the wait before the request too, in case --timeout expires during it.
+		// Record the command that would end the wait, to be suggested if the wait is long or times out.
+		// Do so before the request as well as after it, because --timeout may expire during the request.
 		cmdutil.NoteExit(ctx, work.ErasureExit(e))
 		current, err := f.Erasure(ctx, e.ID)
 		if err != nil {
@@ -185,6 +187,7 @@ func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, err
 	if !api.IsCode(err, api.CodeNotFound) {
 		return e, err
 	}
+	// ref may name another kind of object that is related to exactly one erasure.
 	id, err := find.OtherKind(ctx, f, ref, find.KindErasure, err)
 	if err != nil {
 		return e, err

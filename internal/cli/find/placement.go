@@ -18,6 +18,7 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 	if !api.IsCode(err, api.CodeNotFound) {
 		return d, err
 	}
+	// ref may name another kind of object, such as a module, that has exactly one placement.
 	id, err := OtherKind(ctx, f, ref, KindPlacement, err)
 	if err != nil {
 		return d, err
@@ -55,8 +56,8 @@ func lookUpPlacement(ctx context.Context, f api.Fleet, ref string) (api.Placemen
 func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
 	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
 
-	// A virtual machine that is migrating has a placement with the same name at each end. Choose the
-	// source, until the destination is placed.
+	// A virtual machine that is migrating has a placement of the same name on both the source and
+	// the destination node. Choose the source, until the destination has the state PlacementPlaced.
 	if len(named) == 2 && named[0].Module == named[1].Module {
 		if i := slices.IndexFunc(named, func(p api.PlacementRecord) bool { return p.State == api.PlacementMoving }); i >= 0 {
 			source, destination := named[i], named[1-i]

@@ -42,11 +42,11 @@ type Endpoint struct {
 	// logins of this connection are limited.
 	Logins LoginRecord
 	// BeforeRequest, if set, is called before each attempt to change something. If it fails, nothing
-	// is sent, and the action ends unless the error is Temporary. This lets the caller cancel an
+	// is sent, and the action ends unless Temporary has marked the error. This lets the caller cancel an
 	// action that a busy BMC has delayed.
 	BeforeRequest func(context.Context) error
 	// BeforeRead, if set, is called before each request that only reads. It may call Controller.Power, so
-	// that the power state stays current during a long check.
+	// that the caller can keep polling the power state during a long health check.
 	BeforeRead func(context.Context)
 	// RequestTimeout bounds one request, and defaults to 30 seconds. ActionTimeout bounds one call of
 	// this package with all its retries, and defaults to 2 minutes.
@@ -65,11 +65,11 @@ type Dialect struct {
 // An Identity names a machine by its SMBIOS values. Vendors' placeholders are ignored.
 type Identity struct{ UUID, Serial string }
 
-// Info describes the system that a Controller controls.
+// Info describes the machine that a Controller controls.
 type Info struct {
 	Identity            // as the BMC reports it
 	Manufacturer, Model string
-	Dialect             // store it for Endpoint.Dialect
+	Dialect             // the caller stores it, to pass as Endpoint.Dialect in later connections
 }
 
 // A Controller acts on one machine. It is not safe for concurrent use.
@@ -90,12 +90,13 @@ type Controller interface {
 	// SetIdentify switches the identify light.
 	SetIdentify(ctx context.Context, on bool) error
 	// Health reads the BMC's health ratings, sensors, drives and event log. Parts that cannot be read are
-	// reported as unchecked. logCursor is the LogCursor of the last stored result, or empty.
+	// reported as unchecked. logCursor says how far the event log has been read: it is the LogCursor
+	// of the last result that the caller stored, or empty.
 	Health(ctx context.Context, logCursor string) Health
 	// Inventory reads the BIOS settings and the versions of the firmware.
 	Inventory(ctx context.Context) Inventory
 	// Console opens the serial console, which lasts until it is closed or ctx ends.
-	// Until then, no other method may be called. It always uses IPMI.
+	// While it is open, no other method may be called. The console always uses IPMI.
 	Console(ctx context.Context) (io.ReadWriteCloser, error)
 	// Close ends the session on the BMC, even if the context of Connect has ended.
 	Close() error
@@ -117,7 +118,7 @@ var (
 var ErrUnacceptedIdentity = fmt.Errorf("%w", ErrWrongMachine)
 
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
-// expected identity, or the accepted one.
+// expected identity or, if it is set, e.AcceptedIdentity.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
 	c := &controller{retrier: newRetrier(e)}
 	want := expectation{machine: expected, accepted: e.AcceptedIdentity}

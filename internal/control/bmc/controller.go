@@ -15,7 +15,7 @@ import (
 	"muster.internal/api"
 )
 
-// A driver speaks one protocol. Its methods that change something check the machine's
+// A driver talks to a BMC by either Redfish or IPMI. Its methods that change something check the machine's
 // identity first. A driver sends every request through retrier.read or retrier.write.
 type driver interface {
 	info() Info
@@ -51,7 +51,8 @@ func mismatchf(format string, args ...any) error { return mismatch(fmt.Sprintf(f
 
 const logoutTimeout = 5 * time.Second
 
-// controller adds to a driver the rules that hold for both protocols.
+// controller implements Controller on top of a driver. It adds what Redfish and IPMI have in common:
+// retries, reading back the effect of a request, and removing the password from errors.
 type controller struct {
 	*retrier
 	driver driver
@@ -133,8 +134,8 @@ func (c *controller) Close() error {
 	return c.wrapError("log out", logOut(c.driver))
 }
 
-// logOut ends the driver's session, which matters because a BMC has only a few. It uses a context of
-// its own, because the caller's context has often ended by now.
+// logOut ends the driver's session, which matters because a BMC allows only a few sessions. It uses a
+// context of its own, because the caller's context has often ended by now.
 func logOut(d driver) error {
 	ctx, cancel := context.WithTimeout(context.Background(), logoutTimeout)
 	defer cancel()
@@ -143,10 +144,10 @@ func logOut(d driver) error {
 
 // A goal is the state that an action must bring about.
 type goal struct {
-	// reached, if set, is called before the first request, because some BMCs refuse a request for the
-	// state that they are already in.
+	// reached checks whether the state has been reached. If set, it is also called before the first
+	// request, because some BMCs refuse a request for the state that they are already in.
 	reached readBack
-	// request asks for the state, and returns how to read it back.
+	// request asks the BMC for the state, and returns a function that checks whether it was reached.
 	request func(context.Context) (readBack, error)
 	// sendOnce is set if a request that was accepted must not be repeated.
 	sendOnce bool

@@ -30,7 +30,7 @@ func sentenceCase(s string) string {
 	return string(unicode.ToUpper(r)) + s[size:]
 }
 
-// sentence turns a message from the API into a sentence.
+// sentence capitalizes a message from the API and ends it with a period.
 func sentence(s string) string {
 	if s == "" || strings.HasSuffix(s, ".") {
 		return sentenceCase(s)
@@ -38,7 +38,7 @@ func sentence(s string) string {
 	return sentenceCase(s) + "."
 }
 
-// joinNonEmpty joins the parts of a subtitle or detail line.
+// joinNonEmpty joins the parts that are not blank with " · ", for a subtitle or detail line.
 func joinNonEmpty(parts ...string) string {
 	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return strings.TrimSpace(s) == "" }), " · ")
 }

@@ -12,11 +12,12 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// A removalWay is one answer to the question what happened to a machine that is to be removed.
+// A removalWay is one of the answers in the dialog that asks what happened to a machine. Each
+// answer leads to a different way of removing the machine.
 type removalWay struct {
 	action    string // ID of the action that the answer opens
 	situation string // text of the answer
-	effect    string
+	effect    string // text that explains what the action would do
 }
 
 // removalWays lists the ways to remove a machine. The dialog always shows all of them in this order,
@@ -104,16 +105,16 @@ var removalAction = machineAction{
 		d.Text = removalText
 		var ways answers
 		for _, w := range batchRemovalWays {
-			able := 0
+			applicable := 0 // how many of the selected machines the action applies to
 			for _, m := range s.items {
 				if r.console.actions[w.action].machineBlocker(m.MachineView) == "" {
-					able++
+					applicable++
 				}
 			}
 			b := button{Label: w.situation, Dialog: r.withSelection(w.action, "machine-removal")}
 			ways = append(ways, answer{
-				b.disabledIf(able == 0, "This applies to none of them."),
-				fmt.Sprintf("This applies to %d of them. %s", able, w.effect),
+				b.disabledIf(applicable == 0, "This applies to none of them."),
+				fmt.Sprintf("This applies to %d of them. %s", applicable, w.effect),
 			})
 		}
 		d.Details = append(d.Details, ways, paragraph("To retire, expunge, reset or disable a machine, select it alone."))
@@ -121,8 +122,8 @@ var removalAction = machineAction{
 	},
 }
 
-// buildBatchRemoval builds the dialog that removes several nodes. Typing their number confirms the
-// removal. To erase their disks too, the operator must also type each machine's serial number.
+// buildBatchRemoval builds the dialog that removes several nodes. The operator confirms by typing
+// how many there are. To erase their disks too, the operator must also type each machine's serial number.
 func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 	d.Title = "Remove"
 	d.Submit = "Remove " + d.Subject
@@ -178,14 +179,15 @@ func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, e
 		digests = append(digests, p.Digest)
 		disks += len(p.Disks)
 	}
+	// Refuse the submission if an erasure plan has changed since the dialog was shown.
 	d.Revision += strings.Join(digests, " ")
 	d.Submit += " and erase " + api.Count(disks, "disk")
 	return requests, nil
 }
 
 // deleteRegistration deletes a machine's registration. If the machine still has a node, the request
-// also confirms that the node is decommissioned, so the dialog must have made the operator type the
-// machine's serial number.
+// also gives the confirmation that is needed to decommission that node. The calling dialog must
+// therefore have made the operator type the machine's serial number.
 func deleteRegistration(ctx context.Context, r *request, m api.MachineView) error {
 	var confirm string
 	if isLiveNode(m) {

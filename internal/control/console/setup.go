@@ -35,7 +35,7 @@ var approveSetupAction = machineAction{
 		lacksRebuild := hasOwnPool(m) && !request.Rebuild
 		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.setupPlanner())
 		if lacksRebuild && api.IsCode(err, api.CodeConflict) {
-			// The disks are not drawn here, because the diagram would push the checkbox out of view.
+			// The disks are not drawn here, because the diagram would push the rebuild checkbox out of view.
 			return api.Problemf(api.CodeConflict, "its disks still hold its earlier pool; to reinstall it, tick %q", rebuildLabel)
 		}
 		if err != nil {
@@ -43,7 +43,7 @@ var approveSetupAction = machineAction{
 			return err
 		}
 
-		d.Revision = plan.Digest
+		d.Revision = plan.Digest // refuses the submission if the plan has changed since it was shown
 		// The warning goes above the diagram, so that a large pool cannot push it out of view.
 		d.Details = append(d.Details, destructionNotice(plan))
 		// A hostname alone needs no list of properties, because the diagram shows it too.
@@ -98,7 +98,8 @@ func hasOwnPool(m api.MachineDetail) bool {
 func orAutomatic(choices []choice) []choice { return append([]choice{{"", "Automatic"}}, choices...) }
 
 // commonSetupFields adds the setup fields that apply to one machine or many. It returns the input as
-// a request, and as the flags of the equivalent command. hostname describes the first field.
+// a request, and as the flags of the equivalent command. The argument hostname supplies the label and
+// other texts of the hostname field.
 func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []string) {
 	hostname.Name = "hostname"
 	s.Hostname = d.text(hostname)
@@ -126,6 +127,7 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 // setupFields adds the fields for the setup of one machine. It returns the input as a request, and as
 // the flags of the equivalent command.
 func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
+	// The placeholder of the hostname field shows the name that applies if the field is left empty.
 	hostname := cmp.Or(orZero(m.Identity).Kept.Hostname, orZero(m.Expected).Hostname, "Automatic")
 	rebuild := false
 	if hasOwnPool(m) {
@@ -201,6 +203,7 @@ func cloudInitFields(d *dialog, s *api.SetupRequest) (args []string) {
 		Help:  "Netplan version 2. By default, the boot NIC keeps its address.",
 	})
 	s.UserData = d.textarea(field{Name: "user_data", Label: "User data", Placeholder: "#cloud-config"})
+	// The command takes these settings as files, so it is shown with example file names.
 	if len(s.SSHKeys) > 0 {
 		args = append(args, option("ssh-key", "keys.pub"))
 	}
@@ -241,7 +244,7 @@ func sentences(texts []string) string {
 
 // destructionNotice says how many disks a setup plan wipes, and lists the data that was found on them.
 func destructionNotice(plan api.SetupPlan) notice {
-	_, oldPool := unusedByFate(plan)
+	_, oldPool := unusedByFate(plan) // disks that the plan does not use, but whose old pool it destroys
 	destroyed := append(plan.Members(), disklayout.ClearedDisks(plan)...)
 	for _, u := range oldPool {
 		destroyed = append(destroyed, u.Disk)
@@ -260,7 +263,8 @@ func destructionNotice(plan api.SetupPlan) notice {
 	return n
 }
 
-// surveyedDisks draws a machine's disks while there is no plan for them.
+// surveyedDisks draws the disks that were found on a machine. The dialog shows this diagram when no
+// setup can be planned for the request s.
 func surveyedDisks(m api.MachineDetail, s api.SetupRequest) poolDiagram {
 	p := poolDiagram{Title: "No pool can be built with these choices"}
 	if s.Image != "" {
@@ -308,7 +312,8 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 		status.Buttons = []button{machineButton(r, "cancel-setup", m.MachineView)}
 	}
 
-	// A line of the log either marks a step or is output. The last step shows the outcome.
+	// A line of the log either names a step of the setup or is plain output. The last step gets the
+	// color of the setup's outcome.
 	var done steps
 	var output strings.Builder
 	for _, l := range log.Lines {

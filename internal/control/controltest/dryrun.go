@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// DryRun records the requests that send makes, without executing them, and returns the result of a
+// DryRun records the API requests that the function send makes, without executing them, and returns the result of a
 // dry run of those requests through the client c.
 func DryRun(ctx context.Context, c api.PlanService, send func(context.Context) error) (api.DryRunResult, error) {
 	requests, err := api.Record(ctx, send)

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/sys/steady"
 )
 
-// A Clock is the source of every stored time and deadline. It ignores steps of the system clock.
+// A Clock is the source of every stored time and deadline. It ignores jumps of the system clock.
 // Setting the system clock therefore neither expires nor prolongs anything.
 type Clock struct {
 	Now func() time.Time
@@ -24,8 +24,9 @@ type Clock struct {
 	loggedStep time.Duration
 }
 
-// NewClock returns a clock that reads simulated. If simulated is nil, it returns a steady clock that
-// starts at the time of system, which defaults to time.Now.
+// NewClock returns a clock that gets its time from the function simulated. If that function is nil,
+// the clock starts at the system clock's time and then ignores its jumps. The function system reads
+// the system clock, and defaults to time.Now.
 func NewClock(simulated, system func() time.Time) *Clock {
 	if simulated != nil {
 		return &Clock{Now: simulated}
@@ -58,13 +59,15 @@ func (c *Clock) Step() time.Duration {
 // was set, either of the two may be the correct time.
 func (c *Clock) Latest() time.Time { return c.Now().Add(max(c.Offset(), 0)) }
 
-// SetClockFloor gives the clock the latest time that is known to have passed. If the clock started
-// before that time, it follows the next correction of the system clock instead of ignoring it. That
-// happens on a server without a battery-backed clock that starts musterd before NTP.
+// SetClockFloor tells the control plane's clock the latest time that is known to have passed. If the
+// clock started at an earlier time, it follows the next correction of the system clock instead of
+// ignoring it. A clock starts too early if its server has no battery-backed clock and starts musterd
+// before NTP has set the time.
 func (c *Core) SetClockFloor(ctx context.Context) error {
 	if c.Clock.Simulated() {
 		return nil
 	}
+	// If the database has no recorded time yet, record the time of the newest audit entry.
 	if err := c.StartClockRecord(ctx, c.Now()); err != nil {
 		return err
 	}
@@ -79,7 +82,7 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 	}
 	c.Clock.steady.SetFloor(floor)
 	if clock.IsFuture(record.SeenAt, c.Now()) {
-		c.SetPassedTime(record.SeenAt)
+		c.SetPassedTime(record.SeenAt) // CredentialTime then does not rely on the clock that is behind
 	}
 	if c.Now().Before(floor) {
 		c.Log.Warn("the system clock reads a time that has already passed; musterd will follow it once it is corrected",
@@ -101,7 +104,7 @@ func (c *Core) LogClockStep() {
 		c.Log.Warn("the system clock was set, and musterd keeps its own time; correct the system clock, or restart musterd if it is right", "offset", step)
 	}
 	c.Clock.loggedStep = step
-	c.Presence.Changes.Add(1) // the cached status shows the step
+	c.Presence.Changes.Add(1) // invalidates the cached status, which shows the offset
 }
 
 // ClockRecord returns the record in which the replicas share their readings of the time. It returns
@@ -113,7 +116,8 @@ func (c *Core) ClockRecord(ctx context.Context) (clock.Record, error) {
 	return db.Load(ctx, c.Read, "reading the recorded time", func(r *db.ReadTx) (clock.Record, error) { return store.FindClockRecord(r) })
 }
 
-// ClockDoubt returns why the clock of this replica, or of another, is implausible.
+// ClockDoubt returns why the clock of this replica, or of another, is implausible. It returns the
+// zero Doubt if no clock is in doubt.
 func (c *Core) ClockDoubt(ctx context.Context) (clock.Doubt, error) {
 	record, err := c.ClockRecord(ctx)
 	return record.DoubtAt(c.Now()), err

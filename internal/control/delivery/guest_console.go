@@ -96,6 +96,7 @@ func (s *Service) relayConsole(ctx context.Context, n api.Node, session power.Se
 		return err
 	}
 	defer unsubscribe()
+	// renewSession extends the session's lease, and returns an error once the session must end.
 	renewSession := s.power.KeepSerialSession(session.ID)
 	timeout, lastBatchAt := logStartTimeout, time.Now()
 	for {
@@ -106,7 +107,7 @@ func (s *Service) relayConsole(ctx context.Context, n api.Node, session power.Se
 		if err := renewSession(ctx); err != nil {
 			return err
 		}
-		if u == nil {
+		if u == nil { // no output arrived within consoleCheckInterval
 			if time.Since(lastBatchAt) < timeout {
 				continue
 			}

@@ -78,10 +78,11 @@ func findErasurePower(s *store.Store, from db.Querier, x *store.MachineErasure, 
 		return nil, "", err
 	}
 	if n.Unfenced() {
-		return nil, "", nil // fencing has to power the machine off first
+		return nil, "", nil // the expunged node must first be confirmed to have stopped
 	}
 
-	// After an outage of the control plane, this can run before overdue erasures have been expired.
+	// Act only if one of the node's erasures is still within its deadline. After an outage of the
+	// control plane, erasures that have missed their deadline may not have been marked as expired yet.
 	open, err := store.FindOpenErasures(from, x.NodeID)
 	if err != nil {
 		return nil, "", err
@@ -124,7 +125,7 @@ func chooseErasurePower(b *store.BMC, x *store.MachineErasure, now time.Time) ap
 }
 
 // operationSince returns the BMC's latest power operation. It returns the zero value if there is none,
-// or if the operation started before since.
+// or if the operation started before the given time.
 func operationSince(b *store.BMC, since time.Time) api.PowerOperation {
 	if o := b.Operation; o != nil && !o.StartAt.Before(since) {
 		return *o

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// refusalBatch is the number of refusal entries per transaction.
+// refusalBatch is how many audit entries for refused requests are written in one transaction.
 const refusalBatch = 100
 
 // A refusalLog holds this replica's refused requests until they are in the audit log. Requests never
@@ -67,19 +67,20 @@ func (s *Service) ObserveRefusal(f httpapi.Refusal) {
 	s.refusals.Add(s.Now(), r)
 }
 
-// claimedIdentity returns the public ID in a well-formed key or token, or "".
+// claimedIdentity returns "key:ID" or "token:ID" with the public ID in a bearer credential, or "" if
+// the credential is malformed. It does not verify the secret.
 func claimedIdentity(bearer string) string {
 	for prefix, kind := range map[string]string{api.KeyPrefix: "key:", api.TokenPrefix: "token:"} {
 		if id, ok := store.ParseSecretID(prefix, bearer); ok && auth.KeyIDPattern.MatchString(id) {
-			return kind + strings.Clone(id)
+			return kind + strings.Clone(id) // id shares its memory with the secret
 		}
 	}
 	return ""
 }
 
-// saveRefusals calls take to remove entries from the aggregator, and writes them to the audit log. If
-// an earlier write failed, it does not call take until the earlier entries are written. Meanwhile new
-// refusals stay in the aggregator, whose memory is bounded.
+// saveRefusals removes entries from the aggregator of refused requests, using the function take, and
+// writes them to the audit log. Entries left over from a failed write are written first. As long as
+// that fails, new refusals stay in the aggregator, whose memory is bounded.
 func (s *Service) saveRefusals(ctx context.Context, take func(time.Time) []refusal.Entry) error {
 	l := s.refusals
 	l.saving.Lock()
@@ -129,12 +130,14 @@ func refusalRecord(e refusal.Entry) db.Refusal {
 	return db.Refusal{Actor: e.Actor, Operation: e.Operation, Detail: d}
 }
 
-// saveDueRefusals writes the refusals whose period of counting has ended.
+// saveDueRefusals writes refused requests to the audit log. The aggregator counts similar refusals
+// together for a period, and only those whose period has ended are written.
 func (s *Service) saveDueRefusals(ctx context.Context) error {
 	return s.saveRefusals(ctx, s.refusals.TakeDue)
 }
 
-// FlushRefusals writes all refusals that have been counted, whether or not they are due.
+// FlushRefusals writes all refused requests that have been counted so far to the audit log, without
+// waiting for the aggregator's counting periods to end.
 func (s *Service) FlushRefusals(ctx context.Context) error {
 	return s.saveRefusals(ctx, s.refusals.TakeAll)
 }

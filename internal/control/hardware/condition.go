@@ -149,8 +149,9 @@ func (s *Service) FleetConditions(ctx context.Context) (map[string][]api.Conditi
 	})
 }
 
-// CountCheckedNodes counts, for each source of conditions, the nodes that the source has checked
-// completely. For a periodic source, only checks within condition.CheckTTL count.
+// CountCheckedNodes counts, for each source of hardware conditions, the nodes that the source has
+// checked without skipping any part. For a source that checks periodically, only checks in the last
+// condition.CheckTTL count.
 func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSource]int, error) {
 	return db.Load(ctx, s.Read, "counting checked nodes", func(r *db.ReadTx) (map[api.ConditionSource]int, error) {
 		counts := map[api.ConditionSource]int{}
@@ -172,9 +173,10 @@ func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSourc
 // The report's inventory and disk health must already be saved. memory is nil if the agent reported no
 // counts of memory errors.
 func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, memory *api.MemoryErrors) error {
+	// forEachReport calls do with the conditions of the machine's parts, of its disks and of its memory.
 	forEachReport := func(from db.Querier, do func(uuid string, r condition.Report) error) error {
-		// FindPool would return nothing here at first, because an agent reports its hardware before
-		// the first poll that records its link.
+		// FindPool cannot be used here. It returns nothing until the agent's first poll has been
+		// recorded, and an agent reports its hardware before that poll.
 		pool, err := findReportedPool(from, op.by.NodeID)
 		if err != nil {
 			return err
@@ -219,7 +221,8 @@ func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, mem
 		return nil
 	}
 	return op.Write(ctx, "saving conditions", now, op.by, func(t *store.Tx) error {
-		// The write counts as bookkeeping. ReportConditions clears the flag if a condition begins or ends.
+		// Mark the write as one that only refreshes timestamps. ReportConditions clears LastSeenOnly
+		// if a condition begins or ends.
 		t.LastSeenOnly = true
 		return forEachReport(t, t.ReportConditions)
 	})

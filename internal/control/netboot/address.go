@@ -14,7 +14,8 @@ import (
 
 // selectNetwork returns the network from which a boot request came, or nil if that is unknown or the
 // booter does not serve it. It tries the circuit ID of DHCP option 82 first, then the relay, and then
-// the booter's interface. If the policy has only one network and that has no selector, it is the default.
+// the booter's interface. If the boot policy has only one network, and that network names no circuit
+// ID, relay or interface, it is the default.
 func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	networks := a.Policy.Networks
 	firstServed := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
@@ -40,8 +41,9 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 		if n := firstServed(func(n *api.AdminNetwork) bool { return namesInterface(n) && a.booterIsOn(n) }); n != nil {
 			return n
 		}
-		// A network without a selector matches if the booter has an address in it. It must be the only
-		// such network, because a sighting does not say which address is on the receiving interface.
+		// A network that names no interface, circuit ID or relay matches if the booter has an address
+		// in it. It must be the only such network, because the booter's report does not say which of
+		// its addresses is on the receiving interface.
 		isLocal := func(n *api.AdminNetwork) bool { return hasNoSelector(n) && a.booterIsOn(n) }
 		local := firstServed(isLocal)
 		otherLocal := firstServed(func(n *api.AdminNetwork) bool { return n != local && isLocal(n) })
@@ -82,8 +84,8 @@ func hasRelay(n api.AdminNetwork, relay string) bool {
 }
 
 // lowestFreeAddress returns the lowest unreserved address in the network's range, or the zero Addr if
-// there is none. The single writer and the unique index on addresses prevent an address from being
-// assigned twice.
+// there is none. An address cannot be assigned twice, because write transactions run one at a time and
+// the database has a unique index on addresses.
 func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.reserved == nil {
 		a.reserved = map[netip.Addr]bool{}
@@ -182,8 +184,8 @@ func rangeSize(from, to netip.Addr) int {
 	return int(binary.BigEndian.Uint32(to.AsSlice())-binary.BigEndian.Uint32(from.AsSlice())) + 1
 }
 
-// booterAddresses returns the addresses that booters have in their own networks, which are never
-// assigned to machines.
+// booterAddresses returns the addresses that booters have in the networks that they serve. These
+// addresses are never assigned to machines.
 func booterAddresses(from db.Querier) (all []string, err error) {
 	policy, err := store.FindBootPolicy(from)
 	if err != nil {
@@ -201,9 +203,9 @@ func booterAddresses(from db.Querier) (all []string, err error) {
 	return all, err
 }
 
-// usage summarizes the pool. used maps every address that is in use to the network of its boot record,
-// or to "" if it has none. unannounced is the number of this pool's addresses that are held by NICs with
-// no identified machine.
+// usage counts the pool's used and free addresses. The map used has every address that is in use, with
+// the network of its boot record, or "" if it has none. The argument unannounced is the number of this
+// pool's addresses that are held by NICs with no identified machine.
 func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
 	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
@@ -242,7 +244,7 @@ func ParseIPv4(field, s string) (netip.Addr, error) {
 // brackets or a zone.
 func looksLikeIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
 
-// unsupportedIPv6 returns the validation error for an IPv6 address in field.
+// unsupportedIPv6 returns the validation error for the IPv6 address s in the named request field.
 func unsupportedIPv6(field, s string) error {
 	return api.Invalid(field, "%.64s is an IPv6 address; machines boot and are managed over IPv4 only, so give an IPv4 address", s)
 }

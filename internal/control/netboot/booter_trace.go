@@ -46,9 +46,9 @@ func (s *Service) MachineByNIC(ctx context.Context, mac string) (uuid string, er
 	return uuid, err
 }
 
-// ReportTraces stores a booter's boot traces. They are not audited and do not advance the
-// feed. Future times are clamped to now, so that rows from a booter with a wrong clock
-// still expire.
+// ReportTraces stores a booter's boot traces, each of which records the recent boot requests of one
+// NIC. They are not audited, and so do not appear in the feed of changes. Future times are clamped
+// to now, so that rows from a booter with a wrong clock still expire.
 func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
 	if err := validateTraces(ts); err != nil {
 		return err
@@ -108,7 +108,8 @@ func validateTraces(ts []api.BootTrace) error {
 	return nil
 }
 
-// validateTraceStep checks the lengths of a step's packets and texts. field names the step in errors.
+// validateTraceStep checks the lengths of a step's packets and texts. The argument field is the
+// step's path in the request, for error messages.
 func validateTraceStep(field string, s api.BootStep) error {
 	if len(s.Packet) > api.TracePacket || len(s.Reply) > api.TracePacket {
 		return api.Invalid(field, "a packet may contain at most %d bytes", api.TracePacket)
@@ -129,8 +130,8 @@ func validateTraceStep(field string, s api.BootStep) error {
 	return nil
 }
 
-// encodeTrace returns a trace as JSON of at most maxTraceBytes. To make it fit, it first drops the steps
-// from other addresses, and then the oldest steps.
+// encodeTrace returns a trace as JSON of at most maxTraceBytes. To make it fit, it first drops v.Others,
+// the requests that came from other addresses than the NIC's, and then the oldest of v.Steps.
 func encodeTrace(v api.BootTrace) ([]byte, error) {
 	for {
 		document, err := json.Marshal(v)
@@ -171,8 +172,8 @@ func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
 	return s.TrimTraces(ctx, now, store.MaxTraces)
 }
 
-// TrimTraces deletes the boot traces that are past retention or beyond the newest
-// maxCount.
+// TrimTraces deletes the boot traces that are older than store.TraceRetention, and keeps at most
+// the newest maxCount of the rest.
 func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
 		keepFrom := db.Micros(now.Add(-store.TraceRetention))

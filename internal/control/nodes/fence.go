@@ -51,7 +51,7 @@ func (op Operations) ConfirmStopped(ctx context.Context, c api.StopConfirmation)
 		return api.StopReceipt{}, err
 	}
 	if by.NodeID == "" {
-		// The key is not the machine's last one. The report is acknowledged, but it does not prove that
+		// The key is older than the one that the node had last. The report is acknowledged, but it does not prove that
 		// the node has stopped.
 		return api.StopReceipt{}, nil
 	}
@@ -94,8 +94,8 @@ func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Ex
 	return explain.ExpungeSteps(in), nil
 }
 
-// SaveStopConfirmation fences the expunged node by.NodeID, whose agent has confirmed that its workloads
-// have stopped. The receipt tells the agent whether to power the machine off.
+// SaveStopConfirmation marks the caller's expunged node as fenced (known to run no workloads), because
+// its agent has confirmed that they have stopped. The receipt tells the agent whether to power the machine off.
 func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by api.Caller) (receipt api.StopReceipt, err error) {
 	err = s.Write(ctx, "recording an agent's stop", now, by, func(t *store.Tx) error {
 		n, err := store.FindNodeByID(t, by.NodeID)
@@ -115,6 +115,7 @@ func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by ap
 			return err
 		}
 		// A machine that was readmitted must stay on to enroll, and one that is to be erased has to reboot.
+		// The tombstone, which keeps an expunged machine out of the fleet, is gone after readmission.
 		isLockedOut := tombstone != nil && tombstone.NodeID == n.ID
 		receipt.PowerOff = isLockedOut && !erasing && ownership == api.FleetOwned
 		return power.Fence(t, n, api.FenceAgent, "")

@@ -20,8 +20,8 @@ import (
 
 // Reasons for a revocation, from RFC 5280, section 5.3.1.
 const (
-	reasonCeased = 5
-	reasonHold   = 6
+	reasonCeased = 5 // cessationOfOperation, which is permanent
+	reasonHold   = 6 // certificateHold, which is temporary
 )
 
 // RevocationTTL is how long a removed node stays on the revocation lists. It is twice a certificate's
@@ -51,7 +51,7 @@ type ModuleSubject struct {
 	Serves          bool // the certificate is also for a TLS server, not only for a client
 }
 
-// A Revocation ends all of a holder's module certificates.
+// A Revocation revokes all module certificates that were issued to one machine as one node.
 type Revocation struct {
 	Holder
 	At        time.Time
@@ -113,9 +113,9 @@ func (h Holder) serial() *big.Int {
 	return new(big.Int).SetBytes(sum[:16])
 }
 
-// Issue signs a certificate for the key in csr, with the newest version of the CA. The chain also has that
-// version cross-signed by each earlier version, because many programs read their trusted CAs only when
-// they start and so may not know the newest one.
+// Issue signs a certificate for the key in csr, with the newest version of the CA. The returned chain also
+// contains the newest CA certificate cross-signed by each earlier version, because many programs read
+// their trusted CAs only when they start and so may not know the newest one.
 func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCertificate, err error) {
 	key, err := parseRequest(csr)
 	if err != nil {
@@ -151,8 +151,9 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 	return out, nil
 }
 
-// RevocationList returns a certificate revocation list of the revoked holders, in PEM format. earlier is
-// a previous list or "". If this authority signed that list, its permanent entries are carried over.
+// RevocationList returns a certificate revocation list with the given revocations, in PEM format. The
+// argument earlier is a previous list or "". If this authority signed the previous list, that list's
+// permanent entries are carried over, unless they are older than RevocationTTL.
 func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (string, error) {
 	entries := m.lastingEntries(earlier)
 	listed := map[string]bool{}

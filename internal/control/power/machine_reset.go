@@ -57,6 +57,7 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 	if err != nil {
 		return reset, err
 	}
+	// If this is a dry run, tell the planner which change to preview.
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.FactoryReset, Machines: []string{uuid}})
 	if err := op.by.Require(api.ActPower, "restart a machine"); err != nil {
 		return reset, err
@@ -74,8 +75,8 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 		if err != nil {
 			return err
 		}
-		// Check the restart before the reset, because the reset cancels work, such as a patch, that must
-		// prevent the restart.
+		// Check whether the restart is allowed before resetting the machine. Running work, such as a
+		// patch, must block the restart, but the reset would cancel that work and so hide it.
 		possible, err := p.chooseRestart(t, connected)
 		if err != nil {
 			return err
@@ -118,7 +119,8 @@ func (s *Service) isConnected(ctx context.Context, uuid string) (bool, error) {
 }
 
 // chooseRestart returns how the machine can be restarted into enrollment, or a conflict that says what to do
-// instead. The BMC comes first, because it works in any state of the machine, and its effect is read back.
+// instead. It prefers the BMC to the agent, because a BMC works in any state of the machine, and the
+// result of its power action can be verified.
 func (p powerTarget) chooseRestart(from db.Querier, agentConnected bool) (api.RestartMethod, error) {
 	operation := "restart machine " + p.name
 	refuse := func(format string, args ...any) (api.RestartMethod, error) {
@@ -135,7 +137,8 @@ func (p powerTarget) chooseRestart(from db.Querier, agentConnected bool) (api.Re
 	if err := store.CheckWork(from, m, work.PowerCut, operation); err != nil {
 		return "", err
 	}
-	// Only the agent of a system that muster has set up knows its booter.
+	// An agent can restart its machine into enrollment only if it knows the machine's booter. It does
+	// if muster set the machine up, in which case the registration has a disk layout.
 	agentCanRestart := agentConnected && m.Registration.DiskLayout != nil
 	switch {
 	case p.bmc != nil && p.bmc.Operation.IsPending():
@@ -156,7 +159,7 @@ func enrollmentBlocker(m *store.Machine) string {
 	reason := "muster has not booted it from the network"
 	for _, r := range m.BootRecords {
 		switch {
-		case r.ServerUUID != m.UUID:
+		case r.ServerUUID != m.UUID: // skip a record that is not assigned to this machine
 		case r.Mode == api.RescueMode:
 			return "it would boot into rescue mode, which muster boot show " + r.MAC + " describes"
 		case r.State == api.Enrolled, r.State == api.Enrolling:

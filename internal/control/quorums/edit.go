@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/membership"
 )
 
-// Audit actions besides those of package membership.
+// The audit actions that this package defines. Package membership defines the other actions on quorums.
 const (
 	actionSetPolicy   = "set_quorum_policy"
 	actionAnnounce    = "announce_member"
@@ -32,8 +32,9 @@ WHERE name = $1 AND rev = $2`)
 INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '')
 ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
 	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
-	// byLabelQuery selects the open quorums for a label value. Restored quorums come last. They include those
-	// that are in the database only because a node has presented their certificate.
+	// byLabelQuery selects the quorums for a label value that are not closed. Those marked as restored
+	// come last. That mark is also on a quorum that is in the database only because a node has
+	// presented the quorum's certificate.
 	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
 	existsQuery  = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
 )
@@ -43,7 +44,7 @@ type edit struct {
 	membership.Stepper
 	row       *Quorum
 	before    membership.Record
-	standings []membership.Standing // the standing of each of Nodes before the edit
+	standings []membership.Standing // the Standing field of each of Nodes before the edit
 }
 
 // beginEdit loads a quorum with all the facts that package membership needs to change it. It returns nil if
@@ -81,8 +82,8 @@ func (s *Service) verify(statement, signature []byte) bool {
 	return ed25519.Verify(s.publicKey(), statement, signature)
 }
 
-// encode returns a quorum's record as JSON, and the version of its assignment. The version is a hash of the
-// parts that are sent to the members.
+// encode returns a quorum's record as JSON, and a version string. The version is a hash of the parts of
+// the record that are sent to the members, so it changes when they must fetch a new assignment.
 func encode(r *membership.Record) (text, version string) {
 	all, _ := json.Marshal(r) // a record has no type that can fail to encode
 	sent, _ := json.Marshal([]any{r.Group.Instruction(), r.Peers})
@@ -90,8 +91,9 @@ func encode(r *membership.Record) (text, version string) {
 	return string(all), hex.EncodeToString(sum[:12])
 }
 
-// isDue reports whether the quorum needs another review. That is always so after an edit with events, because
-// adopting a newer epoch from a member's certificate may change which nodes belong to the quorum.
+// isDue reports whether the control plane must examine the quorum again for changes to make. That is
+// always so after an edit that produced audit events: such an edit may have adopted a newer epoch from
+// a member's certificate, which can change which nodes belong to the quorum.
 func (e *edit) isDue() bool { return !e.IsSettled() || len(e.Events) > 0 }
 
 // hasChanged reports whether save would write anything new.

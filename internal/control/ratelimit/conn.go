@@ -19,7 +19,7 @@ import (
 	"muster.internal/api"
 )
 
-// A ConnLimiter bounds the memory and the files that the connections of all listeners hold.
+// A ConnLimiter bounds the memory and the file descriptors that the connections of all listeners hold.
 //
 // Every connection has an estimated cost in bytes and an owner. Until a request on it has
 // been authenticated, the owner is its source address, and all such connections share a
@@ -54,7 +54,8 @@ const (
 	requestCost  = 16 << 10
 	headerCost   = 100 // per header, besides its text
 
-	// ordinaryCost covers a login, or the enrollment of a large machine.
+	// ordinaryCost is enough for a connection that logs in, or that enrolls a large machine. An owner
+	// whose connections cost more is the first to lose one when a pool is over its budget.
 	ordinaryCost = 352 << 10
 
 	// The costs per byte that arrives while no request is being handled. Such bytes are either buffered
@@ -67,7 +68,7 @@ const (
 // NewConnLimiter returns a limiter. Connections from the networks in proxies must begin
 // with a PROXY protocol header.
 func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
-	slots := 2 * runtime.GOMAXPROCS(0) // per CPU, one handshake that runs and one that is ready to
+	slots := 2 * runtime.GOMAXPROCS(0) // per CPU, one running handshake and one that is ready to run
 	return &ConnLimiter{
 		proxies: proxies, log: log, handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
 		handshakes: NewQueue(slots, slots), http2Handshakes: NewQueue(slots, slots),
@@ -96,10 +97,11 @@ func fileLimit() int {
 	return int(min(limit.Cur, math.MaxInt32))
 }
 
-// A connPool holds the connections in one state. ConnLimiter.mu guards it.
+// A connPool holds the connections in one state: connecting, anonymous or authenticated.
+// ConnLimiter.mu guards it.
 type connPool struct {
 	budget, cost    int64
-	perAbsentNode   int64 // added to budget; see ConnLimiter.SetFleetSize
+	perAbsentNode   int64 // added to budget for each node that is not connected; see ConnLimiter.SetFleetSize
 	maxCount, count int
 	owners          map[string]*connOwner
 	evicted         int64
@@ -158,8 +160,9 @@ type conn struct {
 	cancelHandshake context.CancelFunc
 }
 
-// attach moves c to the owner with the given name in pool p, as its most recently used connection. share
-// is the owner's budget, if the owner is new. The caller holds lim.mu, and must recount c afterwards.
+// attach moves c to the owner with the given name in pool p, as its most recently used connection. If
+// there is no such owner, it creates one with a budget of share bytes. The caller holds lim.mu, and must
+// call recount for c afterwards.
 func (lim *ConnLimiter) attach(c *conn, p *connPool, name string, share int64) {
 	lim.detach(c)
 	o := p.owners[name]
@@ -190,7 +193,8 @@ func (lim *ConnLimiter) detach(c *conn) {
 	c.owner, c.cost = nil, 0
 }
 
-// update calls change with the lock held, unless c is closed, and then enforces the budgets.
+// update calls the function change with the limiter's lock held, recomputes the cost of c, and closes
+// connections until the budgets are met. It does nothing if c is closed.
 func (c *conn) update(change func()) {
 	for _, v := range c.findVictimsAfter(change) {
 		v.Close()
@@ -208,7 +212,8 @@ func (c *conn) findVictimsAfter(change func()) []*conn {
 	return c.limiter.recount(c)
 }
 
-// recount updates the cost of c, and detaches and returns the connections to evict.
+// recount updates the cost of c. While its owner or its pool is then over budget, recount detaches
+// connections. It returns those, for the caller to close.
 func (lim *ConnLimiter) recount(c *conn) (victims []*conn) {
 	o, p := c.owner, c.owner.pool
 	delta := c.base + c.received + c.inRequests - c.cost
@@ -257,8 +262,9 @@ func (l *listener) Accept() (net.Conn, error) {
 	if lim.isProxy(peer) {
 		c.proxy = new(proxyHeader)
 	}
-	// Each of the two unauthenticated pools gets half of the files. The limit is read every time, because
-	// prlimit can change it while musterd runs.
+	// Unauthenticated connections may use a fraction of the process's file descriptors, half of it in
+	// each of their two pools. The limit is read every time, because prlimit can change it while
+	// musterd runs.
 	files := max(1, lim.fileLimit()/UnauthenticatedFileDivisor/2)
 	lim.mu.Lock()
 	lim.connecting.maxCount, lim.anonymous.maxCount = files, files
@@ -316,7 +322,8 @@ func (c *conn) releaseSlot() {
 // LongestWait is Queue.LongestWait for the handshakes of agents.
 func (lim *ConnLimiter) LongestWait() time.Duration { return lim.handshakes.LongestWait() }
 
-// Read reads from the connection, and charges the bytes that arrive while no request is being handled.
+// Read reads from the connection. Bytes that arrive while no request is being handled are added to the
+// connection's estimated memory cost.
 func (c *conn) Read(b []byte) (n int, err error) {
 	if c.proxy != nil {
 		n, err = c.readAfterHeader(b)
@@ -336,7 +343,8 @@ func (c *conn) Read(b []byte) (n int, err error) {
 
 func (c *conn) Write(b []byte) (int, error) {
 	if c.answered.CompareAndSwap(false, true) {
-		c.releaseSlot() // the first write is the server's part of the TLS handshake, so that is computed
+		// The first write is the server's part of the TLS handshake, so the costly computation is over.
+		c.releaseSlot()
 	}
 	return c.Conn.Write(b)
 }
@@ -370,7 +378,7 @@ func Identify(ctx context.Context, caller api.Caller) {
 		share = BooterShare
 	}
 	c.update(func() {
-		// A connection that several callers use changes its owner only to a caller with a larger share.
+		// A connection that several callers use changes its owner only to a caller with a larger budget.
 		if c.owner.pool != &c.limiter.authenticated || share > c.owner.share {
 			c.limiter.attach(c, &c.limiter.authenticated, name, share)
 		}

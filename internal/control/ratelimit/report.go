@@ -9,7 +9,7 @@ import (
 )
 
 // reportRate limits the agent reports stored per node. Applying a declaration that
-// changes something sends at most three, and placement health checks send one every ten
+// changes something sends at most three reports, and placement health checks send one every ten
 // seconds.
 var reportRate = Rate{Interval: 500 * time.Millisecond, Burst: 60}
 
@@ -38,6 +38,7 @@ func (lim *ReportLimiter) Take(now time.Time, node string) error {
 		return p
 	}
 	lim.nodes[node] = reportRate.Add(lim.nodes[node], now)
+	// Drop the nodes whose allowance is full again. Doubling the threshold keeps these sweeps rare.
 	if len(lim.nodes) > lim.sweepAt {
 		maps.DeleteFunc(lim.nodes, func(_ string, arrival ArrivalTime) bool { return !arrival.After(now) })
 		lim.sweepAt = max(maxSources, 2*len(lim.nodes))

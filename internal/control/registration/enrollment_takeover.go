@@ -24,9 +24,10 @@ var inheritAddressesQuery = db.Define("registrations/inherit-static", `
 UPDATE registrations SET static_addresses = (SELECT r.static_addresses FROM registrations r WHERE r.server_uuid = $2)
 WHERE server_uuid = $1`)
 
-// takeOver enrolls the new hardware m as the node that the token names. The node's old machine is removed
-// in the same transaction, so the two are never both that node. If the new hardware has an identity
-// conflict, the problem is returned as rejection instead of err, so that the transaction commits its record.
+// takeOver enrolls the new machine m as the node that the token names. The node's old machine is removed
+// in the same transaction, so the two machines are never that node at the same time. If the identifiers
+// of m conflict with those of a third machine, the problem is returned in the result rejection instead
+// of err, so that the transaction commits the record of the conflict.
 func takeOver(
 	t *store.Tx, old, m *store.Machine, shared *inventory.Shared, token enrollmentToken, q api.EnrollRequest, info store.Sysinfo,
 ) (reply api.EnrollReply, rejection, err error) {
@@ -155,9 +156,9 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, newUUI
 	return nil
 }
 
-// releaseEvidence removes the NICs and disks that the replacement hardware reports from
-// the old machine's identifiers, so that the two do not conflict later. It returns the
-// removed NICs.
+// releaseEvidence takes the NICs and disks that the replacement machine reports in info, and removes
+// them from the registration of the old machine m, so that the two machines do not conflict later.
+// It returns the MAC addresses of the removed NICs.
 func releaseEvidence(m *store.Machine, info store.Sysinfo) (movedMACs []string) {
 	for _, mac := range info.Facts.MACs {
 		if ownsNIC(m, mac) {
@@ -171,8 +172,8 @@ func releaseEvidence(m *store.Machine, info store.Sysinfo) (movedMACs []string) 
 	return movedMACs
 }
 
-// explainTakeoverRefusal returns the error for a refused takeover of the node of old by the machine m. If
-// m is already a live node, the error says so; otherwise it is err.
+// explainTakeoverRefusal returns the error to report when the machine m may not take over the old
+// machine's node. If m is already a live node, the error says so; otherwise err is returned unchanged.
 func explainTakeoverRefusal(m *store.Machine, token enrollmentToken, old *store.Machine, err error) error {
 	if !m.HasLiveNode() {
 		return err

@@ -228,8 +228,8 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 	})
 }
 
-// Enroll enrolls a machine and limits invalid tokens per source. A valid token is
-// accepted even from a throttled source, because its 256-bit secret cannot be guessed.
+// Enroll enrolls a machine, and rate-limits attempts with invalid tokens by source address. A valid
+// token is accepted even from a throttled source, because its 256-bit secret cannot be guessed.
 func (op Operations) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	now := op.Now()
 	reply, err := op.RedeemToken(ctx, now, op.by, r)
@@ -246,7 +246,7 @@ func (s *Service) RedeemToken(ctx context.Context, now time.Time, by api.Caller,
 	if err != nil {
 		return reply, err
 	}
-	// Reject wrong tokens with a read, so that guessing cannot occupy the writer.
+	// Reject wrong tokens in a read transaction, so that guessing cannot hold up the database's writes.
 	if err := s.Read(ctx, "checking an enrollment token", func(r *db.ReadTx) error {
 		_, err := authenticateToken(r, q.TokenID, secret, now)
 		return err
@@ -307,9 +307,10 @@ func authenticateToken(from db.Querier, id string, secret []byte, now time.Time)
 	return e, nil
 }
 
-// enrollWithToken redeems a token for the machine uuid. A caller without the secret learns nothing; a
-// caller with it gets the exact reason for a failure, which does not use up the token. An identity conflict
-// is returned as rejection instead of err, so that the transaction commits the conflict's record.
+// enrollWithToken redeems a token for the machine with the given UUID. A caller without the token's
+// secret learns nothing; a caller with it gets the exact reason for a failure. A failure does not use up
+// the token. A conflict with another machine's identifiers is returned in the result rejection instead of
+// err, so that the transaction commits the record of the conflict.
 func enrollWithToken(
 	t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, info store.Sysinfo,
 ) (reply api.EnrollReply, rejection, err error) {
@@ -325,6 +326,7 @@ func enrollWithToken(
 	if token.State != api.TokenUnused && !retry {
 		return reply, nil, token.spentError(m)
 	}
+	// Load the UUIDs, serial numbers and MAC addresses that are too common to identify a machine.
 	shared, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err
@@ -404,7 +406,8 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	token, q := x.token, x.request
 	r := m.Registration
 
-	// Take over what the machine reports. A node keeps its name, even on a new system or new hardware.
+	// Copy what the machine reports into its registration. A node keeps its name, even after a
+	// reinstallation or on new hardware.
 	// A retry cannot change the name or serial number with which the first attempt admitted the machine.
 	if m.HasLiveNode() {
 		r.Hostname = m.Node.Hostname
@@ -470,8 +473,8 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	return reply, saveSysinfo(t, m, x.info)
 }
 
-// suggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
-// although muster already knows it.
+// suggestReenrollment appends advice for the operator to err, if err is the conflict that rejects an
+// enrollment because muster already knows the machine.
 func suggestReenrollment(m *store.Machine, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Code != api.CodeConflict {
@@ -493,7 +496,7 @@ func suggestReenrollment(m *store.Machine, err error) error {
 type enrollmentToken struct {
 	api.EnrollmentToken
 	SecretHash []byte
-	NonceHash  []byte // of the request that redeemed the token
+	NonceHash  []byte // hash of the nonce in the request that redeemed the token
 	AgentKeyID string // the key that the token was exchanged for
 }
 

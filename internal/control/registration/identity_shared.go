@@ -24,7 +24,8 @@ const sharedIdentityCursor = "shared/list"
 
 // SharedIdentities returns one page of the built-in and operator-defined UUIDs, serial numbers and MAC
 // addresses that are too common to identify a machine. It pages in memory, because the built-in values are
-// not in the database. The stored values are few enough for that: every announcement reads them all.
+// not in the database. The stored values are few enough for that: they are all read anyway each time a
+// machine announces itself.
 func (s *Service) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (page api.Page[api.SharedIdentity], err error) {
 	limit, err := db.PageSize(f.Paging)
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// RecordBackup audits a complete backup that holds the audit log up to entry seq.
+// RecordBackup adds an audit entry for a finished backup, which contains the audit log up to the
+// entry numbered seq.
 func (s *Store) RecordBackup(ctx context.Context, now time.Time, by api.Caller, seq, size int64) error {
 	return s.Write(ctx, "recording a backup", now, by, func(t *Tx) error {
 		_, err := t.Audit("backup", "store", db.Detail{"seq": seq, "bytes": size})
@@ -17,7 +18,7 @@ func (s *Store) RecordBackup(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// RecordRestoredBackup audits the backup that the database was restored from. A backup does not
+// RecordRestoredBackup adds an audit entry for the backup that the database was restored from. A backup does not
 // contain its own audit entry, because RecordBackup runs after the backup is written.
 func (s *Store) RecordRestoredBackup(ctx context.Context, now time.Time, by api.Caller, seq, size int64, createdAt time.Time) error {
 	return s.Write(ctx, "recording the restored backup", now, by, func(t *Tx) error {
@@ -33,8 +34,8 @@ func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 		var detail struct {
 			CreatedAt time.Time `json:"created_at"`
 		}
-		// The entry's time is scanned first. The entry of a restored backup has the backup's real time
-		// in its detail, which then overwrites it.
+		// The audit entry's own time is scanned into CreatedAt first. An entry from RecordRestoredBackup
+		// has the backup's real time in its detail, and decoding the detail then overwrites CreatedAt.
 		_, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &detail.CreatedAt, new(string), db.JSON(&detail))
 		at = detail.CreatedAt
 		return err
@@ -42,8 +43,9 @@ func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 	return at, err
 }
 
-// CheckExportedMasterKeys returns ErrWrongMasterKey if c is the table master_key of a backup, and
-// names a key in use that is not among masters. It returns nil for the chunks of all other tables.
+// CheckExportedMasterKeys checks that the given master keys can decrypt a backup, of which c is a
+// chunk. If c holds the table master_key, and the current or previous fingerprint there matches none
+// of the keys, it returns ErrWrongMasterKey. It returns nil for the chunks of all other tables.
 func CheckExportedMasterKeys(c db.Chunk, masters [][]byte) error {
 	if c.Table != "master_key" {
 		return nil

@@ -21,7 +21,8 @@ func (r *Registration) ApplySysinfo(s Sysinfo) {
 	r.MACs = append([]string{}, s.Facts.MACs...)
 	r.AddMAC(s.Facts.AdminMAC)
 	r.SetWarnings(api.SourceSysinfo, inventory.MergeWarnings(r.ReportHostname(s.Facts.Hostname), s.Facts.Warnings))
-	if r.NodeID == "" { // the machine has no agent that would replace an earlier agent's warnings
+	// Clear the warnings of a former agent. A machine without a node has no agent to replace them.
+	if r.NodeID == "" {
 		r.SetWarnings(api.SourceHost, nil)
 	}
 }
@@ -44,9 +45,9 @@ func (r *Registration) SetWarnings(from api.CollectionSource, list []api.Invento
 	return changed
 }
 
-// InConflict reports whether a rejected machine should be recorded as an identity
-// conflict: either only its hardware identifiers block it, or it uses the UUID of a
-// live machine.
+// InConflict reports whether hardware that presented the UUID of m, and was refused the event e, should
+// be recorded as an identity conflict. That is so if m is approved, awaits setup or is being set up, or
+// if mismatched hardware identifiers were the only reason for the refusal.
 func (m *Machine) InConflict(e api.Event, f lifecycle.Facts) bool {
 	live := m.StoredState == api.Approved || m.StoredState == api.SettingUp || m.StoredState == api.AwaitingSetup
 	return live || m.BlockedOnlyByEvidence(e, f)

@@ -107,9 +107,9 @@ func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	return err
 }
 
-// AppendSetupSteps appends lines to the log of a machine's running setup, if it has one. dropped is
-// the number of lines that were lost before steps; their line numbers are skipped. A long log keeps
-// only its first and last lines.
+// AppendSetupSteps appends lines to the log of a machine's running setup, if it has one. The argument
+// dropped counts the lines that were lost before the given ones; their line numbers are skipped. A long
+// log keeps only its first InstallLogHeadLines and its last InstallLogTailLines lines.
 func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) error {
 	l, err := FindInstallLog(t, runningLogQuery, uuid)
 	if err != nil {
@@ -126,7 +126,7 @@ func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) e
 		if s.Step != "" {
 			l.Step, l.StepText = sanitizeLine(s.Step), text
 		}
-		l.Percent = max(l.Percent, min(max(s.Percent, 0), 100))
+		l.Percent = max(l.Percent, min(max(s.Percent, 0), 100)) // progress never goes back
 		if s.At.IsZero() {
 			s.At = t.Now
 		}

@@ -50,10 +50,11 @@ func loadDelivery(r db.Querier, name string, number int64) (api.WebhookDelivery,
 	return d, err
 }
 
-// queueEvents adds a delivery for each event, and moves w to position seq of the audit log.
+// queueEvents adds a delivery to the webhook w for each event, and records that the audit log has been
+// read for w up to the entry numbered seq.
 func queueEvents(t *store.Tx, w row, seq int64, events ...api.FeedEvent) error {
 	for _, e := range events {
-		// A random ID stays unique if a restored database reuses numbers.
+		// The message ID is random, so it stays unique even if a restored database reuses delivery numbers.
 		id, err := t.Store.RandomHex(16)
 		if err != nil {
 			return err
@@ -112,7 +113,7 @@ func (op Operations) TestWebhook(ctx context.Context, name string) (d api.Webhoo
 	return d, err
 }
 
-// RedeliverWebhook makes a delivery due now, with a new budget of attempts.
+// RedeliverWebhook queues a delivery to be sent again now, and resets its count of attempts.
 func (op Operations) RedeliverWebhook(ctx context.Context, name string, number int64) (d api.WebhookDelivery, err error) {
 	err = op.Write(ctx, "redelivering an event", op.Now(), op.by, func(t *store.Tx) error {
 		if _, err := loadOperatorRow(t, name); err != nil {

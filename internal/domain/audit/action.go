@@ -15,11 +15,13 @@ type Effect int
 const (
 	// Undeclared is the effect of an action that this version does not know. Treat it as the worst case.
 	Undeclared Effect = iota
-	// KeepsAccess takes no access away.
+	// KeepsAccess is the effect of an action that takes no access away.
 	KeepsAccess
-	// RevokesAccess may take away access to a machine, a provider, a secret or the audit log's events.
+	// RevokesAccess is the effect of an action that may take away access to a machine, a provider, a
+	// secret or the audit log's events.
 	RevokesAccess
-	// RevokesCredential may also end or restrict a credential of the API, so cached credentials must be dropped.
+	// RevokesCredential is like RevokesAccess, but the action may also end or restrict a credential of
+	// the API, so cached credentials must be dropped.
 	RevokesCredential
 )
 
@@ -134,8 +136,8 @@ func IsEssential(action string) bool {
 // Actions returns the declared actions, sorted. It omits those that modules define.
 func Actions() []string { return slices.Sorted(maps.Keys(effects)) }
 
-// CheckKind returns a CodeInvalid problem for the request field unless kind has the form TYPE or
-// TYPE.ACTION, where TYPE is one of the subject types in types and ACTION is a declared action.
+// CheckKind returns a CodeInvalid problem for the request field unless the event kind has the form
+// TYPE or TYPE.ACTION, where TYPE is one of the given subject types and ACTION is a known audit action.
 func CheckKind(field, kind string, types []string) error {
 	subjectType, action, hasAction := strings.Cut(kind, ".")
 	if !slices.Contains(types, subjectType) {
@@ -148,8 +150,9 @@ func CheckKind(field, kind string, types []string) error {
 	return nil
 }
 
-// similarActions returns the actions whose name or history phrase contains word. For example, "drain"
-// finds quiesce. If none matches, it returns the actions that begin with the same letter as word.
+// similarActions returns the actions that contain the given word in their name, or in the phrase that
+// describes them in a machine's history. For example, "drain" finds quiesce. If none matches, it
+// returns the actions that begin with the word's first letter.
 func similarActions(word string) []string {
 	similar := slices.DeleteFunc(Actions(), func(a string) bool { return !strings.Contains(a+" "+phrases[a], word) })
 	if len(similar) > 0 {
@@ -162,7 +165,7 @@ func similarActions(word string) []string {
 func CheckKindPrefix(field, kind string, types []string) error {
 	subjectType, prefix, _ := strings.Cut(kind, ".")
 	if slices.ContainsFunc(append(Actions(), ModuleEventPrefix), func(a string) bool { return strings.HasPrefix(a, prefix) }) {
-		kind = subjectType
+		kind = subjectType // some action has the prefix, so only the type is left to check
 	}
 	return CheckKind(field, kind, types)
 }

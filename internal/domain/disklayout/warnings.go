@@ -41,7 +41,8 @@ func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
 
 const selectAdvice = "to build another pool, select or exclude disks"
 
-// dataWarnings lists the data that the plan destroys. These must come first in the plan's warnings.
+// dataWarnings returns warnings about the data that the plan destroys. They must come first among the
+// plan's warnings, because WarningsBesidesData skips them by their count.
 func dataWarnings(p api.SetupPlan) (all []string) {
 	for _, d := range DisksWithData(p) {
 		switch FateOf(p, d) {
@@ -104,7 +105,8 @@ func vdevWarnings(p api.SetupPlan, v api.VDev) (all []string) {
 	smallest, largest := v.Disks[0], v.Disks[len(v.Disks)-1]
 	usable := smallest.Size
 	if p.Pool == api.Btrfs && len(v.Disks) > 1 {
-		// A btrfs mirror can use as much of its largest disk as the other disks have together.
+		// A btrfs mirror keeps each block on two disks, so it can use only as much of its largest disk
+		// as the other disks have together.
 		usable = totalSize(v.Disks) - largest.Size
 	}
 	if muchLarger(largest.Size, usable) {

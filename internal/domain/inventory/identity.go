@@ -13,13 +13,13 @@ type Evidence struct {
 	UUID string
 	// SharedUUID is true if many boards have this UUID.
 	SharedUUID bool
-	Serial     string   // empty if a placeholder
-	MACs       []string // permanent addresses, excluding shared ones
+	Serial     string   // empty if the firmware reports a placeholder
+	MACs       []string // permanent addresses, except those that many machines have
 	Disks      []string // disk identities
 	// DiskSerials holds the known serial numbers of the disks with each identity.
 	DiskSerials map[string][]string
-	// Stamps lists the UUIDs of the machines that the pools on the disks were created
-	// for.
+	// Stamps has, for each storage pool found on the disks, the UUID of the machine for which that
+	// pool was created.
 	Stamps []string
 	// Key identifies the node credential that the machine authenticated with. It is
 	// empty if the machine has none yet.
@@ -41,8 +41,8 @@ const (
 	New                Outcome = "new"
 )
 
-// A Verdict is an outcome with a human-readable reason. For a conflict, Case determines
-// how an operator can resolve it.
+// A Verdict is the outcome of comparing two machines' identifiers, with a human-readable reason.
+// For a conflict, Case determines how an operator can resolve it.
 type Verdict struct {
 	Outcome Outcome
 	Case    Case
@@ -57,7 +57,7 @@ const (
 	agrees   relation = "agrees"
 	differs  relation = "differs"
 	missing  relation = "missing" // one side has no value
-	allAgree relation = "whole"   // all members agree; also satisfies agrees
+	allAgree relation = "whole"   // two sets have the same members; also matches a rule that wants agrees
 	ignored  relation = ""        // wildcard, used only in rules
 )
 
@@ -111,8 +111,8 @@ var rules = []rule{
 		"the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
 }
 
-// Judge decides whether candidate is the known machine. It uses no weighted score: a
-// single rule matches and supplies the reason.
+// Judge decides whether a candidate machine is the same as a known one, from their hardware
+// identifiers and credentials. It uses no weighted score: a single rule matches and supplies the reason.
 func Judge(known, candidate Evidence) Verdict {
 	v := judgeHardware(known, candidate)
 	if known.Key == "" || candidate.Key == "" {
@@ -163,7 +163,8 @@ func relationMatches(want, have relation) bool {
 	return want == ignored || want == have
 }
 
-// describeEvidence formats the relevant values, so that an operator can look them up.
+// describeEvidence returns a parenthesized list to append to a rule's reason: the two machines' serial
+// numbers if they differ, and the given MAC address and disk, which the machines have in common.
 func describeEvidence(a, b Evidence, serial relation, mac, disk string) string {
 	var parts []string
 	if serial == differs {
@@ -194,8 +195,8 @@ func compareUUIDs(a, b Evidence) relation {
 	return agrees
 }
 
-// compareDisks compares two machines' sets of disks. A pool that carries the other
-// machine's UUID counts as a match of all disks. The second result names a matching disk, for messages.
+// compareDisks compares two machines' sets of disks. If either machine has a pool that was created for
+// the other's UUID, all disks count as matching. The second result names a matching disk, for messages.
 func compareDisks(a, b Evidence) (relation, string) {
 	for _, pair := range [][2]Evidence{{a, b}, {b, a}} {
 		owner, holder := pair[0], pair[1]

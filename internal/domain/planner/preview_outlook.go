@@ -13,12 +13,13 @@ import (
 // from the blueprint at the end of the simulation. The lines of the plan report only supply the
 // reasons.
 
-// unfinished holds the targets for which an operation has not finished by the end of the simulation.
+// unfinished holds the nodes, disks and modules for which a previewed operation has not finished by
+// the end of the simulation.
 type unfinished struct{ nodes, disks, modules map[string]bool }
 
-// addOutlook adds to p the lines of last, the report of the simulation's last plan, that concern the
-// change. A line that keeps the operation from finishing goes to p.Blocked, and any other to
-// p.Afterwards or p.Notes.
+// addOutlook takes the report of the simulation's last plan, and copies its lines that concern the
+// change to the preview p. A line that says why the operation cannot finish goes to p.Blocked, and any
+// other to p.Afterwards or p.Notes.
 func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 	affected := map[string]bool{}
 	for _, i := range p.Modules {
@@ -32,11 +33,13 @@ func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 		isBystander := existed && !c.concerns(pl.node, pl.BlueprintPlacement)
 		switch text := cmp.Or(line.Forecast, line.Text); {
 		case c.awaitsTurn(line.Node):
-			// The simulated first turn never ends, so a later node would seem to wait forever.
+			// Skip the line. The simulation never completes the first node's reboot, so a node that
+			// reboots later would seem to wait forever.
 		case open.nodes[line.Node], open.disks[line.Disk], open.modules[line.Module] && !isBystander:
 			p.Blocked = append(p.Blocked, text)
 		case isDrain:
-			// Other waits end when the node returns, and the impact already shows what is unavailable meanwhile.
+			// Skip the line. Such a wait ends when the drained node returns to service, and the preview
+			// already shows what is unavailable until then.
 		case isNamed, affected[line.Module]:
 			p.Afterwards = append(p.Afterwards, line.Text)
 		}
@@ -48,7 +51,8 @@ func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 	}
 }
 
-// awaitsTurn reports whether a node is part of a reboot, and does not go first.
+// awaitsTurn reports whether the change is a reboot of several nodes, and the given node is one of them
+// but not the first to reboot.
 func (c *change) awaitsTurn(nodeID string) bool {
 	return c.Event == WhatIfReboot && c.nodes[nodeID] && nodeID != c.Nodes[0]
 }
@@ -74,6 +78,8 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 			}
 		}
 	}
+	// If a node or disk is unfinished, or the change targets placements, count each affected module
+	// that has waits as unfinished too.
 	if len(open.nodes)+len(open.disks)+len(c.placements) > 0 {
 		for _, i := range impacts {
 			if i.Effect != nil && len(i.Effect.Waits) > 0 {
@@ -81,6 +87,7 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 			}
 		}
 	}
+	// A placement should have ended if the change gives up its data or removes its module.
 	for id, pl := range c.outcome {
 		if id == c.Release || slices.Contains(c.RemoveModules, pl.Module) {
 			open.modules[pl.Module] = true
@@ -128,8 +135,8 @@ func (c *change) isRolledOut(name string) bool {
 }
 
 // findFirstTurn moves the node that a reboot rollout would take first to the front of c.Nodes. The
-// rollout takes drained nodes last, and skips nodes that it cannot reach or that the budget cannot
-// spare.
+// rollout takes drained nodes last, and skips nodes that it cannot reach or that the disruption
+// budget does not allow to become unavailable.
 func (c *change) findFirstTurn() {
 	if len(c.Nodes) < 2 {
 		return

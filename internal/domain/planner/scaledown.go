@@ -41,13 +41,14 @@ func (s *replicaSet) removeSurplus() {
 	}
 }
 
-// markSurplusDeparting marks the departing replicas that exceed the desired count. A departing
-// replica counts until it has a replacement, which it may never get if no node has room.
-// removeSurplus does not see these replicas, because it considers only those that stay.
+// markSurplusDeparting sets isSurplus on the departing replicas (those that are due to be replaced)
+// that exceed the desired count. A departing replica counts toward that number until it has a
+// replacement, which it may never get if no node has room. removeSurplus does not see departing
+// replicas, because it considers only those that stay.
 func (s *replicaSet) markSurplusDeparting() {
 	missing := s.mod.desired.Place.Replicas - len(s.staying)
 	if missing <= 0 {
-		return // removeUnreplaced removes them all
+		return // enough replicas stay, so removeUnreplaced removes all departing ones
 	}
 	var unreplaced []placementRef
 	for _, d := range s.departing {
@@ -86,8 +87,8 @@ func (s *replicaSet) dropReplacement(id string) (stays bool) {
 }
 
 // isArriving reports whether a replica is a replacement that is not up yet, and so has no data of
-// its own. It is false if the replica may have data all the same, and only an evacuation or an
-// operator could allow its removal.
+// its own. It is false if the replica may have data all the same, and removing that data needs
+// the module's evacuate command or an operator's consent.
 func (s *replicaSet) isArriving(r placementRef) bool {
 	n, pl := s.p.resolve(r)
 	if pl.State != api.PlacementReserved || n.up[r.at] || !s.isActiveReplacement(pl) {
@@ -97,8 +98,8 @@ func (s *replicaSet) isArriving(r placementRef) bool {
 	return !guardsData || !s.p.mayHoldData(pl)
 }
 
-// replacesUpdated reports whether pl replaces a replica that has the desired revision and
-// stays.
+// replacesUpdated reports whether pl was created to replace a replica that now has the desired
+// revision and is to be kept.
 func (s *replicaSet) replacesUpdated(pl *api.BlueprintPlacement) bool {
 	return pl.Replaces != "" && slices.ContainsFunc(s.staying, func(r placementRef) bool {
 		_, old := s.p.resolve(r)
@@ -106,19 +107,19 @@ func (s *replicaSet) replacesUpdated(pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// The worth of a replica in a scale-down. Replicas of the lowest worth are removed first.
+// A replica's worth ranks it for a scale-down: replicas of the lowest worth are removed first.
 const (
-	worthAbandoned     = iota // an operator has chosen it
-	worthEvacuating           // choosing another replica would move the data twice
-	worthWithdrawnDown        // an earlier plan chose it, and it is not serving
+	worthAbandoned     = iota // an operator has given up its data
+	worthEvacuating           // its data is being moved off; removing another replica would move data twice
+	worthWithdrawnDown        // an earlier plan took it out of DNS for removal, and it is not serving
 	worthNeverUp
 	worthDown      // it has run, and may have data
-	worthWithdrawn // an earlier plan chose it, and it is serving
+	worthWithdrawn // an earlier plan took it out of DNS for removal, and it is still serving
 	worthServing
-	worthVerified
+	worthVerified // it is up, and has stayed healthy for the minimum time
 )
 
-// worthOf returns the worth of replica r.
+// worthOf ranks replica r for a scale-down, as one of the worth constants. Lower ranks are removed first.
 func (s *replicaSet) worthOf(r placementRef) int {
 	n, pl := s.p.resolve(r)
 	isServing, isWithdrawn := n.isServing(r.at), s.p.isWithdrawn(pl, api.WithdrawForRemoval)
@@ -132,7 +133,9 @@ func (s *replicaSet) worthOf(r placementRef) int {
 	case isWithdrawn:
 		return worthWithdrawn
 	case isServing && !s.mod.isUpdated(pl) && s.replacesUpdated(pl):
-		return worthServing // it was created for an update that was undone, so it goes before the original
+		// This replica was created for an update that was undone. Even if it is verified, rank it
+		// lower, so that it is removed before the replica that it was to replace.
+		return worthServing
 	case n.isVerified(r.at):
 		return worthVerified
 	case isServing:

@@ -15,7 +15,7 @@ const formatVersion = 1
 type kind byte
 
 const (
-	kindPrepare  kind = iota + 1 // the coordinator deals a share
+	kindPrepare  kind = iota + 1 // the coordinator gives the receiver its share of a new epoch's secret
 	kindPrepared                 // the sender has saved its share of the epoch
 	kindAnnounce                 // the sender's newest certificate, and its revocations
 	kindKnown                    // the epoch of the sender's newest certificate
@@ -85,15 +85,15 @@ func decodeMessage(data []byte) (message, error) {
 	return m, d.finish()
 }
 
-// state is what a member keeps across restarts. It includes the member's own shares,
-// but never an epoch's secret, because a stolen machine must not be able to open its disks alone.
+// state is what a member keeps across restarts. It includes the member's own shares of the epochs'
+// secrets, but never a whole secret, because a stolen machine must not be able to open its disks alone.
 type state struct {
 	quorum        string
 	id            MemberID
 	committed     *Certificate // the newest known certificate, even if it does not list this member
 	share         Secret       // this member's share of the committed epoch
 	revoked       Revocations  // the revoked members of the committed epoch
-	prepared      *Config      // an unfinished epoch that is later than both committed and aborted, or nil
+	prepared      *Config      // an unfinished epoch that is later than those in the fields committed and aborted, or nil
 	preparedShare Secret
 	aborted       Epoch // no epoch up to this number can be prepared any more
 	expunged      bool
@@ -210,7 +210,8 @@ func (d *decoder) finish() error {
 	return nil
 }
 
-// next consumes n bytes. After a failure it returns zeros instead, enough for any value of a fixed size.
+// next consumes n bytes. After a failure it returns zero bytes instead. It limits those to the size of a
+// digest, the largest fixed-size value, so that a bad length cannot cause a large allocation.
 func (d *decoder) next(n int) []byte {
 	d.require(n <= len(d.rest))
 	if d.failed {

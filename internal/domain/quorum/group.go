@@ -28,10 +28,10 @@ type Instruction struct {
 type Report struct {
 	Committed Epoch   `json:"committed"`
 	HasShare  bool    `json:"has_share"` // the member has its share of epoch Committed
-	Unlocked  Epoch   `json:"unlocked"`
+	Unlocked  Epoch   `json:"unlocked"`  // the epoch whose secret the member has reconstructed
 	Expunged  bool    `json:"expunged,omitempty"`
-	Prepared  Digest  `json:"prepared,omitzero"` // the unfinished configuration whose share the member has saved
-	Dealt     *Config `json:"dealt,omitempty"`   // the unfinished configuration in full; only its coordinator sends it
+	Prepared  Digest  `json:"prepared,omitzero"` // the digest of the unfinished epoch's Config, once the member has saved its share
+	Dealt     *Config `json:"dealt,omitempty"`   // the unfinished epoch's Config in full; only that epoch's coordinator sends it
 	Dealing   bool    `json:"dealing,omitempty"` // the coordinator can still send the shares
 
 	// The remaining fields let [Group.Adopt] update a database that was restored from a backup.
@@ -40,7 +40,8 @@ type Report struct {
 	Revoked     Revocations  `json:"revoked,omitempty"`
 }
 
-// ProvesCommit reports whether r has the control plane's signature on an epoch of the quorum.
+// ProvesCommit reports whether r contains a valid certificate, which shows that the control plane has
+// committed an epoch of the named quorum.
 func (r Report) ProvesCommit(quorum string, verify Verifier) bool {
 	return r.Certificate != nil && r.Certificate.verify(quorum, verify) == nil
 }
@@ -50,13 +51,14 @@ type Reports map[MemberID]Report
 
 // A Group is the control plane's record of a quorum. A new one needs only its name.
 // Methods return the changed record, which the caller must store, by compare-and-swap,
-// before anyone sees its Instruction. Storing a new Committed is the commit point.
+// before anyone sees its Instruction. An epoch is committed at the moment when a record that has it in
+// the field Committed is stored.
 type Group struct {
 	Quorum    string       `json:"quorum"`
 	LastEpoch Epoch        `json:"last_epoch"`
 	Reserved  Epoch        `json:"reserved,omitempty"`  // epochs up to this number may have been used before a restore
 	Committed *Certificate `json:"committed,omitempty"` // the only authority on who is a member
-	Revoked   Revocations  `json:"revoked,omitempty"`   // members of Committed that were expunged since
+	Revoked   Revocations  `json:"revoked,omitempty"`   // members of Committed that were expunged after its commit
 	Pending   *Pending     `json:"pending,omitempty"`
 	Retiring  []Retiring   `json:"retiring,omitempty"`
 	Removed   []MemberID   `json:"removed,omitempty"`
@@ -69,8 +71,8 @@ type Pending struct {
 	Deadline time.Time `json:"deadline"`
 }
 
-// Retiring is a replaced epoch of which enough shares may remain to unlock it. Until the entry
-// is gone from the Group, a removed member may still be able to open its disks.
+// Retiring describes a replaced epoch of which enough shares may remain to reconstruct its secret. As
+// long as Group.Retiring lists the epoch, a removed member may still be able to open its disks.
 type Retiring struct {
 	Epoch     Epoch      `json:"epoch"`
 	Threshold int        `json:"threshold"`
@@ -89,7 +91,7 @@ type Change struct {
 	AllowNoMargin bool
 }
 
-// Threshold returns how many of n members it takes to unlock: a majority, or one in a
+// Threshold returns how many of n members it takes to reconstruct an epoch's secret: a majority, or one in a
 // standalone quorum of two.
 func Threshold(n int, allowStandalone bool) int {
 	if n == 2 && allowStandalone {
@@ -231,8 +233,8 @@ const (
 
 // Adopt updates a record that was restored from a backup with what the members know: a newer
 // certificate, revocations, and epoch numbers that were used. It reports whether the record
-// changed, which happens only after a restore. Call it before Decide and Propose, with reports that
-// are not newer than the record.
+// changed, which happens only after a restore. Call it before Decide and Propose. The reports must
+// not be newer than the record, because ordinary progress would otherwise look like a restore.
 func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
 	ids := slices.Sorted(maps.Keys(reports))
 	changed := false
@@ -254,8 +256,8 @@ func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
 		}
 	}
 	if changed || last > used {
-		// Reserve the numbers instead of raising LastEpoch. That would tell the members that those epochs are
-		// aborted, although a certificate for one of them may yet turn up.
+		// Skip the used epoch numbers by setting Reserved. Raising LastEpoch instead would tell the members
+		// that those epochs are aborted, although a certificate for one of them may yet turn up.
 		g.Reserved = last + restoreGap
 		g.Pending = nil
 		changed = true
@@ -300,7 +302,8 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 		return g, Decision{Outcome: Idle}
 	}
 
-	// Once the coordinator has dealt the proposed epoch, count the members that have saved their shares.
+	// Once the coordinator has created the shares of the proposed epoch, count the members that have
+	// saved theirs.
 	coordinator := reports[p.Coordinator]
 	config := coordinator.Dealt
 	reason := fmt.Sprintf("coordinator %s has not reported epoch %d", p.Coordinator, p.Epoch)
@@ -319,7 +322,8 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 		}
 	}
 
-	// Wait until the deadline, unless the deadline came from a clock that was ahead.
+	// Wait until the deadline. A deadline more than PrepareTimeout away was set by a clock that was
+	// ahead, and counts as passed.
 	if now.Before(p.Deadline) && !clock.IsFuture(p.Deadline, now.Add(PrepareTimeout)) {
 		return g, Decision{Waiting, reason}
 	}
@@ -327,8 +331,8 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 	return g, Decision{Aborted, "timed out: " + reason}
 }
 
-// replace makes c the committed epoch. The previous epoch begins to retire, and its members that c does
-// not list are removed for good.
+// replace makes c the committed epoch. The previous epoch is added to g.Retiring, and its members that
+// c does not list are removed for good.
 func (g Group) replace(c *Certificate) Group {
 	if old := g.Committed; old != nil {
 		g.Retiring = append(slices.Clip(g.Retiring), Retiring{old.Epoch, old.Threshold, old.Members})
@@ -357,7 +361,7 @@ func updateRetiring(epochs []Retiring, reports Reports) (remaining []Retiring) {
 // A MemberState says what a member of the committed epoch contributes.
 type MemberState string
 
-// The states. Locked and unlocked members count toward the margin.
+// The states of a member. Locked and Unlocked members count as available in Status.Margin.
 const (
 	Revoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
 	Disconnected MemberState = "disconnected"
@@ -415,10 +419,10 @@ func (g Group) Status(reports Reports) Status {
 
 func (g Group) holdsShare(r Report) bool { return r.HasShare && r.Committed == g.Committed.Epoch }
 
-// CheckDisruption returns the reason why the nodes in down must not be down together,
-// or nil. down must include the nodes that the caller has already decided to stop. Locked
-// members do not count: they may be unable to reach their peers, in which case
-// a member that restarts would stay locked too.
+// CheckDisruption returns an error if the given nodes must not be down at the same time, because too few
+// members could remain to unlock a member that restarts. The list must include the nodes that the caller
+// has already decided to stop. Locked members do not count as remaining: they may be unable to reach
+// their peers, in which case a member that restarts would stay locked too.
 func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	c := g.Committed
 	affected := c != nil && slices.ContainsFunc(down, func(id MemberID) bool { return c.Has(id) && !g.Revoked.Has(id) })

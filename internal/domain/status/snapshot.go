@@ -38,7 +38,7 @@ type Fleet struct {
 	ClockDoubt clock.Doubt
 	// DiskFull is set if the database accepts only essential changes, and DiskLow if large files are refused.
 	DiskFull, DiskLow bool
-	// Behind holds the current delays of this replica and of the other replicas.
+	// Behind holds the ongoing periods in which this or another replica of musterd is behind with its work.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that have a declaration which a
 	// restored database has lost, and that receive nothing until an admin accepts the rollback.
@@ -59,10 +59,10 @@ type Fleet struct {
 	Rollouts      []api.Rollout               // the rollouts that have not ended, newest first
 	Webhooks      []api.Webhook
 	HookReceivers []api.Webhook // the receivers of on_expunge hooks; Name is the module's name
-	Revocations   []Revocation  // the revocations that have not finished
+	Revocations   []Revocation  // the nodes' credentials at providers that are still being revoked
 	// UnservedNetworks names the networks of Policy that no booter was given.
 	UnservedNetworks []string
-	// FailedErasures holds the recent failures of disks that have no newer erasure.
+	// FailedErasures holds the recently failed erasures, except those of disks that have a newer erasure.
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
 	BurnIns map[string]api.BurnInState
@@ -92,7 +92,7 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle says why the node, which needs a trust quorum, is assigned to none. It is otherwise empty.
 	QuorumObstacle string
-	// QuorumConflict describes a claim about its trust quorum that the node reports and nothing proves, if any.
+	// QuorumConflict describes anything that the node reports about its trust quorum without proof, or is empty.
 	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
@@ -102,9 +102,10 @@ type NodeFacts struct {
 	Load       *api.Load
 	// Claims names the holders of the workload claims on the node and its disks.
 	Claims []string
-	// OwnGuests names the virtual machines in the node's own declaration.
+	// OwnGuests names the virtual machines that are declared directly on the node, not by a module.
 	OwnGuests []string
-	// OwnProblems has the reason for each unhealthy workload or check in the node's own declaration.
+	// OwnProblems has the reason for each unhealthy workload or check that is declared directly on the
+	// node, not by a module.
 	OwnProblems []string
 }
 
@@ -132,7 +133,7 @@ func (f *Fleet) BootForecast() *boot.Forecast {
 	return boot.NewForecast(f.Policy, f.Images, running, f.AsOf)
 }
 
-// fleetFacts is a Fleet with indexes.
+// fleetFacts is a Fleet together with maps for looking up its data by node.
 type fleetFacts struct {
 	Fleet
 	forecast      *boot.Forecast
@@ -143,7 +144,7 @@ type fleetFacts struct {
 	turns         map[string]api.RebootStep           // the step of each node in an active reboot rollout
 	longWaits     map[string][]api.PlanLine           // by node ID; see findLongWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
-	items         []api.AttentionItem                 // the items that belong to no server
+	items         []api.AttentionItem                 // the problems for an operator that concern no single server
 	names         nameIndex                           // built by New; Replace does not update it
 }
 
@@ -170,8 +171,9 @@ func newFleetFacts(in Fleet) *fleetFacts {
 		f.guestNames[g.Node] = append(f.guestNames[g.Node], g.Name)
 	}
 
-	// Find the wait that explains each node's drain. Waiting for its turn in a rollout does not hold up a drain,
-	// so any other wait of the node takes the place of that one.
+	// For each node, pick the line of the plan report that says what its drain is waiting for. A line that
+	// only says that the node awaits its turn in a rollout does not explain a drain, so any later line about
+	// the node replaces it.
 	awaitsTurn := map[string]bool{}
 	for _, l := range in.Waits {
 		if l.Attention == api.AttentionDataWaiting {
@@ -201,7 +203,7 @@ type entry struct {
 	items     []api.AttentionItem
 	reservoir module.Capacity
 	clockSkew time.Duration
-	// expectedHostname and expectedNote come from the server's expected machine, which an admin imported.
+	// expectedHostname and expectedNote come from the record that an admin imported to announce the server.
 	expectedHostname, expectedNote string
 	formerName                     string // the hostname that has passed to another server, if any
 	powerCycled                    bool   // its agent has yet to return from a recent power cycle
@@ -295,8 +297,9 @@ func New(f Fleet, r Records) *Snapshot {
 	return s
 }
 
-// Replace returns a copy of s in which the server with the given ID is replaced by the servers in r. r holds the
-// current records, which the caller has read by that server's Keys. Replace costs far less than New.
+// Replace returns a copy of s in which the server with the given ID is brought up to date. The caller reads
+// the current records r by that server's Keys. They may now describe no server or several, which all take
+// the old server's place. Replace costs far less than New.
 func (s *Snapshot) Replace(id string, r Records) *Snapshot {
 	i := slices.IndexFunc(s.entries(), func(e *entry) bool { return e.ID == id })
 	if i < 0 {

@@ -64,10 +64,10 @@ type RunState struct {
 	Unknown bool
 }
 
-// Judge returns the target's probe result. checked is the result of the target's health check, if it
-// has one, and states holds the states of the node's services and containers. A health check alone
-// decides whether the target is healthy; without one, all its workloads must be running. A workload
-// whose state is unknown is ignored if the target has a health command.
+// Judge returns the target's probe result. The argument checked is the result of the target's health
+// check, if it has one, and the map has the states of the node's services and containers. If the target
+// has a health check, that check alone decides whether it is healthy; otherwise all its workloads must be
+// running. A workload whose state is unknown is ignored if the target has a health command.
 func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
 	var stopped, unknown string // the first problem of each sort
 	var instances []string
@@ -106,7 +106,7 @@ func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
 }
 
 // probeTargets returns one target for each placement with a health check, a workload or commands,
-// and one for the node's own workloads.
+// and one for the workloads that are declared directly on the node, not by a module.
 func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, c := range d.Checks {
 		all = append(all, Target{Check: c})
@@ -142,8 +142,8 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 	return all
 }
 
-// ownWorkloads returns the services and containers that the node's own resources keep running, as
-// opposed to those of placements. It leaves out any that d.Workloads already lists.
+// ownWorkloads returns the services and containers that must keep running and are declared directly on
+// the node, not by a module. It leaves out any that d.Workloads already lists.
 func ownWorkloads(d *resource.Declaration) (all []resource.Ref) {
 	if !slices.ContainsFunc(d.Parts, func(p resource.Part) bool { return p.ID == resource.OwnPart }) {
 		return nil
@@ -172,8 +172,8 @@ type HealthTracker struct {
 // A verdict is the health of one placement, as concluded from its probes so far.
 type verdict struct {
 	Probe
-	// generation is that of the declaration under which the verdict was reached. It is 0 while the
-	// verdict is stale, because an apply has changed the placement since.
+	// generation is the generation of the declaration under which the verdict was reached. It is 0
+	// while the verdict is stale, which means that a later apply has changed the placement.
 	generation int64
 	since      time.Time     // start of the period in which the verdict has held without interruption
 	misses     int           // consecutive probes that disagree with the verdict
@@ -183,9 +183,9 @@ type verdict struct {
 	failing    bool          // the latest probe was worse than the verdict
 }
 
-// Applied records that declaration d was applied with the result r. A placement's verdict becomes
-// stale if the placement has a new revision or the apply may have restarted it, because the probed
-// processes may no longer run. All other verdicts stay valid.
+// Applied records that declaration d was applied with the result r. If a placement's definition has
+// changed or the apply may have restarted it, its recorded health is marked stale, because the processes
+// that were probed may no longer run. The recorded health of all other placements stays valid.
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
 	touched := map[resource.Ref]bool{}
 	for _, l := range r.Lines {
@@ -201,7 +201,8 @@ func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now 
 	verdicts := map[string]*verdict{}
 	revisions := map[string]string{}
 	for _, c := range t.checks {
-		// A check that belongs to no placement is one of the node's own, with an ID that an operator chose.
+		// A check whose ID names no placement was declared directly on the node, so it depends on the
+		// other resources that were declared there.
 		part := cmp.Or(parts[c.ID], parts[resource.OwnPart])
 		revisions[c.ID] = revisionOf(c, part, d.Values)
 		if v := t.verdicts[c.ID]; v != nil {
@@ -228,14 +229,15 @@ func (t *HealthTracker) Checks() []Target { return t.checks }
 
 // DueChecks returns the targets for a scheduled round of probes. Rounds are frequent while any
 // placement is starting, and health commands can be costly. A placement that is known to be healthy
-// therefore has its command left out until the usual probe interval has passed.
+// therefore has its health command left out until about probeInterval after the command last ran.
 func (t *HealthTracker) DueChecks(now Moment) []Target {
 	all := slices.Clone(t.checks)
 	for i, c := range all {
 		if v := t.verdicts[c.ID]; v.isSettled() && !v.failing && now.Up < v.commandDue {
 			all[i].Command = nil
 		} else if v != nil {
-			// With jitter, the next regular round comes after 90% of the interval at the earliest.
+			// Use 80% of the interval, so that the command is due in the next regular round. With jitter,
+			// that round can come after only 90% of the interval.
 			v.commandDue = now.Up + probeInterval*8/10
 		}
 	}
@@ -260,8 +262,8 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 		return 0, false
 	}
 	interval := probeInterval
-	// Each apply restarts the wait, so with the long interval a series of applies would postpone the
-	// probes indefinitely.
+	// Use the short interval after an apply that changed something. Each apply restarts the wait for
+	// the next probes, so with the long interval a series of applies could postpone them indefinitely.
 	if t.probeSoon {
 		interval = startupProbeInterval
 	}
@@ -274,8 +276,8 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 }
 
 // Record stores one probe result per target, in the order of Checks, and reports whether any
-// placement's health changed. An improvement takes effect at once, and so does the first answer after
-// an apply has made a verdict stale. Otherwise a verdict changes after failureThreshold probes.
+// placement's health changed. An improvement takes effect at once, and so does a placement's first
+// answer after an apply has changed it. Any other change takes failureThreshold consecutive probes.
 func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	t.probeSoon = false
 	for i, c := range t.checks[:min(len(t.checks), len(results))] {
@@ -289,7 +291,7 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			continue
 		}
 		changed = v.record(p, now) || changed
-		v.generation = cmp.Or(v.generation, t.generation)
+		v.generation = cmp.Or(v.generation, t.generation) // a stale verdict becomes current again
 		v.ranCommand = c.Command != nil
 	}
 	return changed
@@ -307,9 +309,10 @@ func (v *verdict) countMiss(p Probe, now time.Time) {
 	}
 }
 
-// awaitsAnswer reports whether a stale verdict must stay stale because the probe p got no answer. The
-// apply that made the verdict stale also keeps the node busy, so a placement that was healthy gets
-// failureThreshold chances to answer before it counts as unhealthy.
+// awaitsAnswer reports whether to disregard the probe p, because it got no answer from a placement that
+// was healthy until an apply changed it. Normally the first probe after such an apply decides the
+// placement's health. But an apply also keeps the node busy, so the placement gets failureThreshold
+// chances to answer before it counts as unhealthy.
 func (v *verdict) awaitsAnswer(p Probe) bool {
 	hasChancesLeft := v.misses > 0 && v.misses < failureThreshold
 	wasHealthyBeforeApply := v.isStale() && v.Healthy

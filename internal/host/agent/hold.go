@@ -16,8 +16,9 @@ type GuestReader func(name, placement string) *resource.GuestStatus
 // otherwise nil. After a restore of its database, the control plane holds a node (it sends the node no
 // declarations) and compares these digests with its own records.
 //
-// p is the error with which the control plane refused a poll. sent is what this process has already
-// sent during the hold, or nil. peers is the version of the node's copy of the overlay's peers.
+// p is the error with which the control plane refused a poll. The argument sent has the digests that
+// this process has already sent during the hold, or is nil. The argument peers is the version of the
+// node's copy of the overlay network's peer list.
 func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, peers api.SharedVersion, guest GuestReader) map[string]string {
 	if p.Type != api.TypeHeld {
 		return nil
@@ -31,8 +32,9 @@ func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, pe
 				continue
 			}
 			// Two agents continue a migration even if the restored database has no record of it, so the
-			// declaration does not tell which node has the guest. A guest on the other node is described
-			// as stopped. While the outcome is open, nothing is sent.
+			// declaration does not tell which node has the guest. If the guest is on the other node, the
+			// digests describe it as stopped here. While its location is unknown or it is still being
+			// copied, no digests are sent.
 			status := guest(r.VM.Name, w.ID)
 			if status == nil || isSending(r.VM.Migration, status) {
 				return nil

@@ -1,4 +1,4 @@
-// Package burnjob runs a machine's burn-in in the background.
+// Package burnjob runs a machine's burn-in, a test of its memory and disks, in the background.
 //
 // A job stores nothing on disk. If the agent restarts, it receives the order again and reports a new
 // execution ID, from which the control plane learns that the first execution was cut short.
@@ -25,7 +25,8 @@ import (
 
 // A Machine carries out the tests, which run concurrently. A test returns soon after its context ends.
 type Machine interface {
-	// Prepare makes the tools available until release is called, and returns the attached disks.
+	// Prepare makes the programs that the tests need available until the function release is called,
+	// and returns the attached disks.
 	Prepare(ctx context.Context) (disks []api.Disk, release func(), err error)
 	TestMemory(ctx context.Context, duration time.Duration) api.BurnInCheck
 	// TestDisk reads the disk and never writes to it. The caller sets the result's Part, Kind and Size.
@@ -72,7 +73,8 @@ func (r *Runner) Stop() {
 	r.job.stop()
 }
 
-// Follow carries out the order in a node's poll, if there is one, and sends all later reports to plane.
+// Follow carries out the burn-in order from a poll's response, unless the order is nil. All later
+// reports go to the given control plane.
 // Call it before acting on the rest of the poll's response: other work may need the memory and the
 // disks, which the tests occupy until an order stops them.
 func (r *Runner) Follow(order *api.BurnInOrder, plane ControlPlane) {
@@ -82,7 +84,8 @@ func (r *Runner) Follow(order *api.BurnInOrder, plane ControlPlane) {
 	}
 }
 
-// Answer carries out the order in the environment of a setup.BurnInScript, and returns that script's output.
+// Answer handles a setup.BurnInScript, whose environment variables hold a burn-in order. It carries out
+// the order, and returns the current progress report as JSON, to be used as the script's output.
 func (r *Runner) Answer(env map[string]string) string {
 	j := r.ensureJob(setup.ParseBurnIn(env), func(context.Context, *job) {})
 	if j == nil {
@@ -93,7 +96,7 @@ func (r *Runner) Answer(env map[string]string) string {
 	return string(text)
 }
 
-// ensureJob returns the job that carries out order. If the order is new, it stops the previous job,
+// ensureJob returns the job for the given order. If the order is new, it stops the previous job,
 // and starts the tests and sendReports in the background. An order without an ID only stops the
 // previous job, and the result is then nil.
 func (r *Runner) ensureJob(order api.BurnInOrder, sendReports func(context.Context, *job)) *job {
@@ -144,7 +147,7 @@ func (r *Runner) sendReports(ctx context.Context, j *job) {
 		}
 		select {
 		case <-done:
-			done = nil // the result is sent at once, but any retries wait for their delay
+			done = nil // the end of the tests cuts the pause short only once, so that retries still wait
 		case <-time.After(backoff.Delay(firstPause, j.order.ReportInterval(), n)):
 		case <-ctx.Done():
 		}
@@ -205,7 +208,8 @@ func (j *job) run(ctx context.Context, m Machine) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
-	// begin lists c as running, and replaces it with the result of test when that returns.
+	// begin adds the check c to j.checks as running, and starts the function test in the background.
+	// The result of that function later replaces the entry.
 	begin := func(c api.BurnInCheck, test func() api.BurnInCheck) {
 		i := len(j.checks)
 		c.State = api.BurnInRunning
@@ -241,8 +245,9 @@ func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
 	d := disks[i]
 	c := api.BurnInCheck{Part: "disk/" + uniqueName(d, disks), Size: d.Size}
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
-	// RAID volumes of the same model and size may consist of different drives. Numbering their kinds
-	// means that the second volume is compared only with the second volumes of other machines.
+	// A disk's results are compared with those of other disks of the same Kind. RAID volumes of the
+	// same model and size may consist of different drives, so a number is appended to their Kind. The
+	// second volume is then compared only with the second volumes of other machines.
 	earlier := count(disks[:i], func(o api.Disk) bool { return o.Model == d.Model && o.Size == d.Size })
 	if earlier > 0 && isVolume(d) {
 		c.Kind += fmt.Sprintf(" #%d", earlier+1)

@@ -16,8 +16,8 @@ import (
 // fetchTimeout is the time limit for downloading a file of an image.
 const fetchTimeout = 30 * time.Minute
 
-// FromBooter downloads url from the booter into file, and verifies that its SHA-256 is sum, in
-// hexadecimal. It deletes what it has written if the download or the verification fails.
+// FromBooter downloads a URL from the booter into the named file, and verifies the content against the
+// given hexadecimal SHA-256 sum. It deletes what it has written if the download or the verification fails.
 func FromBooter(ctx context.Context, url, sum, file string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()

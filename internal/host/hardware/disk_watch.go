@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/host/tool"
 )
 
-// WatchDevices signals changed whenever an entry appears in or leaves one of dirs, until ctx is
-// done. It skips directories that cannot be watched, so the caller must poll as well.
+// WatchDevices sends on the given channel whenever an entry appears in or leaves one of dirs, until ctx
+// is done. It skips directories that cannot be watched, so the caller must poll as well.
 func WatchDevices(ctx context.Context, changed chan<- struct{}, dirs ...string) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {

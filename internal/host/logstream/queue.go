@@ -13,10 +13,10 @@ import (
 const (
 	maxBacklogBytes = 2 << 20   // past lines
 	maxQueueBytes   = 512 << 10 // new lines; about two seconds of uploads
-	lineOverhead    = 96
+	lineOverhead    = 96        // estimated memory of a line besides its text
 )
 
-// maxBatchBytes leaves room in an upload for its other fields.
+// maxBatchBytes limits the encoded lines in one upload. It leaves room for the upload's other fields.
 const maxBatchBytes = api.MaxLogUpload - 4<<10
 
 // A lineBuffer holds lines, oldest first, and their size in memory.
@@ -41,7 +41,7 @@ func (b *lineBuffer) removeOldest() api.LogLine {
 // A backlog keeps the newest past lines that fit its limits.
 type backlog struct {
 	lineBuffer
-	limit int  // lines
+	limit int  // maximum number of lines
 	older bool // whether the log has older lines, which did not fit
 }
 
@@ -53,8 +53,8 @@ func (b *backlog) add(l api.LogLine) {
 	}
 }
 
-// merge interleaves the lines of other by time. Each log keeps its own order, even if the
-// clock was set back.
+// merge moves the lines of another backlog into b, interleaving the two by time. The lines of each
+// backlog stay in their order, even if the clock was set back between them.
 func (b *backlog) merge(other *backlog) {
 	own := b.lineBuffer
 	b.lineBuffer, b.older = lineBuffer{}, b.older || other.older
@@ -73,13 +73,13 @@ func (b *backlog) merge(other *backlog) {
 // A queue passes lines from a stream's sources to its uploader. It never blocks a source.
 type queue struct {
 	changed chan struct{} // signals that there is something to take
-	emptied chan struct{}
+	emptied chan struct{} // signals that take has removed the last line
 
 	mu      sync.Mutex
 	buffer  lineBuffer
 	output  []byte // a console's output; a console has no lines
-	older   bool
-	dropped int // lines removed from the front since the last take
+	older   bool   // the log has older lines, which did not fit in the backlog
+	dropped int    // lines removed from the front since the last take
 	closed  bool
 	err     error
 }

@@ -31,6 +31,7 @@ func holdsDevice(mount hardware.Mount) bool {
 // labelDevice writes a BlueStore label to a blank disk, which marks the disk as belonging to the Ceph OSD with
 // this UUID. Ceph keeps the label's text when it formats the disk.
 func labelDevice(id string, device *os.File) error {
+	// Reopen the device for writing through its descriptor, because its path could now name another disk.
 	f, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", device.Fd()), os.O_WRONLY|unix.O_EXCL, 0)
 	if err != nil {
 		return fmt.Errorf("opening %s for writing: %w", device.Name(), err)
@@ -42,8 +43,8 @@ func labelDevice(id string, device *os.File) error {
 	return errors.Join(err, f.Close())
 }
 
-// mountDevice mounts the tmpfs for a BlueStore disk, and creates the file for device in it. target is a path in
-// /proc/self/fd that leads to the declared mount point.
+// mountDevice mounts the tmpfs for a BlueStore disk, and creates a device file for the disk in it. The argument
+// device is the disk's path, and target is a path in /proc/self/fd that leads to the declared mount point.
 func mountDevice(want *resource.DataDisk, device, target string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(device, &st); err != nil {
@@ -58,8 +59,9 @@ func mountDevice(want *resource.DataDisk, device, target string) error {
 	return os.WriteFile(filepath.Join(want.Path, idFile), []byte(want.ID), 0o644)
 }
 
-// providesDevice reports whether the mount at a path is complete, and was made for this open device
-// with this ID. Another disk may have taken the name of one that was pulled.
+// providesDevice reports whether the tmpfs at the given path is complete, and was made for the given open
+// device and disk ID. The mount's source alone cannot show that, because another disk may have taken the
+// device name of a disk that was pulled.
 func providesDevice(at, id string, device *os.File) bool {
 	var provided, actual unix.Stat_t
 	mountedID, err := os.ReadFile(filepath.Join(at, idFile))

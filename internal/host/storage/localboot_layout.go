@@ -99,8 +99,8 @@ func poolDevice(d api.Disk) string {
 	return d.Path
 }
 
-// partitionForBoot gives a wiped disk the boot layout, and returns the pool's partition. The
-// EFI partition stays empty.
+// partitionForBoot creates an empty EFI partition and a pool partition on a wiped disk, and returns the
+// path of the pool partition. The argument owner is the machine's UUID.
 func (m *PoolManager) partitionForBoot(d api.Disk, owner string) (string, error) {
 	if err := m.createBootPartitions(d, owner); err != nil {
 		return "", fmt.Errorf("partitioning %s (%s): %w", d.Path, d.Describe(), err)
@@ -157,8 +157,8 @@ func poolPartitionEnd(size int64) int64 {
 	return (size/mib - 1) * mib
 }
 
-// writeBootLayout writes the partition table, after clearing what
-// earlier contents left at the places of the new partitions' superblocks.
+// writeBootLayout writes a GPT with an EFI partition and a pool partition to a disk. It first zeroes the
+// places of the new partitions' superblocks, so that old data there is not taken for a file system.
 func writeBootLayout(f *os.File, size, sector int64, owner string) error {
 	poolEnd := poolPartitionEnd(size)
 	if poolEnd <= poolStart || sector != 512 && sector != 4096 {

@@ -22,7 +22,7 @@ type Driver struct {
 	declared      []resource.Resource // the resources being applied, which Expect sets
 }
 
-// New returns a driver that keeps the backups of SSH keys in the directory originals.
+// New returns a driver. The argument originals names the directory for backups of SSH keys.
 func New(originals string, users, groups *passwd.Cache) *Driver {
 	return &Driver{users: users, groups: groups, originals: originals}
 }

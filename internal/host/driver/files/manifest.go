@@ -29,7 +29,8 @@ type manifest struct {
 type manifestHeader struct {
 	Hash  string `json:"hash"`
 	Strip int    `json:"strip_components"`
-	// Inode identifies the unpacked directory. It shows whether an upgrade has put that directory in place.
+	// Inode is the inode number of the directory into which the archive was unpacked. It shows whether
+	// an upgrade has moved that directory to its declared path.
 	Inode uint64 `json:"inode"`
 	// Born is the directory's creation time in Unix nanoseconds, which tells it from a later directory
 	// with the same inode. It is set only for a directory that stays after its archive is removed.
@@ -121,6 +122,7 @@ func (p *Driver) entryContent(root *os.Root, e manifestEntry) (string, error) {
 		target, err := root.Readlink(e.Name)
 		return printableName(target), err
 	}
+	// The flags make the open harmless if the file has been replaced by a FIFO or a terminal.
 	f, err := root.OpenFile(e.Name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
 		return "", err
@@ -136,16 +138,16 @@ func (p *Driver) entryContent(root *os.Root, e manifestEntry) (string, error) {
 	return p.hash(f, e.Size)
 }
 
-// writeManifest writes the header h and an entry for each newly unpacked file in root. a holds the
-// owner and mode that root itself will get.
-func (p *Driver) writeManifest(to io.Writer, root *os.Root, h manifestHeader, a safepath.Permissions) error {
+// writeManifest writes the header h and an entry for each newly unpacked file in root. rootPerm
+// holds the owner and mode that the directory root itself will get.
+func (p *Driver) writeManifest(to io.Writer, root *os.Root, h manifestHeader, rootPerm safepath.Permissions) error {
 	buffered := bufio.NewWriter(to)
 	out := json.NewEncoder(buffered)
 	if err := out.Encode(h); err != nil {
 		return err
 	}
-	// The top directory is still private, so its entry is built from a instead of being read.
-	top := manifestEntry{Name: ".", Mode: unix.S_IFDIR | a.Mode, UID: uint32(a.UID), GID: uint32(a.GID)}
+	// The top directory does not have its final owner and mode yet, so its entry is built from rootPerm.
+	top := manifestEntry{Name: ".", Mode: unix.S_IFDIR | rootPerm.Mode, UID: uint32(rootPerm.UID), GID: uint32(rootPerm.GID)}
 	if err := out.Encode(top); err != nil {
 		return err
 	}
@@ -179,10 +181,10 @@ func walkBelow(root *os.Root, do func(name string, d fs.DirEntry) error) error {
 }
 
 // firstChange describes the first unpacked file in root that differs from the manifest m, or returns
-// "". It skips a file that is also declared as a resource of its own. full is the path of root.
-func (p *Driver) firstChange(full string, root *os.Root, m *manifest) (change string, err error) {
+// "". It skips a file that is also declared as a resource of its own. rootPath is the path of root.
+func (p *Driver) firstChange(rootPath string, root *os.Root, m *manifest) (change string, err error) {
 	err = m.each(func(want manifestEntry) bool {
-		if p.declared[full+"/"+want.Name] != nil {
+		if p.declared[rootPath+"/"+want.Name] != nil {
 			return true
 		}
 		found, err := statEntry(root, want.Name)

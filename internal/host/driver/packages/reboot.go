@@ -24,8 +24,8 @@ type rebootCause struct {
 	text string
 }
 
-// rebootCauses returns why the machine needs a reboot to put installed software into effect. kernel is
-// the release of the running kernel.
+// rebootCauses returns why the machine needs a reboot to put installed software into effect. The
+// argument is the release of the running kernel.
 func (p *Driver) rebootCauses(kernel string) (causes []rebootCause) {
 	if newer := p.newerKernel(kernel); newer != "" {
 		causes = append(causes, kernelCause(newer))
@@ -67,7 +67,8 @@ func (p *Driver) exists(name string) bool {
 	return err == nil
 }
 
-// noteForThisBoot writes lines to the file name, which is installedFile or survivorsFile.
+// noteForThisBoot writes the given lines to installedFile or survivorsFile, where they last until the
+// next reboot.
 func (p *Driver) noteForThisBoot(name string, lines ...string) error {
 	path := filepath.Join(p.root, name)
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
@@ -112,10 +113,11 @@ func (r *patchRun) survivorNotes() (notes []string) {
 }
 
 // verifyReboot confirms that the updates are still installed after a reboot, and are now in effect. If the
-// machine has booted an old kernel, that fails only the first rollout that sees it. Other reasons for a
-// reboot that remain are no error. They are recorded, so that they are reported and cause no further reboot.
+// machine has booted an old kernel, it returns an error, unless an earlier rollout already failed for that.
+// Any other reason for a reboot that is still present is not an error. Such reasons are recorded, so that
+// they are reported and cause no further reboot.
 func (r *patchRun) verifyReboot() error {
-	if r.plan.Rollout == "" {
+	if r.plan.Rollout == "" { // the plan that was saved before the reboot is gone
 		return errors.New("its reboot undid its updates; it must keep its root file system and its image")
 	}
 	if r.exists(installedFile) {
