@@ -3,9 +3,9 @@ package api
 // MaxQuirks is the maximum number of firmware quirks in the boot policy.
 const MaxQuirks = 48
 
-// A FirmwareQuirk changes how booters treat the clients that it matches. It never admits
-// a machine that the boot policy or its boot record would not serve. Quirks apply in
-// order, after the built-in ones, and a later effect overrides an earlier one.
+// A FirmwareQuirk works around a firmware bug by changing how booters treat the DHCP clients that
+// it matches. It never lets a machine boot that the boot policy or the machine's boot record would
+// refuse. Quirks apply in order, after the built-in ones, and a later effect overrides an earlier one.
 type FirmwareQuirk struct {
 	// Name identifies the quirk in boot explanations. A quirk with the name of a
 	// built-in one replaces it.
@@ -19,11 +19,11 @@ type FirmwareQuirk struct {
 // QuirkMatch selects all clients. In patterns, * matches any bytes.
 type QuirkMatch struct {
 	MACPrefixes   []string      `json:"mac_prefixes,omitempty"`  // any of these, such as 52:54:00
-	Architectures []int         `json:"architectures,omitempty"` // any of these codes of option 93; -1 means missing or unknown
+	Architectures []int         `json:"architectures,omitempty"` // any of these codes of DHCP option 93; -1 means missing or unknown
 	Clients       []BootClient  `json:"clients,omitempty"`       // any of these
 	VendorClass   string        `json:"vendor_class,omitempty"`  // pattern for option 60
 	UserClass     string        `json:"user_class,omitempty"`    // pattern for option 77 or one of its entries
-	Options       []QuirkOption `json:"options,omitempty"`       // all of these, with patterns as values
+	Options       []QuirkOption `json:"options,omitempty"`       // the client must send all of these; each Value is a pattern
 }
 
 // A QuirkEffect lists the changes that a quirk makes.

@@ -10,8 +10,8 @@ import (
 // ImageService manages boot images and the blobs that they consist of. Digests have the form
 // "sha256:" followed by 64 hex digits.
 type ImageService interface {
-	// Images returns one page of images, ordered by name. It includes images whose name has passed
-	// to a newer image.
+	// Images returns one page of images, ordered by name. It includes replaced images, whose names
+	// now belong to newer images.
 	Images(ctx context.Context, f ImageFilter) (Page[Image], error)
 	// Image returns the image with this name or manifest digest. The first 12 or more digits of a digest
 	// are enough, here and wherever else an image is named.
@@ -21,8 +21,8 @@ type ImageService interface {
 	// PutBlob stores the content of r, which must match digest and size (in bytes).
 	PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error
 	// AddImage stores a manifest, whose blobs must all be stored already. If another image has the
-	// same name, AddImage returns CodeConflict, unless replace is set and both images are of the
-	// same kind.
+	// same name, AddImage returns CodeConflict, unless the argument replace is true and both images
+	// are of the same kind.
 	AddImage(ctx context.Context, i Image, replace bool) (Image, error)
 	// RemoveImage deletes every image with this name, or the one with this digest.
 	RemoveImage(ctx context.Context, name string) error
@@ -64,8 +64,8 @@ var (
 	}
 )
 
-// An ImageRef is an image's name and the digest that the name resolved to when it was
-// set.
+// An ImageRef refers to an image. It holds the image's name, and the digest that the name resolved
+// to when the reference was made.
 type ImageRef struct {
 	Name   string `json:"name"`
 	Digest string `json:"digest,omitempty"` // manifest digest, "sha256:…"
@@ -95,7 +95,7 @@ type Image struct {
 	AddedAt  *time.Time     `json:"added_at,omitempty"`
 	// Build is nil unless "muster image build" made the image.
 	Build *ImageBuild `json:"build,omitempty"`
-	// Replaced is set if the name has passed to another image. This image can then be selected only
+	// Replaced is set if a newer image has taken over Name. The replaced image can be selected only
 	// by its digest.
 	Replaced bool `json:"replaced,omitempty"`
 }
@@ -142,7 +142,7 @@ type ImageVariant struct {
 	// ZFS is the ZFS implementation in the image. It is nil if the manifest names none, as for
 	// SmartOS.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
-	// LocalBoot is set if the image can open a pool whose disks also have EFI partitions, as they
+	// LocalBoot is set if the image can open a ZFS pool whose disks also have EFI partitions, as they
 	// do on a node that can boot without a booter.
 	LocalBoot bool `json:"local_boot,omitempty"`
 	// Packages holds the versions of the Debian packages in the initrd and the root, by name.
@@ -181,12 +181,13 @@ type ImageSystem struct {
 	// Obstacles lists the reasons why the agent could not be installed in this image, each with its
 	// remedy. A setup refuses an image that has any obstacle.
 	Obstacles []string `json:"obstacles,omitempty"`
-	// NetworkDisabledBy is the file that makes cloud-init ignore the network of a setup, if any.
+	// NetworkDisabledBy is the file in the image, if any, that makes cloud-init ignore the network
+	// configuration that muster supplies when it installs the image.
 	NetworkDisabledBy string `json:"network_disabled_by,omitempty"`
 	// Netplan is set if the image has netplan. cloud-init then passes the network configuration of
 	// a setup to netplan unchanged.
 	Netplan bool `json:"netplan,omitempty"`
-	// Unchecked says what the import could not read, and why.
+	// Unchecked says which parts of the image could not be read when it was imported, and why.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
@@ -202,7 +203,7 @@ const (
 // by spaces. The names are written with underscores.
 type ImageKernel struct {
 	Release string `json:"release"`
-	Modules string `json:"modules"` // including the built-in ones
+	Modules string `json:"modules"` // the drivers, including those built into the kernel
 	// Early has the modules that are built in or in the initramfs. It is empty if the initramfs
 	// could not be read.
 	Early string `json:"early,omitempty"`

@@ -20,15 +20,15 @@ type RegistrationService interface {
 	RegistrationHistory(ctx context.Context, serverUUID string, f HistoryFilter) (Page[HistoryEntry], error)
 	// ApproveCode approves the pending registration that has this approval code.
 	ApproveCode(ctx context.Context, a CodeApproval) (Registration, error)
-	// TransitionRegistration applies an operator event that takes no input: disable, cancel_setup,
-	// readmit or factory_reset. The event readmit also needs ActExpunge. The event factory_reset
-	// does what ResetMachine does without a restart.
+	// TransitionRegistration changes a registration's state by one of the events that take no input:
+	// disable, cancel_setup, readmit or factory_reset. For readmit, the caller also needs the
+	// permission ActExpunge. factory_reset is the same as calling ResetMachine without a restart.
 	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
 	// PlanReset returns what a factory reset would keep and lose, and how the machine can be restarted.
 	PlanReset(ctx context.Context, serverUUID string) (ResetPlan, error)
-	// ResetMachine performs a factory reset. restart is ResetPlan.Restart to also restart the
-	// machine, or empty to leave it running. If the machine cannot be restarted by the given
-	// method, nothing is changed.
+	// ResetMachine performs a factory reset. To also restart the machine, pass the Restart method
+	// that PlanReset returned; to leave it running, pass "". If the machine cannot be restarted by the
+	// given method, nothing is changed.
 	ResetMachine(ctx context.Context, serverUUID string, restart RestartMethod) (Registration, error)
 	// DeleteRegistration deletes a registration. Deleting an unknown registration succeeds. If the
 	// machine still has a node, that node is decommissioned, and confirm must be the machine's
@@ -131,13 +131,13 @@ type Registration struct {
 
 	// Booter is the booter through which the machine last announced itself.
 	Booter string `json:"booter,omitempty"`
-	// DisconnectReason explains why a machine that awaits setup is not connected to the
-	// boot bus.
+	// DisconnectReason explains why a machine that awaits setup is not connected to its booter.
 	DisconnectReason string `json:"disconnect_reason,omitempty"`
 
 	Disks      []Disk     `json:"disks,omitempty"`       // result of the disk survey
 	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // when the disks were inspected; setup cannot be approved while it is nil
-	// SurveyError is why the last disk survey of this boot failed. The booter retries it.
+	// SurveyError is why the last disk survey since the machine booted has failed. The booter retries
+	// the survey.
 	SurveyError string `json:"survey_error,omitempty"`
 
 	ConsolePort int    `json:"console_listen_port,omitempty"`
@@ -146,17 +146,18 @@ type Registration struct {
 	// EnrollmentOutcome predicts the result of enrolling a machine that is not yet in
 	// the fleet.
 	EnrollmentOutcome *EnrollmentOutcome `json:"enrollment_outcome,omitempty"`
-	// Tombstone is set while the machine is locked out because it was expunged.
+	// Tombstone is set while the machine is locked out because it was expunged, that is, removed
+	// from the fleet by force.
 	Tombstone    *Expunged        `json:"tombstone,omitempty"`
 	RootPassword *RootPasswordSet `json:"root_password,omitempty"`
 
 	Warnings  []InventoryWarning `json:"warnings,omitempty"`
 	Conflicts []Conflict         `json:"conflicts,omitempty"`
-	Sysinfo   json.RawMessage    `json:"sysinfo,omitempty"` // redacted
+	Sysinfo   json.RawMessage    `json:"sysinfo,omitempty"` // the machine's description of itself, with secrets redacted
 }
 
-// A Conflict is another live machine that claims this machine's identity. The existing machine
-// keeps its registration, and the other machine is blocked.
+// A Conflict describes a second machine that reports the identity of a registered machine. The
+// registered machine keeps its registration, and the second machine is blocked.
 type Conflict struct {
 	MAC    string    `json:"mac"`
 	Serial string    `json:"serial,omitempty"`
@@ -178,7 +179,8 @@ type Period struct {
 	State RegistrationState `json:"state,omitempty"` // empty if the registration was deleted or expired
 	Since time.Time         `json:"since"`
 	Until *time.Time        `json:"until,omitempty"` // nil for the current state
-	// Event, By and Reason describe what started the period. Seq is its audit entry.
+	// Event, By and Reason describe what started the period. Seq is the number of the audit entry
+	// that records the event.
 	Event  Event  `json:"event"`
 	By     string `json:"by"`
 	Reason string `json:"reason,omitempty"`

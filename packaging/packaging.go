@@ -1,5 +1,6 @@
 // Package packaging holds the units, scripts and metadata of the distribution packages.
-// Built images use the same agent unit. Nothing here is specific to one installation.
+// The boot images that muster builds use the same systemd unit for the agent as the packages do. Nothing
+// here is specific to one installation.
 package packaging
 
 import _ "embed"
@@ -9,7 +10,8 @@ import _ "embed"
 //go:embed muster-host.service
 var HostUnit string
 
-// RollbackUnit and RollbackTimer check an update of muster-host. HostUnit starts them.
+// RollbackUnit and RollbackTimer are the systemd units that check an update of muster-host, and roll it
+// back if it has failed. HostUnit starts them.
 var (
 	//go:embed muster-host-rollback.service
 	RollbackUnit string

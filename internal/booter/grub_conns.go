@@ -15,12 +15,12 @@ import (
 // That gives TCP time to retransmit a lost segment.
 const grubScriptTime = 5 * time.Second
 
-// grubConns ends the HTTP connections that GRUB leaves behind. GRUB uses the same ports in every boot, and
-// closes nothing before the machine restarts. While the booter's kernel remembers such a connection, it
-// does not accept a new connection from the same port, and GRUB retries for 16 seconds.
+// grubConns ends the HTTP connections that GRUB leaves behind. GRUB uses the same source ports in
+// every boot, and never closes its connections. While the booter's kernel remembers an old connection,
+// the kernel does not accept a new one from the same port, and GRUB retries for 16 seconds.
 //
-// Only a connection that delivered a script is ended for being idle. After a larger file, megabytes can
-// still be on their way. Those connections end when the machine boots again.
+// Only a connection that delivered a script is ended for being idle. A connection that sent a larger
+// file can look idle while megabytes are still in transit, so it is ended only when the machine boots again.
 type grubConns struct {
 	mu   sync.Mutex
 	open map[net.Conn]*grubConn
@@ -48,7 +48,7 @@ func (g *grubConns) noteRequest(r *http.Request) {
 	if g.open == nil {
 		g.open = map[net.Conn]*grubConn{}
 	}
-	delete(g.open, c)
+	delete(g.open, c) // only the connection's latest request counts
 	if isScript || isGRUB {
 		g.open[c] = &grubConn{askedForScript: isScript || boot.IsGRUBConfig(r.URL.Path)}
 	}

@@ -66,7 +66,7 @@ func Main() {
 	if os.Getpid() == 1 || filepath.Base(os.Args[0]) == "init" {
 		fatal(runInit())
 	}
-	if os.Getenv("PATH") == "" { // a script from the boot bus has only the environment it was sent
+	if os.Getenv("PATH") == "" { // a script sent by the booter has only the variables that came with it
 		os.Setenv("PATH", toolPath)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -184,9 +184,10 @@ func parseInterspersed(f *flag.FlagSet, in []string) (args []string, err error) 
 	}
 }
 
-// flagsAndArgs parses the command line of the named command, and returns its count arguments. argNames names
-// them in the error about a missing one. define, which may be nil, adds flags other than --output. If there
-// is a --state flag, the proxy setting is read from that directory.
+// flagsAndArgs parses the command line of the named command, and returns the positional arguments, whose
+// number must equal count. argNames describes them in the error about a missing one. The function define, which
+// may be nil, adds flags other than --output. If the command has a --state flag, the HTTP proxy setting is read
+// from the directory that the flag names.
 func (e *env) flagsAndArgs(name, argNames string, count int, define func(*flag.FlagSet)) ([]string, error) {
 	f := flag.NewFlagSet("muster-host "+name, flag.ContinueOnError)
 	f.SetOutput(e.err)
@@ -217,7 +218,7 @@ func (e *env) flagsAndArgs(name, argNames string, count int, define func(*flag.F
 	return args, nil
 }
 
-// print writes v as JSON or calls text, depending on --output.
+// print writes v as JSON or, with --output text, calls the given function to write it.
 func (e *env) print(v any, text func(io.Writer)) error {
 	if e.output == "text" {
 		text(e.out)
@@ -257,7 +258,7 @@ func versionCommand(_ context.Context, e *env) error {
 	}); err != nil {
 		return err
 	}
-	rollback, _ := readRollback(dir)
+	rollback, _ := readRollback(dir) // the version is printed even if the record of a rollback is unreadable
 	v := struct {
 		api.Version
 		Rollback *resource.AgentRollback `json:"agent_rollback,omitempty"`

@@ -115,8 +115,8 @@ func (e *env) saveProxy(state string) {
 }
 
 // fetchCA returns the control plane's CA certificate, from a file or from the server. A
-// CA from the server must match the fingerprint. fetchCA also compares the clocks, and
-// fails if they are too far apart for certificates to be renewed in time.
+// CA from the server must match the fingerprint. fetchCA then also compares this machine's clock with the
+// server's, and fails if they are too far apart for certificates to be renewed in time.
 func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
 		ca, err := textfile.From(os.ReadFile(file))
@@ -203,8 +203,8 @@ func (d *enrollClient) Ready() error {
 	return err
 }
 
-// Store saves the credential. It waits indefinitely for another muster-host to finish,
-// because the key is delivered only once.
+// Store saves the credential. If another muster-host process is using the state directory, it waits
+// without a time limit, because the control plane delivers the key only once.
 func (d *enrollClient) Store(key string) error {
 	d.credential.APIKey = key
 	// The proxy setting is saved first, because a waiting agent connects as soon as the credential appears.

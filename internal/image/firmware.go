@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// firmwarePackages lists the packages that are searched for the firmware that an
-// initrd's modules name. A release need not have all of them.
+// firmwarePackages lists the Debian packages that are searched for the firmware files that an initrd's
+// kernel modules need. A Debian release need not have all of these packages.
 var firmwarePackages = strings.Fields(`firmware-linux-free firmware-misc-nonfree firmware-intel-misc firmware-bnx2 firmware-bnx2x
 	firmware-cavium firmware-myricom firmware-netronome firmware-netxen firmware-qlogic firmware-realtek`)
 
@@ -21,8 +21,8 @@ var firmwarePackages = strings.Fields(`firmware-linux-free firmware-misc-nonfree
 // package.
 func isLocalFirmware(name string) bool { return strings.Contains(name, "/") }
 
-// fetchFirmware returns the firmware files that d's modules name, and all of those in
-// g.Firmware, by path below lib/firmware.
+// fetchFirmware returns the firmware files that the kernel modules selected in d need, and all the files of
+// the packages and paths in g.Firmware. The result is keyed by path below lib/firmware.
 func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (tree, error) {
 	files := tree{}
 	if err := files.addExtraFirmware(ctx, a, g.Firmware); err != nil {
@@ -50,9 +50,9 @@ func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (t
 	return files, err
 }
 
-// addNamedFirmware adds the files in offered that the selected modules of d name as their firmware. It
-// returns the modules for which none of the named files was found. One file is enough, because most
-// modules name several alternatives.
+// addNamedFirmware copies into t the offered files that the kernel modules selected in d list as their
+// firmware. It returns the modules for which none of the listed files was found. One file is enough, because
+// most modules list several alternatives.
 func (t tree) addNamedFirmware(d drivers, offered tree) (lacking []string, err error) {
 	for _, module := range d.selected {
 		info, err := d.modules.info(module)
@@ -146,8 +146,9 @@ func (a *apt) firmwareOf(ctx context.Context, packages []string) (tree, error) {
 	return files, nil
 }
 
-// addFilesBelow adds the files in dir below prefix. It resolves symlinks within root,
-// and skips those that lead to no file, such as links into another package.
+// addFilesBelow adds all files under the directory dir to t, with prefix in front of their relative paths.
+// It resolves symlinks as if chrooted into the directory root, and skips those that lead to no file, such as
+// links into another package.
 func (t tree) addFilesBelow(prefix, root, dir string) error {
 	return fs.WalkDir(os.DirFS(dir), ".", func(name string, _ fs.DirEntry, err error) error {
 		if err != nil {
@@ -163,8 +164,8 @@ func (t tree) addFilesBelow(prefix, root, dir string) error {
 
 // available returns those of the packages that the release has.
 func (a *apt) available(ctx context.Context, names []string) ([]string, error) {
-	// apt would read an unknown plain name as a regular expression. It fails if nothing
-	// matches, so the pattern includes a package that always exists.
+	// apt would read an unknown plain name as a regular expression. It also fails if nothing
+	// matches, so the pattern includes the package apt, which always exists.
 	var patterns []string
 	for _, n := range names {
 		patterns = append(patterns, "?exact-name("+n+")")

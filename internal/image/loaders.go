@@ -14,16 +14,16 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// The first Debian release whose ipxe package has arm64 loaders (Debian 12's has none),
-// and the package version that muster is tested with.
+// loadersRelease is the first Debian release whose ipxe package has arm64 loaders (Debian 12's has none).
+// loadersVersion is the version of that package that muster is tested with, and loadersSum its SHA-256.
 const (
 	loadersRelease = "trixie"
 	loadersVersion = "1.21.1+git20250501.dad20602+dfsg-1"
 	loadersSum     = "eeaca79dbde0fb86c102bf1d362c6f6a67ed0ddab38b3dd12e1b332339f5dd99"
 )
 
-// debianKeys is the keyring for Debian's package indexes. An up-to-date Debian 12 also
-// has the next release's keys.
+// debianKeys is the keyring for Debian's package indexes. On an up-to-date Debian 12 it also has
+// the keys of Debian 13, so it can verify the indexes of loadersRelease.
 const debianKeys = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
 // LoaderOptions configures FetchLoaders.

@@ -171,7 +171,9 @@ run twice starts only once no other node may be running it.`,
 	return c
 }
 
-// selectHeldNodes returns the held nodes that refs name, or all of them if refs is empty.
+// selectHeldNodes selects among the nodes that receive no declarations until an admin accepts their
+// rollback. It returns the nodes named in refs, or all that the control plane lists if refs is empty.
+// It fails if a named node is known not to be on hold.
 func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.HeldNode, error) {
 	r, err := f.Recovery(ctx)
 	if err != nil {

@@ -30,25 +30,28 @@ type Change struct {
 	Harmless bool
 	// Hardware is set if the user confirms by typing a serial number instead of "y".
 	Hardware *Hardware
-	// Request sends the command's request without confirming any impact, and returns its error. It is
-	// called only with a dry-run context, so it never changes anything. It may be nil.
+	// Request sends the command's API request as it is before the user has accepted any harm to
+	// workloads, and returns the API's error. It is called only with a dry-run context, so it never
+	// changes anything. It may be nil.
 	Request func(ctx context.Context) error
 	// CheckFirst calls Request before the prompt, so that the user is not asked to confirm a change
 	// that the control plane will refuse. Disruptive commands always make that check.
 	CheckFirst bool
-	// Releases names the node or disk on which --abandon-data gives up data. The command sends
-	// separate requests for that, and the impact preview includes those requests.
+	// Releases names the node or disk whose data the user may give up with --abandon-data. The command
+	// sends one ReleaseData request for each module in that flag, and the impact preview includes them.
 	Releases api.ReleaseDataRequest
 	// Forced is set if Request overrides the disruption budget.
 	Forced bool
-	// HasImpact makes the dry run of a command that is not disruptive show the impact of Request.
+	// HasImpact makes --dry-run show how Request would affect workloads, even if the command lacks
+	// trait.Disruptive.
 	HasImpact bool
 	// DisturbsNothing skips the impact preview of a disruptive command, except in a dry run. A command
 	// sets it if this particular change cannot affect workloads.
 	DisturbsNothing bool
 	// InTurn is set if, with --wait, the command finishes with each target before it starts on the next.
 	InTurn bool
-	// Impact is what the command knows about the impact, besides what the dry run of Request returns.
+	// Impact holds effects on workloads that the command has worked out itself. The preview shows them
+	// in addition to those that the control plane reports for a dry run of Request.
 	Impact api.ImpactPreview
 	// GivesUp is set for a change that reboots nodes. If the preview lists services or workloads that
 	// would not come back, Confirm asks the user to accept that, and lists them in Confirmation.GiveUp.
@@ -57,7 +60,8 @@ type Change struct {
 	// It may be nil.
 	Details func(io.Writer)
 
-	// Gated lists the impacts that the user must confirm before the control plane accepts the change.
+	// Gated lists the effects on modules that the user must confirm before the control plane accepts
+	// the change. Confirm takes them from the refusal of a dry run.
 	Gated []api.Impact
 	// Agreed is what the user has agreed to, once Perform has asked.
 	Agreed Confirmation
@@ -69,7 +73,7 @@ type Change struct {
 // A Confirmation is what the user has agreed to.
 type Confirmation struct {
 	Serial  string   // the serial number or ID as typed, for API calls that check it again
-	Modules []string // the modules whose impact is accepted
+	Modules []string // the modules for which the user has accepted the change's effects
 	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot the user has
 	// accepted. It holds only the losses that the preview has shown.
 	GiveUp map[string][]string
@@ -97,7 +101,8 @@ func MachineIdentity(uuid, serial, hostname string) *Hardware {
 	return h
 }
 
-// DryRunAnswer returns the confirmation to send in a dry run, which never prompts.
+// DryRunAnswer returns the serial number or ID that the user would have to type. A dry run sends it
+// on the user's behalf, because a dry run never prompts.
 func (h *Hardware) DryRunAnswer() string { return cmp.Or(h.Serial, h.ID) }
 
 // ConfirmChange calls Confirm, for a command that does not need to send the user's answers to the
@@ -118,8 +123,9 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 		}
 	}
 
-	// Ask the control plane whether it would accept the request. Two kinds of refusal only ask for a
-	// confirmation: for impacts, and for a recurring patch, which change.Action already describes.
+	// Ask the control plane whether it would accept the request. Two kinds of refusal are not failures,
+	// but demands for the user's confirmation. One lists the effects on modules. The other says that the
+	// request turns on automatic security updates, which change.Action already describes.
 	checkFirst := a.Flags.DryRun || change.CheckFirst || trait.Has(c, trait.Disruptive)
 	if checkFirst && change.Request != nil {
 		err := ValidateRequest(ctx, change.Request)
@@ -134,7 +140,7 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 	if s := a.Flags.Selection; s != nil && s.Collecting {
 		a.recordRequests(ctx, &change)
 		s.changes = append(s.changes, change)
-		return agreed, errDryRun
+		return agreed, errDryRun // ends the command for this target before it changes anything
 	}
 	if a.Flags.DryRun {
 		return agreed, a.PrintDryRun(c, change)
@@ -144,7 +150,8 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 		if err := a.confirmSelection(ctx); err != nil {
 			return err
 		}
-		// The question about gated impacts below replaces a yes-or-no prompt, but not a serial number.
+		// If change.Gated is not empty, confirmImpacts asks the user below, so a yes-or-no prompt here would
+		// be redundant. A serial number must still be typed.
 		if len(change.Gated) == 0 || change.Hardware != nil {
 			if agreed.Serial, err = a.promptForChange(c, change); err != nil {
 				return err
@@ -153,8 +160,10 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 		if change.GivesUp && preview != nil {
 			agreed.GiveUp = preview.Impact.Losses()
 		}
-		// Confirming a selection of several targets has already covered their losses.
+		// Ask about the workloads that would not survive a reboot, unless there are several targets, for
+		// which confirmSelection has already asked.
 		asksForLosses := len(agreed.GiveUp) > 0 && a.Flags.Selection == nil
+		// Ask before overriding the disruption budget, unless the command has a prompt of its own.
 		asksForOverride := change.overridesBudget(preview) && !trait.Has(c, trait.Prompting)
 		if len(change.Gated) > 0 || asksForLosses || asksForOverride {
 			agreed.Modules, err = a.confirmImpacts(ctx, change.Gated)
@@ -320,6 +329,7 @@ func OptionalReason(c *cobra.Command) {
 func RequireReason(c *cobra.Command, reason *string) {
 	c.Flags().StringVar(reason, "reason", "", "one-line reason, recorded in the audit log (required)")
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		// A dry run records nothing, so a placeholder can stand in for the reason.
 		if isDryRun, _ := c.Flags().GetBool("dry-run"); isDryRun { // false for a command without the flag
 			*reason = cmp.Or(*reason, "dry run")
 		}

@@ -18,7 +18,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A context is a saved login under a name. The configuration directory holds
+// defaultContext is the context to use if the user has chosen none. A context is a saved login to a
+// control plane, with a name, as in kubectl. The configuration directory holds
 //
 //	session.json        the context named "default"
 //	contexts/NAME.json  every other context
@@ -76,8 +77,8 @@ func (a *App) SetCurrentContext(name string) error {
 	return atomicfile.Replace(a.currentContextFile(), []byte(name+"\n"), 0o600)
 }
 
-// SelectedContext returns the context of this invocation, and whether --context or
-// MUSTER_CONTEXT named it.
+// SelectedContext returns the name of the saved login that this command uses. The result explicit is
+// true if the name comes from --context or MUSTER_CONTEXT, and not from CurrentContext.
 func (a *App) SelectedContext() (name string, explicit bool, err error) {
 	name = cmp.Or(a.ContextFlag, a.Getenv("MUSTER_CONTEXT"))
 	if name != "" {
@@ -124,8 +125,8 @@ func contextArgument(name string, explicit bool) string {
 	return " --context " + name
 }
 
-// DeleteSavedToken logs out of a context. A named context keeps its address
-// and CA certificate for the next login.
+// DeleteSavedToken logs out of a context. The default context's file is deleted. Any other context
+// keeps the control plane's address and CA certificate for the next login.
 func (a *App) DeleteSavedToken(name string) error {
 	if a.ConfigDir == "" {
 		return nil

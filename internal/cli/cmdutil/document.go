@@ -18,8 +18,9 @@ type Document struct {
 	Prefix string
 }
 
-// Unwrap returns inner, which the caller has taken from the JSON path prefix in d. It sets d.Prefix,
-// so that Locate finds the lines of inner's fields. It fails if d as a whole is not strict JSON or YAML.
+// Unwrap records that the module or declaration is nested in d, at the JSON path given by prefix, so
+// that Locate can find the lines of its fields. The argument inner is the nested JSON, which the caller
+// has extracted; Unwrap returns it unchanged. Unwrap fails if d as a whole is not strict JSON or YAML.
 func (d *Document) Unwrap(prefix string, inner json.RawMessage) ([]byte, error) {
 	converted, err := resource.ToJSON(d.Text)
 	if err == nil {

@@ -77,7 +77,7 @@ func keyOfLogLine(l api.LogLine) logLineKey {
 	return logLineKey{l.Time.UnixNano(), l.Source, l.Message}
 }
 
-// resumingLogs wraps read so that a log stream reconnects when its connection is lost. Several lines
+// resumingLogs wraps the given reader so that a log stream reconnects when its connection is lost. Several lines
 // can have the same time, so the stream resumes at the time of its last line, and omits the lines that
 // it has already delivered.
 func resumingLogs(warn func(string), read logReader) logReader {
@@ -101,6 +101,7 @@ func resumingLogs(warn func(string), read logReader) logReader {
 						repeats[key]--
 						continue
 					}
+					// The stream would now resume at this line's time, so older lines cannot be sent again.
 					if l.Time.After(q.Since) {
 						newest = slices.DeleteFunc(newest, func(old api.LogLine) bool { return old.Time.Before(l.Time) })
 					}
@@ -111,6 +112,7 @@ func resumingLogs(warn func(string), read logReader) logReader {
 				b.Lines = fresh
 				return f(b)
 			})
+			// Reconnect only if the stream has worked before, and the control plane is now unreachable.
 			if !started || !errors.As(err, new(*client.Unreachable)) {
 				return err
 			}
@@ -147,7 +149,8 @@ func firstNewLogTime(ctx context.Context, read logReader, id string, q api.LogQu
 	return first, err
 }
 
-// StreamLogs prints the lines that read returns. Notices go to standard error.
+// StreamLogs prints the log of the node or placement with the given ID, which it fetches with the given
+// reader. Notices go to standard error.
 func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptions) error {
 	out := logOutput{
 		lines: func(lines []api.LogLine) error { return a.printLogLines(withPlacement("", lines)) },
@@ -160,7 +163,7 @@ func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptio
 	return err
 }
 
-// A logRequest is the query that the flags ask for.
+// A logRequest is the log query that results from the flags --since, --tail and --follow.
 type logRequest struct {
 	api.LogQuery
 	wantsAll bool // --since was given without --tail, so the user wants every line since that time
@@ -187,8 +190,8 @@ type logOutput struct {
 	warn  func(string)
 }
 
-// run reads the log of the node or placement id into out, until the log ends or, with --follow, until
-// ctx is canceled. isEmpty reports that no line matches the query.
+// run passes the log of the node or placement with the given ID to out, until the log ends or, with
+// --follow, until ctx is canceled. The result isEmpty is true if no line matches the query.
 func (q logRequest) run(ctx context.Context, read logReader, id string, out logOutput) (isEmpty bool, err error) {
 	if q.Follow {
 		read = resumingLogs(out.warn, read)

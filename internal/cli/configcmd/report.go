@@ -101,8 +101,8 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 	return c
 }
 
-// showBriefing prints the briefing of node n: the result of the last apply for every
-// resource. It returns an error if the apply failed.
+// showBriefing implements --briefing. It prints the result of node n's last apply for every resource,
+// and returns an error if the apply failed.
 func showBriefing(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
 	r, err := f.NodeReport(ctx, n.ID)
 	if err != nil {
@@ -201,6 +201,8 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 	if err != nil {
 		return err
 	}
+	// To give up a workload that must not run twice, the API needs the operator's assertion that it is not
+	// running. The prompt below obtains that.
 	r.Stopped = slices.ContainsFunc(ledger.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Exclusive })
 	change := cmdutil.Change{
 		Action:   fmt.Sprintf("give up %s on %s", r.Ref, n.Name()),
@@ -214,6 +216,7 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 	if err != nil {
 		return err
 	}
+	// The agent has given up the resource once the command to do so is no longer pending.
 	isGivenUp := func(ctx context.Context) (string, error) {
 		current, err := f.Node(ctx, n.ID)
 		if err != nil {
@@ -338,14 +341,15 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 		a.Warn(a.Stderr, "the node is decommissioned: this is its agent's last report")
 		return
 	}
-	// The error is ignored, because the report only adds the reason for a revert to a warning.
+	// The agent's last report is needed only to say why the agent reverted a change. A warning can do
+	// without that reason, so an error is ignored.
 	reported, _ := f.NodeReport(ctx, n.ID)
 	last := reported.Report
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound): // the node has no declaration to compare with
 	case err != nil:
 		a.Warn(a.Stderr, "cannot check whether this report is about the newest declaration: %s", err.Error())
-	case d.Own != nil && d.Own.Reverted:
+	case d.Own != nil && d.Own.Reverted: // the agent reverted the resources declared directly on the node
 		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
 		a.Warn(a.Stderr, "%s", explain.Reverted(n.Ref(), reason))
 	case d.Generation > generation:

@@ -52,13 +52,14 @@ func (s *setup) copyLoaders(context.Context) error {
 // configureBooter gives the booter its API keys, by redeeming a join token, and writes its environment file.
 //
 // Working keys may remain from an interrupted run or after "apt purge". They are kept, because the control
-// plane has bound the booter's name to them. The environment file is written last, because later runs
-// take its flags as the sign that the booter is set up.
+// plane has bound the booter's name to them. The environment file is written last, because a later
+// "muster init" takes the flags in that file as the sign that the booter is set up.
 func (s *setup) configureBooter(ctx context.Context) error {
 	token, err := s.booterToken(ctx)
 	if err != nil {
 		return err
 	}
+	// Read the boot policy only to test whether the booter already has a working key.
 	_, err = s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(token))
 	if needsNewKeys(err) {
 		err = s.createBooterKeys(ctx, token)
@@ -96,13 +97,13 @@ func (s *setup) hasLostKeys(ctx context.Context) bool {
 	return needsNewKeys(err)
 }
 
-// trustOf returns the TLS trust that pins the CA fingerprint in token.
+// trustOf returns TLS settings that trust only the CA whose fingerprint is in the token.
 func trustOf(token enrolltoken.Token) client.Trust {
 	return client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)}
 }
 
 // booterToken returns the token from --join. Without --join, it has the local control plane issue a
-// token for the networks of the interface.
+// token for the boot policy's networks that match the addresses of the booter's network interface.
 func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
 	if s.opts.token != nil {
 		return *s.opts.token, nil
@@ -155,8 +156,8 @@ func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) e
 	return cmdutil.ErrorOf(s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(token)))
 }
 
-// readPolicyAsBooter reads the boot policy from the control plane at the addresses in control, with the
-// booter's key, as the booter does when it starts. The returned policy has only that booter's networks.
+// readPolicyAsBooter reads the boot policy with the booter's key, as the booter does when it starts. The
+// argument control lists the control plane's addresses. The returned policy has only the booter's networks.
 func (s *setup) readPolicyAsBooter(ctx context.Context, control string, trust client.Trust) (policy api.BootPolicy, err error) {
 	key, err := textfile.Value(os.ReadFile(s.booterFlag("--key-file", s.booter.key)))
 	if err != nil {
@@ -194,8 +195,8 @@ func (s *setup) booterName() (string, error) {
 // runBooter enables and starts the booter's unit, and waits until the booter is ready.
 func (s *setup) runBooter(ctx context.Context) error {
 	if s.opts.token != nil {
-		// Do not start a joining booter that was not given the interface's network. It could hand out
-		// addresses from another network to the machines there.
+		// With --join, start the booter only if it is assigned the network that its interface is on.
+		// Otherwise it could give the machines on that link addresses from another network.
 		policy, err := s.readPolicyAsBooter(ctx, s.opts.token.Addresses(), trustOf(*s.opts.token))
 		if err != nil {
 			return err
@@ -263,8 +264,8 @@ func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
 	}
 	switch b := booters[i]; {
 	case b.Offline && !s.facts.noCarrier:
-		// An interface without a carrier is not waited for, because a bridge or a direct cable has no
-		// carrier until a machine is powered on.
+		// Wait for an offline booter only if its interface has a carrier. A bridge or a direct cable has
+		// none until a machine is powered on.
 		pending = "the booter to serve"
 	case !slices.Contains(b.Staged, cmdutil.OrZero(policy.EnrollmentImage).Digest):
 		pending = "the booter to download the image"

@@ -10,7 +10,7 @@ import (
 // CacheForTest returns the cache of authenticated callers.
 func (s *Service) CacheForTest() *authCache { return s.cache }
 
-// RefreshCacheForTest makes the cache read the change feed.
+// RefreshCacheForTest makes the cache of authenticated callers catch up with changes in the database.
 func (s *Service) RefreshCacheForTest(ctx context.Context, now time.Time) { s.cache.refresh(ctx, now) }
 
 // OperatorLimiterForTest returns the limiter of failed logins by operator.

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages burn-ins on one replica of the control plane. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 }

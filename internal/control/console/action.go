@@ -22,16 +22,18 @@ type action struct {
 	// AlsoNeeds is a further permission that the API requires for this action, although other calls
 	// of the same operation do not need it. It is usually empty.
 	AlsoNeeds api.Action
-	// Reason adds an optional reason for the audit log. The equivalent command must accept --reason.
+	// Reason adds a field in which the operator may give a reason for the audit log. The CLI command
+	// that the dialog shows as its equivalent must then accept --reason.
 	Reason bool
 	// Destructive actions are shown in red, and run only if what the dialog displayed is
 	// still true.
 	Destructive bool
 	// DryRun makes the dialog send the request as a dry run whenever the input changes, so that the
-	// operator sees a refusal or an impact before submitting. The operation must support dry runs.
+	// operator sees a refusal, or the effect on workloads, before submitting. The operation must
+	// support dry runs.
 	DryRun bool
-	// Build describes the dialog. It is called when the dialog opens, whenever a field
-	// changes and on submission, and must not change anything itself.
+	// Build fills in the dialog d. It is called when the dialog opens, whenever a field changes, and on
+	// submission. It must leave every change to the fleet to d.Run.
 	Build func(r *request, d *dialog) error
 
 	// machineBlocker returns why a machine cannot take the action, or "" if it can. Only the
@@ -48,8 +50,8 @@ type dialog struct {
 	// values that change by themselves, such as the time of the last heartbeat.
 	Details []component
 	Fields  []*field // added by the methods in form.go
-	// Consequences are like Details, but follow from the input. They are shown below the fields, so
-	// that they cannot push the field that caused them out of view.
+	// Consequences are like Details, but depend on what the operator has entered. They are shown below the
+	// fields, so that they cannot push the field that caused them out of view.
 	Consequences []component
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
@@ -59,11 +61,11 @@ type dialog struct {
 	Submit   string    // text of the submit button; default: the action's label
 	Blocked  string    // why the action cannot be submitted
 	Wide     bool
-	// ShownTime is sent back in a hidden field, so that an action can confirm the time that the
-	// operator saw.
+	// ShownTime is a time that the dialog displays. The browser sends it back in a hidden field, so
+	// that the submission can use exactly the time that the operator saw.
 	ShownTime string
 	ReadOnly  bool // there is nothing to submit
-	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
+	// Run makes the change. It must pass ctx to the API, because ctx may mark the call as a dry run.
 	Run func(ctx context.Context) error
 
 	// The next three fields say what happens after Run has succeeded. Build or Run sets Done, and
@@ -73,7 +75,7 @@ type dialog struct {
 	Result   []component // content to show in the dialog, which then stays open
 
 	// Revision identifies the state that the operator is shown. Build may set it to any text that
-	// changes with that state, and check turns the text into a digest. A submission is refused if
+	// changes with that state, and dialog.check turns the text into a digest. A submission is refused if
 	// the revision has changed since the browser received the form.
 	Revision string
 
@@ -116,7 +118,8 @@ func (d *dialog) confirmedModules(ctx context.Context) []string {
 
 // deniedReason returns why the operator may not use an action, or "" if they may.
 func (r *request) deniedReason(a *action) string {
-	// Asking first without the operator's selector shows whether the role or the selector is at fault.
+	// An operator may be limited to the machines that match a label selector. Check first without that
+	// limit, to tell whether the operator's role or the selector forbids the action.
 	unlimited := r.operator.Caller()
 	unlimited.Selector = ""
 	switch {
@@ -210,7 +213,8 @@ func (d *dialog) writeForm(a *action, err error) {
 	r.writeHTML(status, "dialog", d)
 }
 
-// check makes a dry run, if the action has one, and computes the dialog's revision.
+// check sends the action's request as a dry run, if a.DryRun is set, and adds any refusal or effect on
+// workloads to the dialog. It then turns d.Revision into a digest of the state that the operator is shown.
 func (d *dialog) check(a *action) {
 	var err error
 	if a.DryRun && d.CanSubmit() {
@@ -228,6 +232,7 @@ func (d *dialog) check(a *action) {
 	}
 
 	d.showImpact()
+	// To give up a module's data, the operator must type the module's name.
 	for _, i := range d.Impacts {
 		if i.AbandonsData {
 			d.namedConfirmation("abandon-"+i.Module, api.ImpactKind(i.Module)+"'s name", i.Module)
@@ -263,6 +268,7 @@ func (d *dialog) showInvalidInput(dryRunErr error) {
 		return
 	}
 	problem := d.request.console.toProblem(dryRunErr)
+	// Show the API's whole refusal only if no field is being typed in or is already known to be invalid.
 	if complete {
 		d.showProblem(problem)
 		return
@@ -284,8 +290,8 @@ func (d *dialog) fieldOf(e api.FieldError) *field {
 	return nil
 }
 
-// submit runs the action if its input is valid and the operator has seen its current
-// revision.
+// submit runs the action if the input is valid, and the state that the dialog showed to the operator
+// has not changed since.
 func (d *dialog) submit() error {
 	invalid := api.Problemf(api.CodeInvalid, "the request is not valid")
 	for _, f := range d.Fields {
@@ -310,8 +316,9 @@ func (d *dialog) submit() error {
 }
 
 // checkInitialValues refuses to overwrite a value that someone else changed after the dialog opened.
-// It also updates the field's initial value, so that a second submission succeeds. The revision
-// cannot detect such a change, because each preview renews the revision but keeps the old input.
+// It also updates the field's initial value, so that a second submission succeeds. d.Revision
+// cannot detect the other person's change, because every update of the open dialog sends the browser a
+// new revision, but leaves the old values in the fields.
 func (d *dialog) checkInitialValues() error {
 	stale := api.Problemf(api.CodeConflict, "a value has changed")
 	for _, f := range d.Fields {

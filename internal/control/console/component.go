@@ -16,7 +16,7 @@ type card struct {
 	Title   string
 	Note    string // next to the title
 	Buttons []button
-	More    value // link to the complete list
+	More    value // link to the complete list, if the card shows only part of one
 	Body    []component
 }
 
@@ -91,7 +91,7 @@ type code struct{ Label, Text string }
 
 func (code) template() string { return "code" }
 
-// shownOnce returns the result of a dialog that created a secret.
+// shownOnce returns the components that display a new secret, with a warning that it will not be shown again.
 func shownOnce(label, secret, note string) []component {
 	return []component{
 		notice{Tone: display.Warning, Title: "Copy it now. It will not be shown again.", Text: note},
@@ -160,8 +160,8 @@ type filters struct {
 
 func (filters) template() string { return "filters" }
 
-// filters returns a form with the fields' current values. A field with options is a
-// drop-down list whose first entry, named by Placeholder, selects everything.
+// filters returns a filter form whose fields have the values in the request's URL. A field with
+// options is a drop-down list whose first entry, named by Placeholder, selects everything.
 func (r *request) filters(fields ...field) filters {
 	for i := range fields {
 		fields[i].Value = r.query(fields[i].Name)

@@ -31,7 +31,8 @@ var (
 	Ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
-// A Fixture holds the features over one database, without an HTTP server or running background tasks.
+// A Fixture holds the control plane's services and their database, for a test. It has no HTTP server, and
+// runs no background tasks.
 type Fixture struct {
 	*store.Store
 	*control.Features
@@ -39,8 +40,8 @@ type Fixture struct {
 	isOnlyReplica bool
 }
 
-// OtherReplica opens the fixture's database again until the test ends. On SQLite, which has only one
-// replica, it returns f.
+// OtherReplica returns a second replica of the control plane on the fixture's database, which is closed
+// when the test ends. SQLite allows only one replica, so there it returns f.
 func (f *Fixture) OtherReplica(t testing.TB) *Fixture {
 	t.Helper()
 	if f.isOnlyReplica {
@@ -52,7 +53,7 @@ func (f *Fixture) OtherReplica(t testing.TB) *Fixture {
 	return NewFixture(t, f.DataSource())
 }
 
-// OpenFixture opens a store and its features, whose clock stands at StartTime.
+// OpenFixture opens a store, and creates the control plane's services with a clock fixed at StartTime.
 func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
 	s, err := store.Open(ctx, o, selfhost.Guard{})
 	if err != nil {
@@ -104,8 +105,8 @@ func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
 	})
 }
 
-// ForEachEngineWithReplicas is ForEachEngine for a test that opens the database twice on PostgreSQL, so
-// "make test" runs it there too.
+// ForEachEngineWithReplicas is like ForEachEngine, for a test that adds a second replica. Only PostgreSQL
+// supports that, so the test runs on PostgreSQL even in a plain "make test".
 func ForEachEngineWithReplicas(t *testing.T, f func(t *testing.T, s *Fixture)) {
 	forEachEngine(t, PostgresURL, f)
 }
@@ -136,7 +137,8 @@ func WantErrorText(t *testing.T, err error, text string) {
 	}
 }
 
-// MustExpire ends all state that is overdue at now.
+// MustExpire runs the control plane's expiry once, for everything whose deadline has passed at the given
+// time. An error ends the test.
 func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
 	t.Helper()
 	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
@@ -148,7 +150,7 @@ func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
 // behave the same on both engines run only a sample on PostgreSQL.
 var Thorough = testbed.Full()
 
-// SampleSize returns full in the full suite and fast otherwise.
+// SampleSize returns its second argument when the full test suite is running, and otherwise its first.
 func SampleSize(fast, full int) int {
 	if Thorough {
 		return full

@@ -129,7 +129,7 @@ func insertedKeys(text string, keys []string) (column string, args []int) {
 	return keys[k], args
 }
 
-// noteWrite records the keys of the rows that a statement writes. If the statement's job is rolled
+// noteWrite records the keys of the rows that a statement writes. If the statement is later rolled
 // back, the keys stay recorded, which only makes caches read those rows again.
 func (c *writeConn) noteWrite(q *Query, args []any) {
 	e, known := c.effects[q]
@@ -157,10 +157,13 @@ func (c *writeConn) noteWrite(q *Query, args []any) {
 	}
 }
 
-// saveRecentWrite adds a row for the current commit to recent_writes. changed says that the commit is
-// more than bookkeeping; a commit that is not, and wrote no watched table, is left out. Each row's
-// number exceeds the previous number by its count of keys. Writers take turns, so the numbers follow
-// the order of commits.
+// saveRecentWrite adds a row for the current commit to recent_writes. The argument changed is false if the
+// commit wrote only bookkeeping, such as last-seen times. Such a commit gets no row, unless it wrote to
+// one of watchedTables.
+//
+// The new row's number is the previous row's plus the count of keys in written, so the difference of two
+// numbers tells about how many keys lie between them. Write transactions run one at a time, so the
+// numbers follow the order of commits.
 func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 	if !changed && len(written) == 0 {
 		return nil
@@ -186,17 +189,17 @@ func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 	return err
 }
 
-// A WriteMark identifies a commit. The zero value precedes all.
+// A WriteMark identifies a commit in the table recent_writes. The zero value precedes all commits.
 type WriteMark struct {
 	Position int64
 	keys     string // distinguishes the commit from another that got the same position after a failover
 }
 
-// Writes describes the commits of all processes since a mark.
+// Writes describes what all processes have committed to the database after a given WriteMark.
 type Writes struct {
 	Mark    WriteMark // the last commit
 	Unknown bool      // the commits are no longer recorded, so anything may have changed
-	Changed bool      // at least one commit was more than bookkeeping; see Tx.LastSeenOnly
+	Changed bool      // at least one commit wrote more than last-seen times and the like; see Tx.LastSeenOnly
 	Keys    RowKeys
 }
 
@@ -220,7 +223,8 @@ func FindWritesAfter(r *ReadTx, mark WriteMark) (w Writes, err error) {
 			return err
 		}
 		if w.Unknown {
-			// The record is complete only if it still has the commit of mark, which is the first row.
+			// The first row must be the commit that mark identifies. Otherwise that commit was pruned or
+			// lost in a failover, and the later rows may not cover every write since.
 			w.Unknown = row != mark
 			return nil
 		}

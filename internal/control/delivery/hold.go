@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Audit actions of held nodes.
+// Audit actions for putting a node on hold because its agent has a declaration that the database lost,
+// and for accepting the node's rollback.
 const (
 	actionHold           = "hold"
 	actionAcceptRollback = "accept_rollback"
@@ -50,8 +51,9 @@ FROM node_holds h JOIN nodes n ON n.node_id = h.node_id`)
 // A hold is a row of node_holds. It tracks a node that may run a declaration which the database has lost,
 // for example in a restore. A held node keeps its workloads and receives nothing.
 //
-// After a restore, the row stays when the node is released, until the node has stopped the workloads that
-// the database lost. In that time generation is -1, and the stored baseline is the lost generation.
+// If the hold was caused by a restore, the row outlives the hold: it stays until the node has stopped the
+// workloads of the lost declaration. In such a row the column generation is -1, and the column baseline
+// has the generation of the lost declaration.
 type hold struct {
 	nodeID string
 	issued int64 // the node's latest generation in the database
@@ -63,7 +65,7 @@ type hold struct {
 	digests    []byte // the encrypted digests of the agent's declaration, or nil until the agent sends them
 }
 
-// findHold returns a node's hold. A node without a row in node_holds has an idle hold.
+// findHold returns a node's hold. For a node without a row in node_holds, the result's isIdle is true.
 func findHold(from db.Querier, nodeID string) (h hold, err error) {
 	h = hold{nodeID: nodeID, generation: -1}
 	if h.issued, err = store.FindLatestGeneration(from, nodeID); err != nil {
@@ -94,10 +96,11 @@ func (h hold) save(t *store.Tx) error {
 	return err
 }
 
-// A Hold is the result of CheckHold.
+// A Hold is the result of CheckHold. It says whether a node must be sent no declarations, because its
+// agent has one that the database lost.
 type Hold struct {
-	Held     bool
-	Compared bool  // the agent has sent its declaration's digests
+	Held     bool  // the node must be sent no declarations
+	Compared bool  // the agent has sent its declaration's digests, for comparison with the database's
 	Baseline int64 // the newest generation that the agent and the database agree on
 	Issued   int64 // the database's newest generation
 	// Unchecked is set if the node's next poll may still show that it must be held.
@@ -123,7 +126,8 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p
 		return err
 	}
 
-	// Read first, so that a poll that changes nothing needs no write transaction.
+	// Read first, so that a poll that changes nothing needs no write transaction. If a held node reports no
+	// new unknown generation, a write is needed only to release it.
 	if err := s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) error {
 		if err := find(r); err != nil {
 			return err
@@ -179,10 +183,12 @@ func (h hold) isKnown(reported int64) bool {
 }
 
 // updateHold begins, advances or ends the hold h, given the generation that the agent has just reported, and
-// returns the new state. mayRelease is as for CheckHold.
+// returns the new state. If mayRelease is true, a node whose rollback would change nothing is released
+// without an admin's approval.
 func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
 	known := h.isKnown(reported)
-	// Once a node is held, reporting a known generation is not enough to release it.
+	// Reporting a generation that the database has ends the tracking of a node that is not held yet. For a
+	// held node, the rollback must also have been accepted, and the hold must not stem from a restore.
 	mayDrop := h.generation < 0 || h.accepted && !h.restored
 	switch {
 	case h.isIdle() && reported <= h.issued:
@@ -214,7 +220,8 @@ func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease boo
 		}
 	}
 
-	// Release an accepted node once there is a declaration that its agent will take.
+	// Once the rollback is accepted, release the node as soon as the database has a declaration that the
+	// agent would take.
 	if !h.accepted || !h.isSuperseded() {
 		return h, nil
 	}
@@ -245,18 +252,19 @@ func (h hold) drop(t *store.Tx) (hold, error) {
 	return h, err
 }
 
-// mayStartSecondCopy reports whether releasing a held node could start an exclusive placement that another
-// node is running. If so, the node stays held until the planner has blocked that placement's start.
+// mayStartSecondCopy reports whether sending declarations to a held node again could start a placement that
+// must not run twice, while another node may still run it from a declaration that the database lost. If so,
+// the node stays held until the planner has blocked that placement's start.
 func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 	_, b, err := s.FindTargetBlueprint(t)
 	if err != nil {
 		return false, err
 	}
-	share := blueprint.FindNode(b, nodeID)
-	if share == nil {
+	planned := blueprint.FindNode(b, nodeID)
+	if planned == nil {
 		return false, nil
 	}
-	exclusive := blueprint.ExclusivePlacements(b, share)
+	exclusive := blueprint.ExclusivePlacements(b, planned)
 	if len(exclusive) == 0 {
 		return false, nil
 	}
@@ -264,13 +272,13 @@ func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 	if err != nil {
 		return true, err
 	}
-	if d.Origin.Planned < share.Generation {
+	if d.Origin.Planned < planned.Generation {
 		return true, nil // the node would receive an older declaration than the one that is checked below
 	}
 	lost, err := s.FindLostStates(t)
 	strays := blueprint.FindStrays(b, lost)
 	return slices.ContainsFunc(exclusive, func(p *api.BlueprintPlacement) bool {
-		return p.Declared() && strays.Blocker(share, p) != ""
+		return p.Declared() && strays.Blocker(planned, p) != ""
 	}), err
 }
 
@@ -286,7 +294,7 @@ func (s *Service) finishHold(t *store.Tx, nodeID string, r resource.Report) erro
 	}
 	d, err := s.FindDeclaration(t, nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
-		return nil
+		return nil // without the declaration, the report cannot be checked, so the row stays
 	}
 	if err != nil {
 		return err
@@ -320,7 +328,8 @@ func accept(t *store.Tx, h hold) (_ hold, err error) {
 	if h.isSuperseded() {
 		return h, nil
 	}
-	// This publishes nothing if the planner is about to publish a declaration, so h.issued is read again.
+	// AmendDeclaration publishes nothing if the planner is about to publish a declaration itself. So read
+	// the latest generation again, instead of assuming that it has advanced.
 	if _, err := t.AmendDeclaration(h.nodeID); err != nil {
 		return h, err
 	}
@@ -360,6 +369,7 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	if err != nil {
 		return n, err
 	}
+	// The digest of the overlay's peer list is not that of a resource, and is compared separately below.
 	agentPeers := agentDigests[resource.SharedPeers]
 	delete(agentDigests, resource.SharedPeers)
 	n.Compared = true

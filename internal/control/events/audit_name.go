@@ -11,8 +11,8 @@ import (
 )
 
 // machineNameOf returns an SQL expression for a machine's name: the hostname of its live node, or else
-// of its newest node, or else serial. Both arguments are SQL expressions. It never uses the hostname
-// that an unapproved machine reports, because the machine can choose that freely.
+// of its newest node, or else the value of the argument serial. Both arguments are SQL expressions. The
+// hostname that an unapproved machine reports is never used, because the machine can choose it freely.
 func machineNameOf(uuid, serial string) string {
 	return `COALESCE((SELECT NULLIF(n.hostname, '') FROM nodes n WHERE n.server_uuid = ` + uuid + `
  ORDER BY n.state = 'decommissioned', n.created_at DESC LIMIT 1), ` + serial + `, '')`
@@ -22,7 +22,7 @@ var (
 	machineNameQuery = db.Define("audit/machine-name", `SELECT `+machineNameOf("$1",
 		`(SELECT serial FROM registrations WHERE server_uuid = $1), (SELECT hostname FROM expected_machines WHERE expected_id = $1)`))
 
-	// nameQueries find the name of an ID, for each type of subject that has one.
+	// nameQueries maps the TYPE of an audit subject "TYPE/ID" to the query that finds a display name for the ID.
 	nameQueries = map[string]*db.Query{
 		"registration":     machineNameQuery,
 		"machine-of":       machineNameQuery,
@@ -45,6 +45,7 @@ func (s *Service) addNames(ctx context.Context, entries []api.AuditEntry) error 
 			if e.SubjectName, err = names.find(e.Subject); err != nil {
 				return err
 			}
+			// Name a node that acted only if the caller may see that node.
 			if id, isNode := strings.CutPrefix(e.Actor, "node:"); isNode && db.LimitOf(ctx).Allows(id) {
 				if e.ActorName, err = names.find(store.NodeSubject(id)); err != nil {
 					return err

@@ -15,16 +15,17 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-// MaxLag is the longest time a secret stays cached after another process (a
-// replica or an offline musterd command) revokes it. A revocation by this process
-// takes effect on the next request.
+// MaxLag is how old the result of Cache.Recent may be. It is therefore also the longest time for which
+// this process still accepts a cached secret, such as an API key, that another process (a replica or an
+// offline musterd command) has revoked. A revocation by this process takes effect on the next request.
 const MaxLag = 250 * time.Millisecond
 
 // maxKnownCheckpoints limits how many verified checkpoints a Cache remembers.
 const maxKnownCheckpoints = 50_000
 
 // A Cache holds the audit log's position and the state of recovery mode, so that most
-// requests need no query for them. Each read verifies that the database has not gone back.
+// requests need no query for them. Each read verifies that the database has not gone back in time,
+// as it does when a backup is restored.
 type Cache struct {
 	store    *store.Store
 	now      func() time.Time
@@ -52,7 +53,8 @@ type View struct {
 	number int64 // the value of Cache.readsStarted when the read began
 }
 
-// New returns a cache of the history of s, for a replica that starts now.
+// New returns an empty cache of the audit log's position in s. It records the current time as the
+// replica's start, which Opened returns.
 func New(s *store.Store, now func() time.Time) *Cache {
 	return &Cache{store: s, now: now, opened: now()}
 }
@@ -64,8 +66,8 @@ func (h *Cache) Opened() time.Time { return h.opened }
 // during recovery mode. Call OnChange before any other use of h.
 func (h *Cache) OnChange(f func()) { h.onChange = append(h.onChange, f) }
 
-// Incarnation returns the incarnation number of the latest view, without a query. Recent or Current
-// must have succeeded before.
+// Incarnation returns the cached incarnation number, which increases whenever recovery mode ends. It
+// makes no query, so Recent or Current must have succeeded before.
 func (h *Cache) Incarnation() int64 { return h.latest.Load().Incarnation }
 
 // Recent returns a view that is at most MaxLag old.
@@ -77,13 +79,14 @@ func (h *Cache) Recent(ctx context.Context) (*View, error) {
 }
 
 // Current returns a view that includes every change committed before the call.
-// Concurrent callers share one read, and one failure.
+// Concurrent callers share one read of the database. If a read fails, callers get its error for the
+// next MaxLag, without another attempt.
 func (h *Cache) Current(ctx context.Context) (*View, error) {
 	readsAtArrival := h.readsStarted.Load()
 	h.reading.Lock()
 	defer h.reading.Unlock()
 	prev := h.latest.Load()
-	if prev != nil && prev.number > readsAtArrival {
+	if prev != nil && prev.number > readsAtArrival { // prev was read after this call began
 		return prev, nil
 	}
 	if time.Since(h.failedAt) < MaxLag {
@@ -98,7 +101,7 @@ func (h *Cache) Current(ctx context.Context) (*View, error) {
 	}
 	if prev != nil {
 		modeChanged := prev.Active != v.Active || prev.Incarnation != v.Incarnation
-		changedDuringRecovery := v.Active && prev.Head != v.Head // nodes may then need another check
+		changedDuringRecovery := v.Active && prev.Head != v.Head // nodes may have to be checked again for lost declarations
 		if modeChanged || changedDuringRecovery {
 			for _, f := range h.onChange {
 				f()
@@ -115,7 +118,7 @@ func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
 	if v.Head, err = h.store.Position(ctx); err != nil {
 		return nil, err
 	}
-	if prev != nil && prev.Head == v.Head { // the state changes only with an audit entry
+	if prev != nil && prev.Head == v.Head { // the state of recovery mode changes only with an audit entry
 		v.State, v.signed = prev.State, prev.signed
 		return v, nil
 	}
@@ -155,7 +158,8 @@ func (h *Cache) Remember(sum [sha256.Size]byte) {
 }
 
 // Checkpoint returns a signed checkpoint that covers every change committed before the call. In
-// recovery mode it fails with api.TypeRecovery, so a response that includes it is safe to send.
+// recovery mode it fails with api.TypeRecovery, so success also shows that the control plane is not in
+// recovery mode, and may answer agents and booters.
 func (h *Cache) Checkpoint(ctx context.Context) (string, error) {
 	return signedView(h.Current(ctx))
 }
@@ -165,8 +169,8 @@ func (h *Cache) RecentCheckpoint(ctx context.Context) (string, error) {
 	return signedView(h.Recent(ctx))
 }
 
-// signedView returns the signed checkpoint of v, or ErrRecovering in recovery mode. It passes err
-// through.
+// signedView returns the signed checkpoint of v, or ErrRecovering in recovery mode. If the argument err
+// is not nil, it returns that error, so that it can wrap a call of Current or Recent.
 func signedView(v *View, err error) (string, error) {
 	if err != nil {
 		return "", err

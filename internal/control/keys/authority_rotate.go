@@ -18,7 +18,8 @@ SELECT node_id, hostname FROM nodes WHERE ca_version < $1 AND state <> 'decommis
 SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
 )
 
-// isRotating reports whether the previous version of the CA is still trusted. all is sorted oldest first.
+// isRotating reports whether the previous version of the CA is still trusted. The argument lists the
+// CA's versions, oldest first.
 func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
@@ -124,8 +125,8 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 	if err != nil {
 		return nil, status, err
 	}
-	// A booter reports the digest of the CA certificates that it has. Any other set than the currently
-	// trusted one means that it has not learned the new CA yet.
+	// A booter reports the digest of the CA certificates that it has. If that is not the digest of all the
+	// unretired certificates, the booter has not learned the new CA yet.
 	var trusted []byte
 	for _, a := range all {
 		if a.RetiredAt == nil {

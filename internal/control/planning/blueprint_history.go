@@ -44,8 +44,9 @@ func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte,
 	return document, false, err
 }
 
-// isChainFull reports whether the blueprint after chain must be stored whole. chain holds the newest
-// whole blueprint and the deltas that follow it.
+// isChainFull reports whether the next blueprint must be stored whole, and not as a delta. The argument
+// lists the newest whole blueprint and the deltas that follow it. Old blueprints are pruned in batches, so
+// the first blueprint of each batch must be whole too.
 func isChainFull(chain []storedSize) bool {
 	var deltaBytes int64
 	for _, delta := range chain[1:] {
@@ -56,8 +57,9 @@ func isChainFull(chain []storedSize) bool {
 	return deltaBytes >= chain[0].Bytes || beginsBatch
 }
 
-// limitHistory prunes the oldest batches of blueprints if the history exceeds its limits. target is
-// the number of the new target. The limits are checked only once per batch.
+// limitHistory deletes the oldest blueprints if the stored ones are too many or too large. The argument
+// target is the number of the blueprint that has just become current. The limits are checked only once
+// every store.BlueprintBatch blueprints.
 func limitHistory(t *store.Tx, target int64) error {
 	if target%store.BlueprintBatch != 0 {
 		return nil
@@ -70,8 +72,8 @@ func limitHistory(t *store.Tx, target int64) error {
 	return err
 }
 
-// firstKept returns the number of the oldest blueprint to keep. all lists the stored blueprints from
-// the target to the oldest.
+// firstKept returns the number of the oldest blueprint to keep, given the sizes of all stored blueprints,
+// newest first. The newest store.BlueprintBatch blueprints are kept whatever their size.
 func firstKept(all []storedSize) int64 {
 	target, total := all[0].Number, int64(0)
 	for _, b := range all {

@@ -53,6 +53,7 @@ func (op Operations) StartGuest(ctx context.Context, id string) (api.PlacementDe
 // request records an operator's request for a placement in a new target blueprint. The planner carries
 // the request out later. Repeating a request changes nothing.
 func (op Operations) request(ctx context.Context, id string, what api.PlacementRequest) (api.PlacementDetail, error) {
+	// Let a dry run preview the effect of a request that interrupts the placement.
 	if !requests[what].cancels && what != api.RequestStart {
 		core.Assume(ctx, planner.WhatIf{Request: what, Placements: []string{id}})
 	}
@@ -94,6 +95,7 @@ func (op Operations) RestartModule(ctx context.Context, name string, r api.Resta
 		}
 		result = restart.Result
 		if !r.Cancel {
+			// Let a dry run preview the effect of the restarts.
 			assumed := planner.WhatIf{Request: what}
 			for _, p := range result.Placements {
 				assumed.Placements = append(assumed.Placements, p.ID)
@@ -108,8 +110,9 @@ func (op Operations) RestartModule(ctx context.Context, name string, r api.Resta
 	return result, err
 }
 
-// saveRequests audits each of the requests in all, and makes the blueprint that they share the new target.
-// subject names the placement or module in the blueprint's reason.
+// saveRequests audits an operator's requests for placements. All of them are recorded in the same new
+// blueprint, which it stores as the target in place of parent. The argument subject names the placement or
+// module in the new blueprint's Reason.
 func (s *Service) saveRequests(
 	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint,
 	what api.PlacementRequest, subject string, all ...blueprint.Request,
@@ -142,7 +145,8 @@ func (s *Service) saveRequests(
 	return err
 }
 
-// auditOverdue writes an audit entry for each placement that the new target marks as overdue.
+// auditOverdue writes an audit entry for each placement that the new target blueprint marks as having
+// missed the deadline of its current phase.
 func (f *placementSync) auditOverdue() error {
 	for _, c := range f.overdue {
 		p := c.next

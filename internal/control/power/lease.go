@@ -19,21 +19,22 @@ import (
 )
 
 const (
-	// powerPollTimeout and powerActionTimeout limit the calls to a BMC under one lease. An action gets
-	// enough for the three steps of a power cycle to take two minutes each: login, power-off and power-on.
+	// powerPollTimeout and powerActionTimeout limit the total time of the calls to a BMC for one poll or
+	// one power action. An action gets enough time for the three steps of a power cycle to take two
+	// minutes each: login, power-off and power-on.
 	powerPollTimeout   = 90 * time.Second
 	powerActionTimeout = 7 * time.Minute
 	// BMCLeaseTerm is how long a lease lasts unless it is renewed, and so how long a replica
 	// that crashed delays a power-off.
 	BMCLeaseTerm = 40 * time.Second
 
-	// minPowerReadInterval limits how often callers can have a BMC read.
+	// minPowerReadInterval limits how often API callers can make muster read a BMC's power state.
 	minPowerReadInterval = 5 * time.Second
 
 	powerPollInterval = time.Minute
 	maxPowerBackoff   = 16 * time.Minute
-	// powerStartDeadline keeps an outage or a restored database from carrying out an action
-	// that nobody expects any more.
+	// powerStartDeadline is how late a power action may still start. Without it, an action that nobody
+	// expects any more could run after an outage or a restore of the database.
 	powerStartDeadline = 10 * time.Minute
 
 	// maxPowerOnsPerLease and maxPollsPerLease limit one call of LeaseBMCs. The first keeps many machines from
@@ -150,8 +151,8 @@ func leaseBMC(t *store.Tx, b *store.BMC, fill store.LinkFiller) (l BMCLease, err
 	return l, t.PutBMC(b)
 }
 
-// leaseExpiry returns the end of a lease that starts now. That time also identifies the lease,
-// so it has the precision of the database.
+// leaseExpiry returns the end of a lease that starts now. That time also identifies the lease, so it is
+// truncated to the database's precision, and still compares equal after it has been stored.
 func leaseExpiry(now time.Time) time.Time { return now.Add(BMCLeaseTerm).Truncate(time.Microsecond) }
 
 // findStartRefusal returns why the pending operation of b must not start or go on, or "".
@@ -212,7 +213,8 @@ func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (str
 func checkPendingOperation(from db.Querier, b *store.BMC, fill store.LinkFiller) error {
 	find := findPowerTarget
 	if b.ServerUUID != "" {
-		// findPowerTarget refuses a UUID that is also an imported machine's ID. That must not prevent fencing.
+		// findPowerTarget refuses a UUID that is also an imported machine's ID. Such an ambiguity must not
+		// prevent the power-off of a failed node, so look only among registered machines.
 		find = findRegisteredTarget
 	}
 	p, err := find(from, b.MachineID())
@@ -230,7 +232,8 @@ func checkPendingOperation(from db.Querier, b *store.BMC, fill store.LinkFiller)
 		return err
 	}
 
-	// Unless it is forced, cutting a node's power must not endanger its trust quorum.
+	// Unless it is forced, cutting a node's power must not leave its trust quorum with too few members to
+	// unlock encrypted disks.
 	willCutPower := o.Action.CutsPower() && o.OffAt.IsZero()
 	hasNode := p.registered != nil && p.registered.HasLiveNode()
 	if o.Force || !willCutPower || !hasNode {
@@ -246,10 +249,11 @@ func checkPendingOperation(from db.Querier, b *store.BMC, fill store.LinkFiller)
 	return nil
 }
 
-// updateLeased calls change with the stored record of a leased BMC, and saves its edits. It does nothing if the
-// BMC was removed or the lease was lost. current reports whether the lease's operation is still pending.
+// updateLeased passes the stored record of a leased BMC to the given function, and saves that function's edits.
+// It does nothing if the BMC was removed or the lease was lost. The function's last argument says whether the
+// lease's operation, l.Run, is still pending.
 func (s *Service) updateLeased(
-	ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, current bool) error,
+	ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, stillPending bool) error,
 ) error {
 	return s.Write(ctx, "saving a power state", now, api.SystemCaller, func(t *store.Tx) error {
 		found, err := store.FindBMCs(t, bmcByIDQuery, l.ID)
@@ -270,13 +274,13 @@ func (s *Service) updateLeased(
 	})
 }
 
-// RenewBMC extends a lease, and returns the one that replaces it. held is false if the lease
-// was lost. The lease of a graceful shutdown is also not renewed once a power-off has replaced
+// RenewBMC extends a lease, and returns the one that replaces it. The result held is false
+// if the lease was lost. The lease of a graceful shutdown is also not renewed once a power-off has replaced
 // that action, so that the power-off does not wait for the operating system.
 func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (renewed BMCLease, held bool, err error) {
 	copied := *l.BMC
-	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
-		held = current || l.Run == nil || l.Run.Action != api.PowerActionShutdown
+	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, stillPending bool) error {
+		held = stillPending || l.Run == nil || l.Run.Action != api.PowerActionShutdown
 		if held {
 			b.LeasedUntil = leaseExpiry(t.Now)
 		}
@@ -346,10 +350,10 @@ func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine s
 // SaveCycleOff records that a power cycle has seen its machine off, so that the machine is not switched off
 // twice after a crash. It reports whether the machine may now be switched on.
 func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation) (proceed bool, err error) {
-	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, stillPending bool) error {
 		proceed = false
 		b.State, b.ObservedAt = seen.State, seen.At
-		if !current {
+		if !stillPending {
 			return nil
 		}
 		if err := recordEffect(t, b); err != nil {
@@ -372,10 +376,10 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 	return proceed, nil
 }
 
-// ReleaseBMC ends a lease, saves its observation and finishes its operation. failure is empty
-// if the calls succeeded. Polls are not audited.
+// ReleaseBMC ends a lease, saves the power state that was observed, and finishes the lease's operation.
+// The argument failure is the error of the calls to the BMC, or "". Polls are not audited.
 func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation, failure string) error {
-	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, stillPending bool) error {
 		previous := PowerObservation{b.State, b.ObservedAt}
 		b.State, b.ObservedAt = seen.State, seen.At
 		b.LeasedUntil = t.Now
@@ -386,13 +390,13 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 		}
 
 		// A request to cut the power can take effect although the call to the BMC fails.
-		seenCut := current && b.Operation.Action.CutsPower() && seen.State == api.PowerOff
-		if current && failure == "" || seenCut {
+		seenCut := stillPending && b.Operation.Action.CutsPower() && seen.State == api.PowerOff
+		if stillPending && failure == "" || seenCut {
 			if err := recordEffect(t, b); err != nil {
 				return err
 			}
 		}
-		if current {
+		if stillPending {
 			if err := t.FinishPower(b, failure); err != nil {
 				return err
 			}
@@ -427,6 +431,7 @@ func recordEffect(t *store.Tx, b *store.BMC) error {
 	if err != nil {
 		return err
 	}
+	// End the activities that the power cut interrupts, such as a burn-in, in the name of whoever requested it.
 	defer t.ActFor(api.Cause{By: b.Operation.RequestedBy})()
 	return t.BeginWork(m, kind, "power "+string(b.Operation.Action)+" was carried out")
 }
@@ -462,7 +467,8 @@ func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) err
 	})
 }
 
-// findQuorumImpacts returns how stopping all the nodes at the same time would affect their trust quorums.
+// findQuorumImpacts returns how stopping the given nodes together would affect their trust quorums, the
+// groups of nodes that jointly unlock encrypted disks.
 func findQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller) (all []api.Impact, err error) {
 	seen := map[string]bool{}
 	for _, id := range nodeIDs {

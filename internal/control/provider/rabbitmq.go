@@ -19,9 +19,10 @@ import (
 	"muster.internal/internal/control/egress"
 )
 
-// rabbitMQ creates users through the management HTTP API, as a user with the tag
-// administrator. RabbitMQ has no groups, so a role is an existing user whose permissions in
-// the virtual host are copied. That user's tags are not copied, so no node can use the management API.
+// rabbitMQ creates RabbitMQ users for nodes. It calls the management HTTP API, logged in as a user with
+// the tag "administrator". RabbitMQ has no groups, so a role is an existing user that serves as a
+// template: its permissions in the virtual host are copied to each new user. Its tags are not copied, so
+// no node can use the management API.
 type rabbitMQ struct {
 	httpURL
 	amqp   *url.URL // where nodes connect
@@ -74,12 +75,12 @@ func (q rabbitMQ) Values(r Role) map[string]string {
 
 var errNoObject = errors.New("RabbitMQ has no such object")
 
-// call makes a request to a path below /api of the management API. in is the JSON body, and the response is
-// decoded into out. Either may be nil.
+// call makes a request to a path below /api of the management API. The argument in is sent as the
+// JSON body, and the response is decoded into the argument out. Either may be nil.
 func (q rabbitMQ) call(ctx context.Context, method string, in, out any, path ...string) error {
 	var body []byte
 	if in != nil {
-		body, _ = json.Marshal(in) // cannot fail, because in has only strings and bytes
+		body, _ = json.Marshal(in) // cannot fail, because request bodies have only strings and bytes
 	}
 	target := q.origin() + "/api"
 	for _, segment := range path {
@@ -122,6 +123,7 @@ func (q rabbitMQ) Check(ctx context.Context, roles []string) error {
 	} else if err != nil {
 		return err
 	}
+	// Check that this version of RabbitMQ can list a user's connections, which Revoke needs.
 	if _, err := q.countConnections(ctx, probeName()); err != nil {
 		return err
 	}

@@ -33,8 +33,9 @@ ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since,
 	hasLostChangeQuery    = db.Define("lost-changes/has", `SELECT 1 FROM lost_changes WHERE hash = $1`)
 	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes WHERE seq > 0 ORDER BY seq DESC`)
 	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
-	// holdAllNodesQuery stores each node's baseline, which is its highest generation as of $1. A node with
-	// a pending command gets the baseline -1, so it is held whatever generation its agent reports. If the
+	// holdAllNodesQuery stores each node's baseline, which is the generation of its newest declaration as
+	// of the time $1. A node whose agent reports a higher generation is put on hold and sent nothing. A node
+	// with a pending command gets the baseline -1, so it is put on hold whatever its agent reports. If the
 	// node already has a baseline, the lower one is kept.
 	holdAllNodesQuery = db.Define("node-holds/add-all", `
 INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
@@ -61,12 +62,13 @@ type Evidence struct {
 	Checkpoint checkpoint.Checkpoint
 	// Changes lists audit entries that the database lacks, oldest first.
 	Changes []api.AuditEntry
-	// HasJournal is set if Changes has every notable entry from JournalStart up to Checkpoint.
+	// HasJournal is set if Changes comes from a replica's journal, its copy of important audit entries
+	// outside the database. Changes then has every such entry from the number JournalStart up to Checkpoint.
 	HasJournal   bool
 	JournalStart int64
 	// OpenedAt is when the process that found the evidence opened the database. The default is the
-	// current time. Declarations made after OpenedAt do not count toward a node's baseline, because they
-	// may have the same generation as a declaration that the database lost.
+	// current time. A declaration made after OpenedAt may reuse the generation number of one that the
+	// database lost, so an agent that reports that number is not assumed to agree with the database.
 	OpenedAt time.Time
 }
 
@@ -83,7 +85,8 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 		isDeliberate := e.Checkpoint.Seq == 0
 		if !isDeliberate && e.Checkpoint.Incarnation < st.Incarnation {
 			// The evidence is from before a recovery that has ended, for example from a replica that was
-			// stopped the whole time. Only its revocations may still be new.
+			// stopped the whole time. Do not enter the mode again, but repeat any lost revocations of access
+			// that the evidence lists and that are not known yet.
 			return s.saveLostChanges(t, e.Changes)
 		}
 		entered = !st.Active
@@ -116,6 +119,8 @@ func withEvidence(st history.State, e Evidence) history.State {
 	if e.Checkpoint.Incarnation == st.Lost.Incarnation {
 		isNewest = e.Checkpoint.Seq > st.Lost.Seq
 	}
+	// The journal in e is complete if it begins no later than the first lost entry, and reaches about as far
+	// as the newest checkpoint known to be lost.
 	coversStart := e.HasJournal && e.JournalStart <= st.RestoredSeq+1
 	coversEnd := isNewest || !isMuchLater(st.Lost, e.Checkpoint)
 	switch {
@@ -158,7 +163,7 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 		return err
 	}
 	// A declaration that was made after the rollback may have the same generation as a lost declaration,
-	// so it must not count toward a node's baseline. The time of the rollback is unknown. Use the earlier of
+	// so holdAllNodes must ignore it. The time of the rollback is unknown. Use the earlier of
 	// the times at which this process opened the database and at which the lost checkpoint was signed.
 	asOf := cmp.Or(e.OpenedAt, t.Now)
 	signed := e.Checkpoint.At.Add(time.Second) // At is rounded down to a second
@@ -171,6 +176,7 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if err := distrustQuorums(t); err != nil {
 		return err
 	}
+	// Nodes' accounts at credential providers may have been created after the backup was made.
 	if _, err := t.Exec(distrustGrantsQuery); err != nil {
 		return err
 	}
@@ -210,8 +216,8 @@ func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 	return nil
 }
 
-// SaveResumption ends recovery mode and starts a new incarnation, in which the checkpoints of the
-// lost changes no longer count as evidence.
+// SaveResumption ends recovery mode. It raises the incarnation number that new checkpoints carry, so
+// that an older checkpoint, which may name a lost change, no longer starts recovery mode.
 func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
 		st, err := history.FindState(t, s.Signer)
@@ -285,8 +291,9 @@ func distrustQuorums(t *store.Tx) error {
 	return err
 }
 
-// clearReplicas deletes all replicas; the running ones report again within seconds. A restored
-// copy of a database must not send its clients to the replicas of the original.
+// clearReplicas deletes the records of all control plane replicas; the running ones report again
+// within seconds. A restored copy of a database must not send its clients to the replicas of the
+// original.
 func clearReplicas(t *store.Tx) error {
 	if _, err := t.Exec(selfhost.DetachReplicasQuery, ""); err != nil {
 		return err

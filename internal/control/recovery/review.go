@@ -14,7 +14,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// Recovery describes the latest recovery, including the nodes that are held and the guests that they report.
+// Recovery describes the latest recovery, including the nodes that receive no declarations until their
+// rollback is accepted, and the virtual machines that those nodes report.
 func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	if r, err = s.LatestRecovery(ctx); err != nil {
 		return r, err
@@ -40,7 +41,8 @@ func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	return r, nil
 }
 
-// readGuestClaims returns the planner's input, and the virtual machines that held nodes claim to run.
+// readGuestClaims returns the planner's input, and the virtual machines that nodes report having although
+// the restored blueprint places them on other nodes.
 func (s *Service) readGuestClaims(ctx context.Context) (planner.Input, []planner.GuestClaim, error) {
 	in, _, err := s.planning.ReadInput(ctx, false)
 	if err != nil {
@@ -52,9 +54,9 @@ func (s *Service) readGuestClaims(ctx context.Context) (planner.Input, []planner
 	return in, planner.GuestClaims(in), nil
 }
 
-// acceptGuestClaims sets a new target blueprint in which the given held nodes have the virtual machines
-// that they claim to run. Call it before releasing the nodes, or their next declarations would remove
-// those guests.
+// acceptGuestClaims stores a new target blueprint that places on the given nodes the virtual machines
+// (guests) that they report having. Call it before the nodes receive declarations again after a restore,
+// or those declarations would remove the guests.
 func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) error {
 	in, claims, err := op.readGuestClaims(ctx)
 	if err != nil {
@@ -66,8 +68,9 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 	}
 	in.Accepting = nodeIDs
 	in.Reason = "accepted the guests of held nodes"
-	// Make all health evidence count as too old, so that this plan stops no workload. Stops are left to the
-	// planning loop, which checks the evidence again when it commits.
+	// The planner stops a workload only if it has recent health probes. Make all probes count as too old, so
+	// that this plan stops nothing. Stops are left to the planning loop, which checks the probes again when
+	// it commits.
 	for i := range in.Nodes {
 		in.Nodes[i].EvidenceLeeway = -planning.NoEvidence
 	}
@@ -84,7 +87,8 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 	return err
 }
 
-// ResumeFromRecovery ends recovery mode. Held nodes stay held until AcceptRollback.
+// ResumeFromRecovery ends recovery mode. A node that was put on hold because it has a declaration that
+// the database lost still receives nothing until AcceptRollback.
 func (op Operations) ResumeFromRecovery(ctx context.Context) error {
 	if err := op.SaveResumption(ctx, op.Now(), op.by); err != nil {
 		return err
@@ -112,8 +116,8 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 	if err := op.acceptGuestClaims(ctx, r.Nodes); err != nil {
 		return err
 	}
-	// Run the planner before the release, so that the declarations no longer have the overlay peers and
-	// accounts whose revocation was repeated.
+	// Recovery mode has repeated the revocations that the database lost. Run the planner before releasing the
+	// nodes, so that their declarations no longer have the revoked overlay peers and accounts.
 	if !api.IsDryRun(ctx) {
 		// The planner's context ends with the request, but has none of its values, such as the idempotency key.
 		pass, cancel := context.WithCancel(context.Background())

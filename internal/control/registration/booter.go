@@ -61,8 +61,9 @@ func encodeNetworks(names []string) string {
 }
 
 // chooseNetworks validates the names of the networks that an admin chose for a booter, and returns them
-// sorted. If none was chosen and the boot policy has only one network, that network is used. A name in
-// current, the booter's present networks, is accepted even if the policy no longer has it.
+// sorted. If none was chosen and the boot policy has only one network, that network is used. The
+// argument current lists the networks that the booter has now, which are accepted even if the policy no
+// longer has them.
 func chooseNetworks(t *store.Tx, chosen, current []string) ([]string, error) {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
@@ -130,7 +131,7 @@ func PutBooterNetworks(t *store.Tx, b *store.Booter, networks []string) error {
 // A booterState is what a booter last reported.
 type booterState struct {
 	mayRun   bool      // it has reported, and its last report did not announce a shutdown
-	followed int64     // the change feed position that it has reached
+	followed int64     // its position in the feed of changes that booters poll
 	seen     time.Time // its last report or poll; zero if it has never reported
 }
 
@@ -148,6 +149,7 @@ func findBooterState(t *store.Tx, name string) (s booterState, err error) {
 		return s, fmt.Errorf("decoding the status of booter %s: %w", name, err)
 	}
 	s.mayRun, s.seen = !status.Stopped, last
+	// This replica may have seen a poll that is newer than the time in the database.
 	if p, ok := t.Store.Seen.BooterPosition(name); ok && p.At.After(s.seen) {
 		s.seen = p.At
 	}
@@ -155,7 +157,8 @@ func findBooterState(t *store.Tx, name string) (s booterState, err error) {
 }
 
 // RemoveBooter removes a booter that no longer runs. It refuses to remove a running booter, which would
-// go on serving outdated boot records from memory while the control plane no longer waits for it.
+// go on serving outdated boot records from memory while the control plane would no longer wait for it
+// to confirm changes.
 func (op Operations) RemoveBooter(ctx context.Context, name string) error {
 	return op.DeleteBooter(ctx, op.Now(), op.by, name, op.History.ServingSince())
 }
@@ -201,8 +204,8 @@ func EndBooter(t *store.Tx, b *store.Booter) error {
 	if err := auth.DropKey(t, b.EnrollKeyID, api.ScopeURenroll); err != nil {
 		return err
 	}
-	// The machines are deleted first, because WithdrawReports keeps the boot record of a NIC that a
-	// known machine has.
+	// The machines are deleted first, because WithdrawReports keeps the boot record of a NIC that a known
+	// machine has. A machine that awaits approval is recorded against the key that reported it.
 	reported, err := t.ChargedToKey(b.EnrollKeyID)
 	if err != nil {
 		return err

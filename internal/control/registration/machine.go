@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ConflictingMachines returns the conflicting machines that booted from a NIC, most recently seen
-// last.
+// ConflictingMachines returns the machines that booted from the given NIC and are blocked because their
+// identity conflicts with a registered machine's. The most recently seen comes last.
 func (s *Service) ConflictingMachines(ctx context.Context, mac string) ([]api.Machine, error) {
 	mac, err := netboot.ParseMAC(mac)
 	if err != nil {
@@ -71,7 +71,7 @@ func (s *Service) MachineState(ctx context.Context, uuid string) (state lifecycl
 	return state, machineID, err
 }
 
-// MachineVerbs maps the events that resolve a conflict to their verbs.
+// MachineVerbs maps each event that resolves an identity conflict to its name in api.Machine.Actions.
 var MachineVerbs = map[api.Event]string{
 	lifecycle.Accept: inventory.VerbAccept, lifecycle.Separate: inventory.VerbSeparate,
 	lifecycle.MoveNIC: inventory.VerbMoveNIC, lifecycle.Forget: inventory.VerbForget,
@@ -99,8 +99,8 @@ func (op Operations) TransitionMachine(ctx context.Context, id string, e api.Eve
 }
 
 // resolveConflict carries out an operator's decision e about the machine hw, if the lifecycle rules allow
-// it. hw is either blocked by an identity conflict, or is registered and has an identity anomaly. It sets
-// hw.Reason to what happens next.
+// it. hw is either blocked by an identity conflict, or is registered and has reported unexpected
+// hardware (an identity anomaly). resolveConflict sets hw.Reason to what happens next.
 func resolveConflict(t *store.Tx, hw *api.Machine, e api.Event) error {
 	shared, err := t.SharedEvidence()
 	if err != nil {
@@ -115,12 +115,13 @@ func resolveConflict(t *store.Tx, hw *api.Machine, e api.Event) error {
 		Incumbent:  m.StoredState != lifecycle.NoRegistration,
 		UniqueUUID: true,
 	}
-	// assigned is the UUID that the machine would have as a separate machine. If its own is taken, a new
-	// one is derived.
+	// Choose the UUID that hw gets if the operator declares it a separate machine. If the registered machine
+	// has the same UUID, derive a new one.
 	assigned := hw.UUID
 	if api.SameUUID(hw.UUID, m.UUID) {
 		assigned, f.UniqueUUID = shared.DeriveUUID(hw.Serial, hw.BootMAC)
 	}
+	// Only check that the rules allow the decision. The code below carries it out.
 	if _, err := lifecycle.Apply(lifecycle.State{Machine: hw.State}, e, -1, f); err != nil {
 		return explainRejectedResolution(store.RefusalProblem(err, "machine "+hw.ID), hw)
 	}
@@ -153,8 +154,8 @@ func resolveConflict(t *store.Tx, hw *api.Machine, e api.Event) error {
 }
 
 // loadConflictPeer returns the registered machine that hw conflicts with. If hw is itself registered and
-// reports the NICs of that machine, it also returns those NICs. For any other anomaly, it returns the
-// machine of hw itself.
+// reports NICs of that other machine, it also returns their MAC addresses. If hw is registered and its
+// problem involves no second machine, it returns hw's own registration.
 func loadConflictPeer(t *store.Tx, hw *api.Machine, shared *inventory.Shared) (m *store.Machine, macs []string, err error) {
 	switch {
 	case hw.State == api.MachineConflict:
@@ -181,9 +182,10 @@ func explainRejectedResolution(err error, hw *api.Machine) error {
 	return p
 }
 
-// resolveAnomaly applies the decision e to the identity anomaly of the registered machine hw. The machine
-// may differ from its imported row, use its key on different hardware, or report the NICs macs of the
-// machine otherUUID. seq is the audit entry of the decision.
+// resolveAnomaly applies an operator's decision e to the registered machine hw, which has one of three
+// anomalies: it differs from the data that an operator imported for it, its API key is used on different
+// hardware, or it reports NICs of another machine. In the last case, otherUUID and macs identify that
+// machine and those NICs. seq is the number of the decision's audit entry.
 func resolveAnomaly(t *store.Tx, hw *api.Machine, e api.Event, otherUUID string, macs []string, seq int64) error {
 	importDiffers := hw.Case == string(inventory.ImportDiffers)
 	keyMoved := hw.Case == string(inventory.KeyMoved)
@@ -216,9 +218,9 @@ func resolveAnomaly(t *store.Tx, hw *api.Machine, e api.Event, otherUUID string,
 	return nil
 }
 
-// acceptMachine treats the conflicting machine hw as the registered machine otherUUID with changed hardware.
-// The registration takes hw's NICs and serial number, and keeps its node. If hw has another UUID, its NICs
-// are assigned the registered one.
+// acceptMachine records that the conflicting machine hw is really the machine registered under otherUUID,
+// with changed hardware. The registration takes hw's NICs and serial number, and keeps its node. If hw
+// reports a different UUID, it is told to use the registered UUID at its next network boot.
 func acceptMachine(t *store.Tx, hw *api.Machine, otherUUID string) error {
 	m, err := t.LoadMachine(otherUUID, hw.MACs...)
 	if err != nil {
@@ -248,9 +250,9 @@ func acceptMachine(t *store.Tx, hw *api.Machine, otherUUID string) error {
 	return enrollNewNICs(t, m.UUID, machineMACs(hw))
 }
 
-// separateMachine admits the conflicting machine hw as distinct from the machine otherUUID, so that the two
-// no longer conflict. hw takes the NICs that it reports. assigned is the UUID that hw uses from now on, which
-// is a new one if hw had the other machine's.
+// separateMachine records that the conflicting machine hw is distinct from the machine registered under
+// otherUUID, so that the two no longer conflict. hw takes the NICs that it reports. The argument assigned is
+// the UUID that hw uses from now on, which is a new one if hw had the other machine's.
 func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assigned string) error {
 	existing, err := store.FindRegistration(t, assigned)
 	if err != nil {
@@ -280,7 +282,8 @@ func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assigned string) e
 }
 
 // checkMachineQuota returns an error if the quotas do not allow another unapproved machine, in total or
-// for the boot NIC mac. mac is empty if the machine did not boot from the network.
+// for the NIC from which it booted. mac is that NIC's address, or empty
+// if the machine did not boot from the network.
 func checkMachineQuota(t *store.Tx, mac string) error {
 	n, err := t.WaitingMachines()
 	if err != nil {

@@ -29,8 +29,8 @@ const (
 	conflictAuditInterval = time.Hour
 )
 
-// Announce records a machine's announcement on the boot bus. It validates the announcement again, although
-// the booter already has, because a booter may be compromised.
+// Announce records an announcement, the message in which a network-booted machine describes itself to its
+// booter. It validates the message again, although the booter already has, because a booter may be compromised.
 func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	if err := checkSession("session", a.Session); err != nil {
 		return api.Announced{}, err
@@ -44,7 +44,7 @@ func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Anno
 	return op.SaveAnnouncement(ctx, op.Now(), op.by, a)
 }
 
-// SaveAnnouncement processes a machine's announcement from the boot bus. If its hardware
+// SaveAnnouncement processes the description that a machine has sent to its booter. If the machine's hardware
 // identifiers conflict with a registered machine's, the announcement is rejected and
 // the conflict is recorded on the existing registration.
 func (s *Service) SaveAnnouncement(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
@@ -84,7 +84,7 @@ func (s *Service) SaveAnnouncement(ctx context.Context, now time.Time, by api.Ca
 	return reply, rejection
 }
 
-// applyAnnouncement applies a machine's boot bus announcement. It returns a rejection
+// applyAnnouncement stores the description that a machine has sent to its booter. It returns a rejection
 // separately from err because a rejection's side effects must be committed: the
 // conflict on the existing registration, and the cancellation of a setup approval.
 func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.Sysinfo) (reply api.Announced, rejection, err error) {
@@ -96,6 +96,7 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	if err != nil {
 		return reply, nil, err
 	}
+	// A new machine cannot register with a UUID that many boards are known to share.
 	if row, ok := shared.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		rejection, err = rejectDefaultUUID(t, m, uuid, row, shared, a.MAC, info)
 		return reply, rejection, err
@@ -157,7 +158,7 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 
 // saveAnnouncement stores an accepted announcement. In awaiting_setup it stores the
 // full sysinfo. In other states it updates last_seen and, during setup, records the
-// machine's new boot bus session.
+// machine's new connection to its booter.
 func saveAnnouncement(
 	t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo,
 ) (reply api.Announced, err error) {
@@ -230,9 +231,10 @@ func explainConflict(err error, v inventory.Verdict) error {
 	return &explained
 }
 
-// rejectDefaultUUID returns the rejection of a machine whose UUID is the vendor default that row describes.
-// If it can, it assigns a unique UUID to the boot NIC mac for the machine's next boot. If the NIC belongs
-// to an admitted machine, it records a conflict instead.
+// rejectDefaultUUID returns the rejection of a machine whose UUID is a default that many boards share. The
+// argument row describes that UUID, and mac is the NIC from which the machine booted. If possible, the NIC's
+// boot record is assigned a unique UUID for the machine's next boot. If the NIC belongs to a machine that is
+// already admitted, a conflict is recorded instead.
 func rejectDefaultUUID(
 	t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, shared *inventory.Shared, mac string, info store.Sysinfo,
 ) (rejection, err error) {
@@ -291,8 +293,8 @@ func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
 }
 
 // saveAwaitingMachine stores the announcement of a machine that awaits setup. It
-// reports whether a disk survey is needed: a survey is valid only for the boot bus
-// session that it was made on, and while the machine announces the same disks.
+// reports whether a disk survey is needed: a survey is valid only for the connection to the
+// booter (the session) on which it was made, and only while the machine announces the same disks.
 func saveAwaitingMachine(
 	t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo,
 ) (needsSurvey bool, err error) {
@@ -343,6 +345,7 @@ func saveAwaitingMachine(
 	if err := saveSysinfo(t, m, info); err != nil {
 		return false, err
 	}
+	// Count the stored data against the caller's quota for machines that await approval.
 	return r.SurveyedAt == nil, t.ChargeWaitingMachine(m)
 }
 
@@ -363,8 +366,7 @@ func announcesOtherDisks(t *store.Tx, uuid string, info store.Sysinfo) (bool, er
 	return !slices.EqualFunc(before.Disks, after.Disks, disklayout.SameDevice), nil
 }
 
-// rebindSession records the new boot bus session of a machine that reconnected during
-// its setup.
+// rebindSession records the new connection of a machine that has reconnected to a booter during its setup.
 func rebindSession(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	m.Registration.LastSeen = t.Now
 	m.Registration.AttachSession(a)
@@ -480,7 +482,7 @@ func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason
 	return t.SaveMachine(m, next, seq)
 }
 
-// SessionChanged validates and records a booter's report that a machine's boot bus connection has changed.
+// SessionChanged validates and records a booter's report that a machine's connection to it has changed.
 func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -511,8 +513,9 @@ func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c ap
 	return op.SaveSessionChange(ctx, op.Now(), op.by, uuid, c)
 }
 
-// SaveSessionChange records that a machine's boot bus session has ended (c.Lost), that a new connection
-// has taken its place (c.Session), or that the booter refused a connection in the machine's name (neither).
+// SaveSessionChange records a change in a machine's connection to its booter. If c.Lost is set, the
+// connection with that ID has ended. If c.Session is set, a new connection has taken the old one's place.
+// If neither is set, the booter has refused a connection that claimed to come from the machine.
 func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
 	err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source,
 		"public_key", c.PublicKey, "reason", c.Reason)
@@ -532,6 +535,7 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 			if err := authorizeSession(t, m); err != nil {
 				return err
 			}
+			// A setup is approved for one boot, so cancel the approval unless c is a reconnection from that boot.
 			endReason := ""
 			if m.Registration.SessionID == "" {
 				endReason = m.Registration.Bus.EndReason

@@ -103,9 +103,9 @@ func (s *Service) IssueBundle(
 	return taken, err
 }
 
-// mintSecrets generates a machine's agent key, its three ticket keys, and the key with which it will prove
-// that its setup has succeeded. It stores the ticket keys encrypted, and sets the hash of the expected proof
-// in the registration.
+// mintSecrets generates a machine's secrets: its agent's API key, three keys with which it verifies the
+// tickets presented to it, and the key with which it will prove that its setup has succeeded. It stores the
+// ticket keys encrypted, and sets the hash of the expected proof in the registration.
 func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 	if v.APIKey, err = mintAgentKey(t, m); err != nil {
 		return v, err
@@ -134,7 +134,7 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 }
 
 // SetupComplete finishes a successful setup. In one transaction it approves the
-// registration, enrolls its boot records, and adopts its node and disks.
+// registration, marks the boot records of the machine's NICs as enrolled, and records its node and disks.
 func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -163,8 +163,9 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 	})
 }
 
-// saveCompletedSetup saves the end of a successful setup, and audits it as the event e with the tail of log.
-// It is the only place where a completed setup updates the boot records, node and disks.
+// saveCompletedSetup saves the end of a successful setup, and audits it as the event e. The audit
+// entry includes the end of the setup's log. This is the only place where a completed setup updates
+// the boot records, node and disks.
 func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, log string) error {
 	old := m.State()
 	var enrolled []string
@@ -243,7 +244,7 @@ func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Reg
 // report's parsed sysinfo, and is zero if the report has none.
 func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info store.Sysinfo) error {
 	hasSysinfo := len(info.Redacted) > 0
-	reportedNICs := len(info.Facts.MACs) // recordAnomalies removes those of other machines
+	reportedNICs := len(info.Facts.MACs) // count them now, because recordAnomalies removes NICs of other machines
 	if err := recordAnomalies(t, m, &info); err != nil {
 		return err
 	}
@@ -253,6 +254,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	}
 	r := m.Registration
 	if r.RefreshedAt == nil { // this is the machine's first report with its own key
+		// If m replaces other machines, make any agent that still uses their keys stop its workloads.
 		if err := cutOffReplaced(t, m); err != nil {
 			return err
 		}
@@ -265,6 +267,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	} else {
 		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
 	}
+	// Selectors match on the hostname and serial number, so undo changes to them that no operator has chosen.
 	if err := withholdNames(t, m, hostname, serial); err != nil {
 		return err
 	}
@@ -300,6 +303,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := saveSysinfo(t, m, info); err != nil {
 		return err
 	}
+	// If the machine enrolled with its own operating system, keep it from booting the enrollment image.
 	if err := netboot.ProtectOwnSystem(t, m); err != nil {
 		return err
 	}
@@ -313,8 +317,8 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 		return err
 	}
 
-	// If part of the report was withheld, the agent has to send it again later, when an admin may have
-	// accepted that part. No digest is saved then.
+	// A saved digest tells the agent not to send the same report again. Save none if the reported hostname,
+	// serial number or NICs were not stored, because the agent must send them again once an admin accepts them.
 	namesWithheld := r.Pending(api.SourceHostname) != "" || r.Pending(api.SourceSerial) != ""
 	nicsWithheld := len(info.Facts.MACs) < reportedNICs
 	if !hasSysinfo || namesWithheld || nicsWithheld {
@@ -338,7 +342,8 @@ func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) err
 var markRefreshedQuery = db.Define("nodes/set-refreshed", `UPDATE nodes SET refreshed = TRUE WHERE node_id = $1`)
 
 // confirmNode puts an initializing node into service once it has reported its inventory. If the node still
-// has to wait for the target blueprint, its first boot or its quorum, nodes.AdvanceNodes confirms it later.
+// has to wait for the target blueprint, for the end of its first boot, or for its trust quorum,
+// nodes.AdvanceNodes puts it into service later.
 func confirmNode(t *store.Tx, m *store.Machine, hasInventory bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil

@@ -89,8 +89,9 @@ func findAllowedHolder(from db.Querier, nodeID string) (store.KeyHolder, error) 
 	return h, nil
 }
 
-// RecordOwnNode returns the ID of the node on which this process runs, or "". If the boot ID proves
-// which node that is, it records the node as a holder of the master key, because this process has the key.
+// RecordOwnNode returns the ID of the node on which this process runs, or "". If that node's agent reports
+// the same kernel boot ID as this process sees, there is no doubt about the node. RecordOwnNode then
+// records the node as a holder of the master key, because this process has the key.
 func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID string, err error) {
 	var h store.KeyHolder
 	var certain bool
@@ -186,8 +187,8 @@ func (s *Service) endDeniedKeyHolder(ctx context.Context, now time.Time, nodeID 
 	})
 }
 
-// revokeKeyHolder disables the database login of h's node, and records that. shared says that a trusted node
-// uses the same login, which then stays enabled.
+// revokeKeyHolder disables the database login of h's node, and records that. The argument shared is true
+// if a trusted node uses the same login, which then stays enabled.
 func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.KeyHolder, shared bool) error {
 	if h.Login == "" || shared {
 		return s.releaseKeyHolder(ctx, now, h.NodeID, "")
@@ -201,8 +202,8 @@ func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.Ke
 	return s.releaseKeyHolder(ctx, now, h.NodeID, h.Login)
 }
 
-// releaseKeyHolder records that a node's database access has ended, and stops advertising its
-// replica. revoked is the login that was disabled, or "".
+// releaseKeyHolder records that a node's database access has ended, and deletes the record of its
+// replica, so that clients are no longer sent there. The argument revoked is the login that was disabled, or "".
 func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, revoked string) error {
 	return s.Write(ctx, "recording the end of a replica's access", now, api.SystemCaller, func(t *store.Tx) error {
 		released, err := t.Exec(releaseKeyHolderQuery, nodeID)
@@ -260,7 +261,7 @@ func (s *Service) collectKeyHolders(ctx context.Context, scrape metrics.Scrape) 
 		string(api.HolderAllowed), string(api.HolderInstalled), string(api.HolderLeaving), string(api.HolderRevoking), "exposed")
 }
 
-// Audit actions for key holders.
+// Audit actions about nodes that have the master key or may fetch it.
 const (
 	actionAllowReplica     = "allow_replica"
 	ActionDenyReplica      = "deny_replica"

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-const MaxConflictingMachines = 1000 // maximum number of conflicting machines in total
+// MaxConflictingMachines limits how many machines the whole fleet records as blocked by an identity conflict.
+const MaxConflictingMachines = 1000
 
 // evidenceText encodes a registration's hardware identifiers as one string, for change
 // detection.
@@ -36,8 +37,8 @@ func DiskIdentities(ds []api.Disk) []string {
 	return ids
 }
 
-// saveEvidence updates the machine row of a registration if its hardware identifiers
-// changed. Each registration has exactly one machine row.
+// saveEvidence copies a registration's hardware identifiers, if they have changed, to its row in the
+// table machines. Each registration has exactly one such row, which is created if it is missing.
 func (t *Tx) saveEvidence(r *Registration) error {
 	evidence := r.evidenceText()
 	if evidence == r.StoredEvidence {

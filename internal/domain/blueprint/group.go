@@ -40,10 +40,10 @@ func compareMembers(a, b api.GroupMember) int {
 	return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Name, b.Name))
 }
 
-// Admitted returns the members of the template group module.Admitted for the named module: its own
-// placements, and those of the modules that depend on it. Unlike other groups, this one includes a
-// placement that is still stopping, because it may need the module to shut down cleanly. find looks
-// up a module version, and returns nil if it is unknown.
+// Admitted returns the placements that the named module's templates see in the list module.Admitted:
+// the module's own placements, and those of the modules that depend on it. Unlike other such lists, this
+// one includes a placement that is still stopping, because that placement may need the module in order
+// to shut down cleanly. The function find looks up a module version, and returns nil if it is unknown.
 func Admitted(name string, nodes []api.BlueprintNode, find func(name string, version int64) *module.Module) (all []api.GroupMember) {
 	for i := range nodes {
 		n := &nodes[i]
@@ -62,7 +62,8 @@ func IsAdmitted(b *api.Blueprint, name string, n *api.BlueprintNode, p *api.Blue
 	return admits(name, n, p, func(name string, version int64) *module.Module { return findVersion(b, name, version) })
 }
 
-// admits reports whether p, a placement of node n, is in the group that Admitted returns.
+// admits reports whether p, a placement of node n, still exists and belongs to the named module or to a
+// module that depends on it. Admitted lists these placements.
 func admits(name string, n *api.BlueprintNode, p *api.BlueprintPlacement, find func(string, int64) *module.Module) bool {
 	if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
 		return false
@@ -94,8 +95,9 @@ func InputKey(variable string) string {
 // no dots, and the names of all other variables do.
 func isGroupKey(key string) bool { return !strings.Contains(key, ".") }
 
-// UsedGroups returns the member lists that the placements of nodes refer to, by digest. It takes the
-// lists from sources, and returns nil if there are none.
+// UsedGroups returns the lists of placements, such as a module's peers, that the templates of the given
+// nodes' placements use. It looks each list up by its digest in the maps in sources, and the result has the
+// same keys. It returns nil if no list is used.
 func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMember) (used map[string][]api.GroupMember) {
 	for _, source := range sources {
 		if len(source) == 0 {
@@ -118,7 +120,7 @@ func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMemb
 }
 
 // UsedModules returns the module versions that b needs, sorted: the versions of its placements, and
-// both versions of each rollout that has not completed. It takes them from sources.
+// both versions of each rollout that has not completed. It looks them up in the lists in sources.
 func UsedModules(b *api.Blueprint, sources ...[]module.Module) []module.Module {
 	used := usedVersions(b)
 	all := make([]module.Module, 0, len(used))

@@ -9,13 +9,13 @@ import (
 const NewDisk = "NEW_DISK"
 
 // ReplacementCommand returns the command, without the program's name, that takes a faulty disk out of use. If
-// the disk is a member of a pool, it must be replaced, and by names the new disk.
-func ReplacementCommand(d api.NodeDisk, by string) string {
+// the disk is a member of a pool, it must be replaced, and the argument newDisk names its replacement.
+func ReplacementCommand(d api.NodeDisk, newDisk string) string {
 	switch {
 	case d.ReplacedBy != "", !d.Member && d.Policy != api.DiskPolicyInService:
 		return "disk explain " + display.DiskRef(d) // the disk is already being replaced or removed
 	case d.Member:
-		return "disk replace " + display.DiskRef(d) + " --by " + by
+		return "disk replace " + display.DiskRef(d) + " --by " + newDisk
 	}
 	return "disk remove " + display.DiskRef(d)
 }

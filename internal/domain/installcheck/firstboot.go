@@ -25,9 +25,9 @@ func FirstBootWait(conditions []api.Condition, isDone bool) string {
 	return Unfinished
 }
 
-// JudgeFirstBoot returns the conditions that follow from a node's first boot. approved is the disk that
-// the image was written to. b is nil if the node's agent reports no first boot. While cloud-init is running
-// and not yet overdue, the report is unchecked and has no findings.
+// JudgeFirstBoot returns the faults in a node's first boot from a cloud image. The argument approved is the
+// disk that the image was written to. b is nil if the node's agent reports no first boot. While cloud-init
+// is running and not yet overdue, the result has no findings, and says that nothing could be checked yet.
 func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 	r := condition.Report{Source: api.SourceInstall, Unchecked: map[string]string{}}
 	add := func(key, message, remedy string) {
@@ -43,7 +43,7 @@ func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 	switch b.CloudInit {
 	case api.CloudInitDone:
 	case api.CloudInitRunning:
-		r.Unchecked[""] = Unfinished
+		r.Unchecked[""] = Unfinished // the empty key stands for all checks
 		return r
 	case api.CloudInitOverdue:
 		add("cloud-init/overdue", "cloud-init has not finished, long after the boot",

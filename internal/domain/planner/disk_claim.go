@@ -25,9 +25,10 @@ func (p *plan) diskUse(m *module.Module, role module.DiskRole) module.DiskUse {
 	return use
 }
 
-// diskHolder returns what already uses disk d in a way that excludes the given use by a placement of
-// m, or nil. It ignores the placement with the ID except.
-func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, except string) rejection {
+// diskHolder returns why a placement of m cannot use disk d in the given way, or nil if it can. The
+// rejection names what already has the disk: a resource declared directly on the node, another placement,
+// or data that a placement has left behind. The placement whose ID is exceptID is ignored.
+func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, exceptID string) rejection {
 	if own := n.input.ownDisk(d.ID); own != nil {
 		return takenByOwn.with(own.Ref)
 	}
@@ -38,7 +39,7 @@ func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse
 		} else if pl.Disk != d.ID {
 			continue
 		}
-		if pl.ID == except {
+		if pl.ID == exceptID {
 			continue
 		}
 		other := p.diskUse(p.versionOf(pl), role)
@@ -72,9 +73,9 @@ func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.
 	return nil
 }
 
-// noDiskReason extends reason, which says that the node has no disk for m, if the node has a disk
-// that is only failing or taken. It names no disk, so that nodes with equal reasons can be counted
-// together.
+// noDiskReason adds detail to the given rejection, which says that node n has no disk for m. If a disk
+// would be suitable except that it is failing or in use, the result says so. It names no disk, so that
+// nodes with equal reasons can be counted together.
 func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, reason rejection) rejection {
 	for i := range n.input.Disks {
 		d := &n.input.Disks[i]

@@ -66,17 +66,17 @@ type effectSum struct {
 	api.Impact
 	affected bool        // something happens to at least one placement
 	inTurn   map[int]int // by node index: how many healthy placements are down while that node reboots
-	forced   bool        // one of those nodes is exempt from the budget
+	forced   bool        // a node in inTurn is exempt from the disruption budget
 
 	losesData    bool // a placement with data ends
-	losesGuest   bool // that placement has a guest with local disks
-	checksCopies bool // its module can show that other placements have a copy
-	avoidable    bool // see effect.avoidable
+	losesGuest   bool // the ending placement has a virtual machine with local disks
+	checksCopies bool // the module can check that other placements have a copy of the data
+	avoidable    bool // the operator must confirm the end if it loses the last copy of the data
 	hasCopy      bool // a remaining placement may have the same data
 }
 
-// add adds effect e on pl, a placement of version m on node n. healthy is the placement's health
-// before the change.
+// add adds effect e on pl, a placement of version m on node n. The argument healthy says
+// whether the placement is healthy before the change.
 func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e effect, healthy bool) {
 	name, sum := n.planned.ID, s.Effect
 	if n.input != nil {
@@ -114,7 +114,7 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	case e.fate != fateStops:
 		sum.Available++
 	case e.inTurn:
-		sum.Available++ // finish subtracts the placements that are down during the worst turn
+		sum.Available++ // nodes reboot one at a time; finish subtracts the most that one reboot takes down
 		if s.inTurn == nil {
 			s.inTurn = map[int]int{}
 		}

@@ -7,17 +7,18 @@ import (
 	"muster.internal/api"
 )
 
-// This file decides when to probe a module's placements. A stop needs a fresh probe from all the
-// placements that make up the module's minimum. A round of probes therefore costs as much for one
-// stop as for a whole batch, and is put off until a batch can use it. Nothing here permits a stop.
+// This file decides when to probe the health of a module's placements. Before any placement may stop,
+// recent probes must show that the module keeps its minimum number of healthy placements. A round of
+// probes therefore costs as much for one stop as for a whole batch of stops, and is put off until a
+// batch can use it. Nothing here permits a stop.
 
 // stragglerShare lets the next round of probes begin while one in five placements of a batch is
 // still unverified, so that a slow placement does not hold up the others.
 const stragglerShare = 5
 
-// awaitEvidence handles a stop of the placements at the given indexes of node n that lacks only
-// fresh probes. It requests those probes, unless the stop would still have to wait for DNS
-// afterwards. It always returns a reason to wait.
+// awaitEvidence is called when the placements at the given indexes of node n could be stopped, except
+// that the health probes of their module are too old. It requests new probes, unless the stop would
+// afterwards still have to wait for the placements to leave DNS. It always returns a reason to wait.
 func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int) string {
 	e := p.evidenceOf(mod)
 	e.waiting++
@@ -30,8 +31,8 @@ func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int) string {
 		}
 	}
 	p.probeModule(mod, e)
-	// Before its update, node n itself has to answer a probe. Ask it in the same round, if it is in the
-	// next batch.
+	// Before its update, node n itself has to answer a probe. If n is in the next batch, probe it now,
+	// together with the module's other nodes.
 	if p.isReliable(mod, n, indexes[0]) && e.waiting <= mod.batchSize() {
 		p.requestProbe(n)
 	}
@@ -66,8 +67,9 @@ func isUnderWay(unverified, next int) bool { return unverified*stragglerShare > 
 // that already have a fresh probe too, so that all answers are fresh at the same time. It also asks
 // the nodes of placements that are about to restart.
 //
-// Of the nodes without a fresh probe, it asks twice the minimum and a few more, because some may not
-// answer or may be stopped themselves. The selection rotates over time, so that silent nodes cannot
+// Among the nodes without a fresh probe, it asks at most twice as many as the module's minimum number of
+// healthy placements, plus spareProbes. It needs the surplus because some nodes may not answer, or may have
+// their own placements stopped. The selection rotates over time, so that silent nodes cannot
 // block a stop that the other nodes would permit.
 func (p *plan) probeModule(mod *moduleState, e *evidence) {
 	if e.probed {
@@ -76,6 +78,7 @@ func (p *plan) probeModule(mod *moduleState, e *evidence) {
 	e.probed = true
 	first, limit := 0, 2*mod.pace().Minimum+spareProbes
 	if limit < len(mod.placements) {
+		// Advance the starting point by limit placements in each period of MaxEvidenceAge.
 		round := uint64(p.input.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
 		first = int(round * uint64(limit) % uint64(len(mod.placements)))
 	}

@@ -25,8 +25,8 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 	return same
 }
 
-// adoptVersion gives the desired version to the placements for which it changes
-// nothing, as when only the number of replicas differs. It reports whether there were any.
+// adoptVersion gives the module's desired version to the placements that would run the same workload
+// with it, as when only the number of replicas differs. It reports whether it updated any placement.
 func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
@@ -38,8 +38,8 @@ func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 		if !isSame || p.dropBlocker(pl, mod.desired) != nil {
 			continue
 		}
-		// An unverified placement that is down is restarted, so that it gets a new deadline. That may have
-		// to wait for the budget.
+		// An unverified placement that is down is restarted, so that it gets a new deadline for becoming
+		// healthy. If the disruption budget does not allow the restart yet, the update waits too.
 		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
@@ -62,9 +62,11 @@ func (mod *moduleState) updateSlots() int {
 	case mod.isOnHold() || c.lost > 0:
 		return 0
 	case !mod.canaryPassed():
-		// A canary that failed on an already failing node frees its slot. One that is being stopped keeps it.
+		// Only CanarySize placements may try the revision first. One that failed on a node that was already
+		// failing says nothing about the revision, and does not count. One that a drain is stopping still counts.
 		return mod.desired.Rollout.CanarySize() - (c.updated - c.expectedFailures) - c.stopping
 	}
+	// Each updated but unverified placement takes a slot, unless it was not working before its update.
 	return mod.batchSize() - (c.inFlight - c.down)
 }
 
@@ -104,15 +106,16 @@ func (p *plan) confirmResponsive(mod *moduleState, n *node) bool {
 }
 
 // probeLimit returns how many nodes confirmResponsive may probe for the module in this pass. The limit
-// does not shrink as the pass fills the batch. Otherwise a batch that has already left DNS would be
-// probed in several rounds.
+// is based on the most update slots that were free during the pass, so it does not shrink as slots are
+// taken. Otherwise the nodes of a batch that has already left DNS would be probed in several rounds.
 func (mod *moduleState) probeLimit() int {
 	mod.peakUpdateSlots = max(mod.peakUpdateSlots, mod.updateSlots())
 	return mod.peakUpdateSlots + spareProbes
 }
 
 // updatePlacements updates the remaining placements to their desired revisions. It runs
-// after the steps that drain nodes, so that it accounts for the availability they used.
+// after the steps that drain nodes, so that the placements which they take down already count
+// against the disruption budget.
 func (p *plan) updatePlacements() {
 	for _, mod := range p.order {
 		if mod.desired == nil || mod.settled || p.invalid.modules[mod.name] {
@@ -137,7 +140,7 @@ func (p *plan) updatePlacements() {
 			rank := p.updateRank(mod, r)
 			byRank[rank] = append(byRank[rank], r)
 		}
-		var replace []placementRef
+		var replace []placementRef // to be updated by starting a replacement first
 		for _, r := range slices.Concat(byRank[:]...) {
 			if _, pl := p.resolve(r); p.updatesBySurge(mod, pl) {
 				replace = append(replace, r)
@@ -159,7 +162,8 @@ func (p *plan) updatePaused(mod *moduleState, r placementRef) {
 	if !pl.StopConfirmed() || !n.isReachable() || n.mustKeepModule(mod.name) {
 		return
 	}
-	// If an operator has stopped all the module's guests, none of them can prove the revision.
+	// If an operator has stopped all the module's virtual machines, none can try the revision first, so do
+	// not wait for that.
 	allStopped := mod.progress.stopped == mod.progress.total && !mod.isOnHold()
 	mayUpdate := mod.mayGetDesiredRevision(n) || allStopped || p.revokesWithoutCanary(mod, pl)
 	if !mayUpdate || p.updateBlocker(n, pl, mod.desired) != nil {
@@ -193,7 +197,7 @@ const (
 	rankObsolete  = iota // it is unverified or a failed replacement, with a revision that is no longer wanted
 	rankWithdrawn        // it has left DNS for its restart, and so already has a slot in the batch
 	rankServing
-	rankDoubtful // it may be serving, but is not as declared, or its node is failing
+	rankDoubtful // it may be serving, but differs from its declaration or is on a failing node
 	rankDown     // it is down for another reason, and so would be a poor canary
 )
 
@@ -215,13 +219,14 @@ func (p *plan) updateRank(mod *moduleState, r placementRef) int {
 }
 
 // updatesBySurge reports whether an outdated placement is updated by starting a replacement first,
-// rather than by a restart. If only a secret has changed, it is replaced only if the module's
-// minimum allows no restart.
+// rather than by a restart. If only a secret has changed, the placement is replaced only if a restart
+// would take the module below its minimum number of healthy placements.
 func (p *plan) updatesBySurge(mod *moduleState, pl *api.BlueprintPlacement) bool {
 	m := mod.desired
 	if !m.Surges() || mod.isForced() {
 		return false
 	}
+	// Do not replace a placement with data if the module cannot show that another placement has a copy.
 	if mod.isUpdated(pl) || p.lacksEvidence(mod, pl) {
 		return false
 	}
@@ -261,12 +266,13 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 		}
 	}
 
-	// Judge the placement's state before the restart overwrites it.
+	// Judge the placement's state before the restart overwrites it. A stable placement has the revision that
+	// the rollout started from.
 	isStable := mod.isStable(pl)
 	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
 	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
-	// If the node had trouble with a revision that is known to work, its own labels or values are the
-	// likelier cause of another revert or failed apply.
+	// If the node had trouble even with a revision that is known to work, a failure after this update is more
+	// likely due to the node, such as its labels or values, than to the new revision.
 	hadTrouble := n.wasReverted(pl) || n.isDoubtful(r.at)
 	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
@@ -297,7 +303,8 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	}
 }
 
-// setRevision gives a writable placement another revision, and updates the free capacity of its node n.
+// setRevision gives pl another module version and secrets, and updates the free capacity of its node n.
+// pl must come from editPlacement, so that it is not shared with the previous blueprint.
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
 	if old := p.versionOf(pl); old != nil && p.capacityComputed {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, to.Version}].Demand())
@@ -331,8 +338,9 @@ func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string)
 	case reason != "":
 		return forUpdate, reason
 	case n.input.Held:
-		// A held node answers no probes and applies nothing. The blueprint may need several changes to match
-		// what the node runs, which releases it.
+		// The node is on hold because it runs a declaration that the database lost. It answers no probes and
+		// applies nothing, so skip the batches. The hold ends once the blueprint matches what the node runs,
+		// which may take several updates.
 		return forRepair, mod.holdReason()
 	case repairs:
 		return forRepair, ""
@@ -346,8 +354,8 @@ func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string)
 }
 
 // newPlacementWait returns why node n must wait for its first placement of a module, or
-// "". A module with no stable revision goes to a canary first, and then to all the rest
-// unless it asks for batches.
+// "". In its first rollout, a module normally goes to a few nodes as a trial (the canary), and then to
+// all the others at once, unless the module asks for batches.
 func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
 	m := mod.desired
 	switch {
@@ -390,9 +398,9 @@ func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
 	return ""
 }
 
-// removeUnselected removes placement r, which its module's labels or pins no longer select, or
-// returns what the removal waits for. Such removals go one batch at a time. why is the reason for
-// the report.
+// removeUnselected removes placement r, which its module no longer selects by labels or by name. It
+// returns what the removal waits for, or "". Such removals go one batch at a time. The argument why
+// explains the removal in the plan report.
 func (p *plan) removeUnselected(mod *moduleState, r placementRef, why string) string {
 	n, pl := p.resolve(r)
 	p.countRemovals(mod)
@@ -410,7 +418,7 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, why string) st
 // already done so in this pass. A removal on an unreachable node counts only if it may be what
 // disconnected the node.
 func (p *plan) countRemovals(mod *moduleState) {
-	if mod.removing >= 0 {
+	if mod.removing >= 0 { // it is negative until counted
 		return
 	}
 	mod.removing = 0

@@ -37,17 +37,17 @@ func isInFirstStart(pl *api.BlueprintPlacement) bool {
 	return pl.State == api.PlacementReserved && pl.Unverified != nil && !pl.Unverified.Restarted
 }
 
-// isReachable reports whether the node can receive a declaration now: it is approved, connected and
-// not held.
+// isReachable reports whether the node can receive a declaration now: it is approved, connected, and
+// not on hold for having a declaration that the database lost.
 func (n *node) isReachable() bool { return n.isApprovedAndConnected() && !n.input.Held }
 
 // isApprovedAndConnected reports whether the node's registration is approved and its agent is
 // connected. The node may still have died unnoticed; see hasFreshProbe.
 func (n *node) isApprovedAndConnected() bool { return !n.isUnapproved() && !n.input.Disconnected }
 
-// newVerification returns the verification of a placement that starts now. restarted means that the
-// placement was up before. If the node is unreachable, StartedAt stays zero, so that no deadline
-// runs yet.
+// newVerification returns the verification of a placement that starts now. The argument restarted is
+// true if the placement was up before. If the node is unreachable, StartedAt stays zero, so that no
+// deadline runs yet. All first starts in a pass share one value, which callers must not modify.
 func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 	switch {
 	case !n.isReachable():
@@ -65,8 +65,8 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.planned.Placements[at]
 	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || isUnverifiedRestart(pl)
-	// markDown must run before the withdrawal ends. Otherwise it would subtract the placement from the
-	// module's evidence a second time.
+	// Call markDown before clearing the placement's withdrawal from DNS. The withdrawal has already removed
+	// the placement from the module's count of reliable placements, and markDown must not remove it again.
 	p.markDown(n, at)
 	if p.isWithdrawn(pl, api.WithdrawForRestart) {
 		p.recordOf(pl).Withdrawal = nil
@@ -84,8 +84,8 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 func (p *plan) verifyPlacement(n *node, at int) {
 	pl := &n.planned.Placements[at]
 	m := p.versionOf(pl)
-	// A held node cannot apply the change. Stop its deadline, which would otherwise fail the rollout and
-	// roll back the other nodes.
+	// A node that is on hold receives no declarations, so it cannot apply the change. Stop the placement's
+	// deadline, which would otherwise fail the rollout and roll back the other nodes.
 	if !n.isUnapproved() && n.input.Held && !pl.Unverified.StartedAt.IsZero() {
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
 		p.countFlap(n, at)
@@ -106,8 +106,8 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	pl = &n.planned.Placements[at]
 
 	// The verification resumes when the node has become reachable, or a new healthy period has begun.
-	// For a flapping placement, that is delayed. With no minimum time, one that is up is verified at
-	// once.
+	// It resumes only after a delay if the placement keeps switching between healthy and unhealthy. If the
+	// module sets no minimum healthy time, a placement that is up is verified at once.
 	v := *pl.Unverified
 	now, period := p.input.CreatedAt, p.minHealthy(m)
 	needsTime := !n.up[at] || period > 0
@@ -157,14 +157,14 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	} else {
 		p.requestProbe(n)
 	}
-	if n.stoppedGuests != nil && n.stoppedGuests.ids[pl.Guest] { // an operator is stopping the guest, which does not wait for this
+	if n.stoppedGuests != nil && n.stoppedGuests.ids[pl.Guest] { // an operator's stop of the guest needs no verification
 		return
 	}
 	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
 }
 
-// isNewHealthyPeriod reports whether seen, the report on a healthy placement, shows a healthy period
-// that its verification v has not recorded yet.
+// isNewHealthyPeriod reports whether the agent's report on a healthy placement shows a period of health
+// that the placement's verification v has not recorded yet.
 func isNewHealthyPeriod(v *api.Verification, seen *SeenPlacement) bool {
 	return v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since)
 }
@@ -217,8 +217,8 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	deadline, revertTimeout := m.Rollout.DeadlineTime(), p.revertTimeout(n)
 	isSinceStart := func(r resource.Revert) bool { return r.Generation >= pl.Since }
 	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, isSinceStart) {
-		// Allow for two outages: the node was cut off once with all its changes, and once more with the
-		// faulty one alone.
+		// The agent has reverted a change that cut the node off from the control plane. Allow for two such
+		// outages: one with all its changes applied, and one more with the faulty change alone.
 		deadline += 2 * revertTimeout
 	}
 	if seen == nil { // wait for the node to report a revert, which gives a better reason than a timeout
@@ -252,9 +252,9 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		return fmt.Sprintf("it restarted or failed its check %s, and was not verified within %v",
 			api.Times(v.Interruptions), deadline)
 	case seen == nil && !p.hasPassed(p.input.Behind.QueueEnd()):
-	// The node is connected, and its report may still be queued at an overloaded control plane.
+		// No failure: the node is connected, and its report may be queued at an overloaded control plane.
 	case seen == nil && !v.HealthyAt.IsZero():
-	// It has been healthy, and only lacks a current report.
+		// No failure: the placement has been healthy, and only lacks a current report.
 	case !n.up[at] && p.hasMissed(v.StartedAt, deadline):
 		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
 	}

@@ -79,8 +79,8 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	return l
 }
 
-// checkCanBoot adds an item for a node that could not boot again because its boot records are not served.
-// Problems with booters have items of their own.
+// checkCanBoot adds an item for a node that could not boot again because its boot records tell the
+// booters not to answer it. Problems with booters have items of their own.
 func (f *fleetFacts) checkCanBoot(l *itemList, s *server) {
 	n := &s.node
 	o := f.forecast.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{})
@@ -99,8 +99,8 @@ func (l *itemList) addBootLoop(mac string) {
 	l.add(api.AttentionBootLoop, newSubject("machine "+mac, api.RefBootRecord, mac), "stuck in a boot loop", "boot explain "+mac)
 }
 
-// addApproval adds an item for a machine that can be approved now. e says which kind of approval it needs, and
-// argument follows "machine approve" in the command.
+// addApproval adds an item for a machine that can be approved now. e says which kind of approval it needs. The
+// last parameter is the text that follows "machine approve" in the suggested command.
 func (l *itemList) addApproval(e api.Event, machine subject, message, argument string) {
 	l.add(api.AttentionAwaitingApproval, machine, message, "machine approve "+argument)
 	(*l)[len(*l)-1].Approval = e
@@ -155,9 +155,10 @@ func (l *itemList) checkNames(s *server, v *api.MachineView) {
 	}
 }
 
-// CommandArgument returns the argument that names something in a suggested command. That is name, which a
-// machine may have chosen, if it is safe to paste into a shell and cannot be mistaken for a flag or for
-// another object's ID. Otherwise it is id. If you have the machine's view, use Argument instead.
+// CommandArgument returns the argument that names something in a suggested command. It returns the given name
+// if that is safe to paste into a shell and cannot be mistaken for a flag or for another object's ID, and
+// otherwise the given ID. The check is needed because a machine may have chosen the name. If you have an
+// api.MachineView, use Argument instead.
 func CommandArgument(name, id string) string {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
 	if _, err := api.ParseUUID(name); err == nil {
@@ -208,8 +209,8 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	}
 }
 
-// checkReports adds items for the problems that the agent of a connected node has reported. name selects the
-// node in a command.
+// checkReports adds items for the problems that the agent of a connected node has reported. The argument name
+// identifies the node in suggested commands.
 func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name string) {
 	status := f.Health.Nodes[n.ID]
 	switch {
@@ -243,7 +244,8 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.addClockSkew(node, n.Link.ClockSkewSeconds, problem, "machine show "+name)
 	}
-	// A drain does not stop a node's own workloads, so they are checked even on a drained node.
+	// A drain does not stop the workloads that are declared directly on the node, not by a module, so they are
+	// checked even on a drained node.
 	for _, reason := range f.Nodes[n.ID].OwnProblems {
 		l.add(api.AttentionPlacementUnhealthy, node, "its own declaration is unhealthy: "+reason, "machine logs "+name)
 	}
@@ -296,7 +298,7 @@ const (
 )
 
 // checkModules adds items for the modules whose placements are still returning after a restart, and for those
-// below their minimum. checkOutages covers the modules that are down.
+// with fewer healthy placements than their minimum. checkOutages covers the modules that are down.
 func (f *Fleet) checkModules(l *itemList) {
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
 		m := f.Health.Modules[name]
@@ -443,8 +445,9 @@ func (f *Fleet) checkLeftBehind(l *itemList) {
 	}
 }
 
-// checkHandOvers adds items for stalled evacuate and forget commands, and for forget commands that have yet to
-// succeed.
+// checkHandOvers adds items about the commands that a module runs when a placement leaves: "evacuate", which
+// hands over the placement's work, and "forget", which removes it from the module's cluster. Either gets an item
+// if it has stalled, and "forget" also gets one until it has succeeded.
 func (f *Fleet) checkHandOvers(l *itemList) {
 	for _, h := range f.Health.HandOvers {
 		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "module explain "+h.Placement
@@ -513,7 +516,8 @@ func (f *Fleet) checkWebhooks(l *itemList) {
 		module, hook := moduleSubject(w.Name), "its hook to "+w.Receiver
 		switch {
 		case w.Failing() && w.Pending > 0:
-			// Without pending calls, no success could ever reset the failures, and the item would stay forever.
+			// Pending calls are required, because without them no success could ever reset the count of
+			// failures, and the item would stay forever.
 			l.add(api.AttentionWebhookFailing, module,
 				fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "module hooks")
 		case w.Failed > 0:
@@ -564,8 +568,9 @@ func (f *Fleet) checkBooters(l *itemList) {
 	}
 }
 
-// subjectOf returns the subject of the item for a line of the plan's report: its placement, else its module,
-// else its node, else the planner. If the suggested command acts on the node, the subject's object is the node.
+// subjectOf returns the subject of the item for a line of the plan's report: the line's placement,
+// else its module, else its node, else the planner. If the suggested command acts on the node, the
+// subject's object is the node.
 func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	s := plannerSubject
 	switch {

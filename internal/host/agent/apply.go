@@ -17,22 +17,23 @@ import (
 // never a mix. Errors are shown to operators and must not contain secrets.
 type Resources interface {
 	// Read returns the current state of ref, or nil if it does not exist. It is never
-	// called for actions.
+	// called for an action, the kind of resource that runs a command.
 	Read(ref resource.Ref) (resource.State, error)
 	// Create creates a missing resource, and fails if the resource has appeared in the meantime.
 	// text is the rendered content of a file, and empty for other kinds.
 	Create(r *resource.Resource, text string) error
-	// Update changes an existing resource from the state current to its declared state. It fails
-	// if an object of another type is in the resource's place.
+	// Update changes an existing resource to its declared state; the last argument is the state that
+	// it has now. It fails if an object of another type is in the resource's place.
 	Update(r *resource.Resource, text string, current resource.State) error
 	// Restart restarts a service or container. Reload makes a running service reread its
 	// configuration.
 	Restart(ref resource.Ref) error
 	Reload(ref resource.Ref) error
-	// Done reports whether an action can be skipped. Run runs it.
+	// Done reports whether an action's command can be skipped. Run runs the command.
 	Done(a *resource.Action) (bool, error)
 	Run(a *resource.Action) error
-	// Backup durably copies a resource before it is adopted, and returns the location of the copy.
+	// Backup durably copies an existing resource before the agent takes it over (adopts it), and
+	// returns the location of the copy.
 	Backup(ref resource.Ref) (string, error)
 	// Remove deletes a resource that the agent created or that is declared absent, including
 	// leftovers of an interrupted creation.
@@ -81,16 +82,17 @@ type Work struct {
 	Names       map[string]string // facts and values available to templates
 	Trigger     string
 	Version     string // version of the running agent
-	// Root identifies the root file system. A resource that was applied in another root
-	// has not drifted if it differs in this one.
+	// Root identifies the running root file system. If a resource was last applied in another root
+	// file system, a difference from its declaration does not count as drift.
 	Root string
 	// RolledBack is the agent version that was rolled back and must not be reinstalled.
 	RolledBack RolledBack
 	// Local marks an apply started by an operator on the machine. Undeclared resources
 	// are not removed, and new resources are recorded as local.
 	Local bool
-	// Saved is the control plane's declaration if Declaration is a local one, and may be nil. It
-	// keeps a local apply from starting exclusive workloads that the control plane has not confirmed.
+	// Saved is the control plane's declaration if Declaration comes from an operator on the machine. It
+	// may be nil. It keeps a local apply from starting a workload that must not run on two nodes, unless
+	// the control plane has confirmed that workload.
 	Saved *resource.Declaration
 	// AfterPatch is set if a patch has run package scripts since the last apply. Those scripts may
 	// have changed managed resources, so no difference counts as drift in this apply.
@@ -104,9 +106,9 @@ type Work struct {
 	Begin func(index int, ref resource.Ref)
 }
 
-// syncInterval is the number of ledger entries for files that are written between
-// syncs. The intent to create each file is durable before the first change, so a crash
-// between syncs only means reading those files again.
+// syncInterval is how many ledger entries for files are written between syncs. A crash between syncs
+// only means reading those files again, because the ledger has durably listed every file to be created
+// before the apply made its first change.
 const syncInterval = 64
 
 // An applier holds the state of one apply.
@@ -283,7 +285,7 @@ func ledgerError(ref resource.Ref, err error) error {
 	return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
 }
 
-// firstFailed returns the first of refs that failed in this apply.
+// firstFailed returns the first of the given resources that failed in this apply.
 func (a *applier) firstFailed(refs []resource.Ref) (resource.Ref, bool) {
 	for _, ref := range refs {
 		if a.failures[ref] != "" {
@@ -385,8 +387,8 @@ func (a *applier) ledgerEntry(ref resource.Ref) (resource.Owned, bool) {
 }
 
 // claimResource decides whether the agent may take ownership of a resource that is not yet in its
-// ledger. If owned is true, o is the ledger entry for the caller to record. A path that is being
-// adopted is backed up.
+// ledger. If the result owned is true, o is the ledger entry for the caller to record. If the agent is to
+// take over an existing file or directory, claimResource first backs it up.
 func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned bool, err error) {
 	o = resource.Owned{
 		Ref:        r.Ref(),
@@ -447,12 +449,12 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 		o.Original, err = a.machine.Backup(r.Ref())
 		return o, err == nil, err
 	case current.Satisfies(want) && r.IsStorage():
-		// The declared disk ID proves that the agent owns this storage.
+		// The declaration names the disk by its ID, so existing storage that matches counts as the agent's own.
 		o.Pending = false
 		return o, true, nil
 	case current.Satisfies(want), r.Exclusive && r.VM == nil:
-		// An exclusive workload gets an entry even if it differs, because the agent must confirm
-		// that it has stopped once its placement leaves this node.
+		// A workload that must not run on two nodes gets an entry even if it differs from its declaration,
+		// because the agent must confirm that the workload has stopped once its placement leaves this node.
 		o.Origin, o.Found = resource.OriginFound, current
 		o.Pending = false
 		return o, true, nil
@@ -462,8 +464,8 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
-// disabled counts as unclaimed. So does a virtual machine that has the agent's marker, and
-// the network, which exists only as the agent's files.
+// disabled counts as unclaimed. So does a virtual machine that is marked as created by the agent,
+// and the network resource, which consists only of configuration files that the agent writes.
 func isUnclaimed(r *resource.Resource, current resource.State) bool {
 	if current == nil || r.Network != nil {
 		return true
@@ -492,7 +494,8 @@ func (a *applier) record(o resource.Owned) error {
 	return a.sync()
 }
 
-// recordDurably writes a ledger entry and syncs at once. The caller must handle a dry run.
+// recordDurably writes a ledger entry and syncs at once. Unlike record, it writes even in a dry run, so
+// the caller must check for that.
 func (a *applier) recordDurably(o resource.Owned) error {
 	return errors.Join(a.ledger.Write(o), a.sync())
 }

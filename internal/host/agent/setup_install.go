@@ -23,8 +23,9 @@ type Installation struct {
 type ImageDriver interface {
 	// CheckImage checks that the image can be fetched and fits the disk, without changing anything.
 	CheckImage(Installation) error
-	// WriteImage writes the image and cloud-init's seed to the wiped disk, and makes the firmware
-	// try that disk after the network. The disk gets a partition table only once it is complete.
+	// WriteImage writes the image and cloud-init's configuration to the wiped disk, and makes the
+	// firmware try that disk after the network. The partition table is written last, once the rest of
+	// the disk is complete.
 	WriteImage(Installation) error
 }
 
@@ -45,6 +46,7 @@ var installSteps = []setupStep{
 func (j *setupJob) wipedDisks() []api.Disk { return slices.Concat(j.cleared, j.plan.Members()) }
 
 func (j *setupJob) wipeForImage() error {
+	// Wipe takes a plan for a pool, so present the disks as the members of one.
 	return j.Wipe(api.SetupPlan{VDevs: []api.VDev{{Disks: j.wipedDisks()}}})
 }
 

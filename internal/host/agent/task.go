@@ -16,9 +16,10 @@ const (
 	// minTaskPause is the least time between the end of one run and the start of the next. It is
 	// short, because the answer of a slow command is already old when the command ends.
 	minTaskPause = time.Second
-	// maxAnswerAge is how long a successful evacuate or ok_to_stop command stays valid, in addition
-	// to the duration of its run, which the next run will need too. Stopping a placement requires
-	// the successes of several commands to overlap, and to last while the placement leaves DNS.
+	// maxAnswerAge is how long the success of a module's evacuate or ok_to_stop command stays valid.
+	// The duration of the run is added, so that the success lasts until the next run can finish. A
+	// placement may stop only while the successes of several commands are valid at once, and they must
+	// stay valid while the placement is removed from DNS.
 	maxAnswerAge = 15 * time.Second
 )
 
@@ -32,7 +33,7 @@ type Task struct {
 	ran       bool          // at least one run has ended
 	startedAt time.Duration // when the latest run started
 	endedAt   time.Duration // when a run last ended
-	expiresAt time.Duration // when the success of a question stops being valid
+	expiresAt time.Duration // when a success of evacuate or ok_to_stop stops being valid
 	changedAt time.Duration // when the command last succeeded or its output changed
 }
 
@@ -44,8 +45,8 @@ func (t *Task) Timeout() time.Duration {
 	return time.Minute
 }
 
-// isQuestion reports whether the task asks about a state that may end, so that its success expires and
-// it has to be repeated. Any other task is done once it has succeeded.
+// isQuestion reports whether the task asks if its placement may stop. The answer can change, so the
+// success of such a task expires, and the task is repeated. Any other task is done once it has succeeded.
 func (t *Task) isQuestion() bool {
 	return t.Kind == resource.TaskEvacuate || t.Kind == resource.TaskOKToStop
 }
@@ -66,9 +67,9 @@ func (t *Task) equals(o *Task) bool {
 	return sameTask && slices.Equal(t.Command, o.Command) && slices.Equal(t.Environment, o.Environment)
 }
 
-// excludes reports whether two tasks must not run at the same time. That applies to tasks of the same
-// kind, and to an evacuation and its cancellation: if those overlapped, the evacuation could finish
-// last and undo the cancellation.
+// excludes reports whether two tasks must not run at the same time. Within one placement, that applies
+// to tasks of the same kind, and to an evacuation and its cancellation: if those overlapped, the
+// evacuation could finish last and undo the cancellation.
 func (t *Task) excludes(o *Task) bool {
 	if t.Placement != o.Placement || t.Gone != o.Gone {
 		return false
@@ -113,9 +114,10 @@ func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.
 	return slices.DeleteFunc(slices.Clone(t.running), func(o *Task) bool { return slices.Contains(t.tasks, o) })
 }
 
-// Polled records the result of a poll. Tasks run only while the applied declaration is known to be the
-// newest. A newer one may have canceled an evacuation, or reused the name of a placement that a task is
-// about to remove from its cluster.
+// Polled records whether a poll of the control plane has shown the applied declaration to be the
+// newest. Tasks run only while the applied declaration is known to be the newest. A newer one may have
+// canceled an evacuation, or reused the name of a placement that a task is about to remove from its
+// cluster.
 func (t *TaskTracker) Polled(response api.LinkResponse, err error) {
 	t.current = err == nil && response.Generation <= t.generation
 }
@@ -191,8 +193,8 @@ func (t *Task) currentResult(now time.Duration) api.TaskResult {
 	return r
 }
 
-// JudgeCommand returns the probe result p, or an unhealthy result if the target has a health command and
-// its outcome o is a failure.
+// JudgeCommand combines p, the result of a placement's health probe, with o, the outcome of its health
+// command. It returns p, unless p is healthy and the target has a health command that has failed.
 func (t Target) JudgeCommand(p Probe, o TaskOutcome) Probe {
 	if t.Command != nil && p.Healthy && !o.OK {
 		return Probe{Reason: "health command: " + o.Output, Instance: p.Instance, NoAnswer: o.Broken}

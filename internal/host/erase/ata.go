@@ -19,7 +19,7 @@ import (
 // ata is the controller for ATA drives. It sends its commands with hdparm.
 type ata struct {
 	*job
-	sanitizes bool // the drive reports a sanitize status, or may be running this erasure's sanitize
+	sanitizes bool // the status of a SANITIZE command is readable, or this erasure has already started one
 }
 
 // ataPassword is the password that a secure erase requires. A power cut leaves the drive locked
@@ -61,7 +61,8 @@ func (id identity) word(n int) uint16      { return binary.BigEndian.Uint16(id[2
 func (id identity) has(word, bit int) bool { return id.word(word)&(1<<bit) != 0 }
 func (id identity) security() uint16       { return id.word(ataSecurityWord) }
 
-// ataSanitizes lists the commands of the SANITIZE feature set, best first, with their bits in ataSanitizeWord.
+// ataSanitizes lists the commands of the SANITIZE feature set, best first. Each has the bit in
+// ataSanitizeWord that says whether a drive supports it, and its options for hdparm.
 var ataSanitizes = []struct {
 	technique erasure.Technique
 	bit       int
@@ -89,6 +90,8 @@ func (a *ata) identify(ctx context.Context) (id identity, _ error) {
 	return id, a.checkSerial(id[2*ataSerialStart : 2*ataSerialEnd])
 }
 
+// probe records in d which erase methods the drive supports, and what would prevent them. It first removes
+// the temporary password that an interrupted erasure may have left on the drive.
 func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
 	id, err := a.removePassword(ctx)
 	if err != nil {
@@ -142,7 +145,9 @@ func (a *ata) probeSanitize(ctx context.Context, id identity, d *erasure.Drive) 
 	return nil
 }
 
-// probeHiddenSectors compares the size that the kernel sees with the drive's native and factory sizes.
+// probeHiddenSectors compares the size that the kernel sees with the drive's size without a host protected
+// area (the native size), and without a device configuration overlay (the factory size). It records the
+// differences in d.
 func (a *ata) probeHiddenSectors(ctx context.Context, id identity, d *erasure.Drive) {
 	// ask returns the size in bytes that hdparm reports with an option, or 0 if it reports none.
 	ask := func(option string, answer *regexp.Regexp) int64 {
@@ -194,6 +199,7 @@ func parseSanitizeStatus(out []byte, err error) (sanitizeStatus, error) {
 		}
 		return sanitizeStatus{running: true, progress: uint16(progress)}, nil
 	case has("State:"):
+		// No sanitize is running, so the last one has failed unless the drive says otherwise.
 		return sanitizeStatus{failed: !has("Completed Without Error")}, nil
 	}
 	return sanitizeStatus{}, errors.New("hdparm printed no sanitize status")
@@ -214,7 +220,7 @@ func (a *ata) removePassword(ctx context.Context) (identity, error) {
 		isUnlocked = a.withPassword(ctx, "--security-unlock") == nil
 	}
 	if isUnlocked {
-		_ = a.withPassword(ctx, "--security-disable") // the new identity shows whether this has worked
+		_ = a.withPassword(ctx, "--security-disable") // the caller sees in the security status below whether this worked
 	}
 	return a.identify(ctx)
 }

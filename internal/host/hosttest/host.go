@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// A Host applies declarations with the real drivers and a real ledger.
+// A Host applies declarations in a test, with the real drivers and a real ledger of the resources that the
+// agent manages.
 type Host struct {
 	*testing.T
 	dir       *state.Dir
@@ -20,8 +21,8 @@ type Host struct {
 	Root      string // identifies the root file system; passed on as agent.Work.Root
 }
 
-// NewHost returns a host with an empty ledger. For each apply it calls resources to get the drivers,
-// passing the directory for the backups of adopted files.
+// NewHost returns a host with an empty ledger. For each apply it calls the given function to get the
+// drivers, passing the directory for the backups of adopted files.
 func NewHost(t *testing.T, resources func(originals string) (agent.Resources, error)) *Host {
 	t.Helper()
 	dir, err := state.Open(t.TempDir(), 0)
@@ -37,8 +38,8 @@ func NewHost(t *testing.T, resources func(originals string) (agent.Resources, er
 }
 
 // Apply applies a list of resources in YAML's flow style, and checks the report. Each line of the report,
-// formatted as "OUTCOME ACTION: REASON", must contain the corresponding text of want, and be short. A line
-// must report drift if and only if that text contains "outside".
+// formatted as "OUTCOME ACTION: REASON", must contain the corresponding element of want, and be short. A line
+// must report drift if and only if that element contains "outside", as in "changed outside muster".
 func (h *Host) Apply(resources string, want ...string) {
 	h.Helper()
 	d, err := resource.Parse("test", []byte("resources: ["+resources+"]"))

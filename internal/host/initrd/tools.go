@@ -18,7 +18,8 @@ func LoadRoot(ctx context.Context, url, sum, dir string) (unload func(), err err
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	// With a limit, a root that is too large fails to unpack instead of killing other processes.
+	// Limit the tmpfs to 80% of memory. A root file system that is too large then fails to unpack, instead of
+	// making the kernel kill processes for lack of memory.
 	if err := unix.Mount("tools", dir, "tmpfs", 0, "mode=0755,size=80%,nr_inodes=0"); err != nil {
 		return nil, fmt.Errorf("mounting %s: %w", dir, err)
 	}

@@ -23,7 +23,8 @@ func unpack(file, dir string) error {
 		return err
 	}
 	defer f.Close()
-	// In low-memory mode the decoder moves its whole 8 MiB window after every MiB of output.
+	// Turn off the decoder's low-memory mode, which is slow: it copies the whole 8 MiB window after every
+	// MiB of output.
 	z, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(false))
 	if err != nil {
 		return err

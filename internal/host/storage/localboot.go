@@ -24,13 +24,14 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// The EFI partitions only receive an image with which the agent has connected to the control plane, so
-// the loader counts no boots. The network stays first in the boot order.
+// An image is copied to the EFI partitions only after the agent has booted it and connected to the control
+// plane. The image is thus known to work, and the boot loader need not count failed boots in order to fall
+// back to another. The network stays first in the boot order.
 
 const (
 	// loadersDir holds the signed shim and GRUB in an image's root file system.
 	loadersDir = "usr/lib/muster/efi"
-	// localBootMark is a file in the initrd of each image whose root file system has those loaders.
+	// localBootMark is a file in the initrd of each image whose root file system has the shim and GRUB.
 	localBootMark = "etc/muster-local-boot"
 	// goodArgsFile, in bootDir, has the kernel arguments of the last good boot. That is the last network boot
 	// after which the agent connected to the control plane.
@@ -55,7 +56,7 @@ type LocalBoot struct {
 	pools *PoolManager
 }
 
-// NewLocalBoot returns the local boot of the machine whose pool p manages.
+// NewLocalBoot returns a LocalBoot for the disks of the ZFS pool that p manages.
 func NewLocalBoot(p *PoolManager) *LocalBoot { return &LocalBoot{p.System, p} }
 
 // bootDir returns the directory on the pool that holds the master copy of the files on the EFI partitions.
@@ -129,8 +130,9 @@ func removeAllBut(dir string, keep ...string) error {
 // An efiFile is a file of an EFI partition, with the path and SHA-256 of its source.
 type efiFile struct{ name, from, sum string }
 
-// efiFiles writes GRUB's configuration for the saved good boot to the pool. It returns that boot's image and the
-// files that an EFI partition needs. Writing the files in that order keeps the partition bootable at every step.
+// efiFiles writes GRUB's configuration to the pool, for the image that SaveGoodBoot saved. It returns that
+// image and the files that an EFI partition needs. Writing the files in the returned order keeps the partition
+// bootable at every step.
 func (m *LocalBoot) efiFiles() (image api.ImageRef, files []efiFile, err error) {
 	args, words, err := m.goodBoot()
 	if errors.Is(err, fs.ErrNotExist) {
@@ -168,7 +170,7 @@ func (m *LocalBoot) efiFiles() (image api.ImageRef, files []efiFile, err error) 
 
 func grubQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// SyncBootDisks writes the saved good boot to the EFI partition of each of the pool's disks,
+// SyncBootDisks writes the image that SaveGoodBoot saved to the EFI partition of each of the pool's disks,
 // one after another, and updates the firmware's boot order. It clears the EFI partitions of
 // disks that have left the pool. netbooted says whether the machine has booted from the network this time.
 func (m *LocalBoot) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error) {
@@ -241,8 +243,9 @@ func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
 	return all
 }
 
-// setBootDisks gives the firmware a boot entry for each of the disks, and records there which image the disks
-// hold. If netbooted is set, the network device from which the machine has booted comes first in the boot order.
+// setBootDisks gives the firmware a boot entry for each of the disks, and records in the firmware
+// which image the disks hold. If netbooted is set, the network device from which the machine has
+// booted comes first in the boot order.
 func setBootDisks(image api.ImageRef, disks []bootLayout, netbooted bool) (err error) {
 	defer func() {
 		if err != nil {
@@ -286,8 +289,8 @@ func (m *LocalBoot) removeBootEntries() error {
 	return errors.Join(m.EndTrial(), setBootDisks(api.ImageRef{}, nil, false))
 }
 
-// withEFI opens a disk's EFI partition with the given flags, and calls do with it. It first reads the partition
-// table again, because another disk may have taken the device's name since d was read.
+// withEFI opens a disk's EFI partition with the given flags, and passes it to the given function. It
+// first reads the partition table again, because another disk may have taken the device's name since d was read.
 func (m *LocalBoot) withEFI(d bootDisk, flags int, do func(*os.File) error) error {
 	f, err := os.OpenFile(partitionPath(d.Path, efiPartition), flags|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -406,24 +409,24 @@ func writeEFIFiles(dir string, files []efiFile) (changed bool, _ error) {
 	return changed, removeAllBut(filepath.Join(dir, "muster"), keep...)
 }
 
-// copyToFAT replaces the file name with a copy of the file from, by way of a temporary file. It cannot use
-// atomicfile, which sets a mode that FAT may refuse.
-func copyToFAT(name, from string) error {
-	source, err := os.Open(from)
+// copyToFAT replaces the file at targetPath with a copy of the file at sourcePath, by way of a temporary file.
+// It cannot use atomicfile, which sets a mode that FAT may refuse.
+func copyToFAT(targetPath, sourcePath string) error {
+	source, err := os.Open(sourcePath)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(targetPath), 0o755); err != nil {
 		return err
 	}
-	part, err := os.Create(name + ".new")
+	part, err := os.Create(targetPath + ".new")
 	if err != nil {
 		return err
 	}
 	_, err = io.Copy(part, source)
 	if err = errors.Join(err, part.Sync()); err == nil {
-		err = errors.Join(os.Rename(part.Name(), name), unix.Syncfs(int(part.Fd())))
+		err = errors.Join(os.Rename(part.Name(), targetPath), unix.Syncfs(int(part.Fd())))
 	}
 	return errors.Join(err, part.Close())
 }

@@ -6,9 +6,10 @@ import (
 	"muster.internal/api"
 )
 
-// BurnInScript is the script with which the booter sends an api.BurnInOrder, in the script's
-// environment. muster-host recognizes the script, and replies with an api.BurnInReport without
-// running it. Any other agent runs the script, and so reports a failure.
+// BurnInScript is the script that a booter sends to start or stop a hardware stress test (a burn-in).
+// The api.BurnInOrder is in the script's environment. muster-host recognizes the script, and replies
+// with an api.BurnInReport without running it. Any other agent runs the script, and so reports a
+// failure.
 const BurnInScript = "#!/bin/sh\necho 'the agent in its image cannot run a burn-in' >&2\nexit 127\n"
 
 const (

@@ -56,6 +56,7 @@ func isProcessOf(pid, uid int) bool {
 		name, value, _ := strings.Cut(line, ":")
 		fields[name] = strings.Fields(value)
 	}
+	// A process whose main thread has exited shows state Z although its other threads may still run.
 	isZombie := slices.Contains(fields["State"], "Z") && slices.Contains(fields["Threads"], "1")
 	// Only the real ID counts: a daemon may take on a user's effective ID for a moment.
 	if ids := fields["Uid"]; len(ids) == 0 || ids[0] != strconv.Itoa(uid) || isZombie {

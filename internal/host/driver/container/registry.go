@@ -25,7 +25,8 @@ var savedLogins = []string{"/root/.docker/config.json", "/run/containers/0/auth.
 const maxLoginBytes = 1 << 20
 
 // registryAuth returns the encoded login for pulling r's image. It uses the login that r declares,
-// or else the first login for the image's registry that is saved in files. Without either it returns "".
+// or else the first login for the image's registry that is saved in one of the given files.
+// Without either it returns "".
 func registryAuth(r *resource.Container, files []string) (string, error) {
 	image, err := reference.ParseNormalizedNamed(r.Image)
 	if err != nil {
