@@ -20,7 +20,7 @@ import (
 type failoverTimeouts struct {
 	connect     time.Duration // until the TLS handshake is complete
 	silence     time.Duration // between keepalives
-	slowSilence time.Duration // between api.SlowKeepalives
+	slowSilence time.Duration // between keepalives, if the client asked for the slow rate (api.SlowKeepalives)
 }
 
 var defaultFailoverTimeouts = failoverTimeouts{
@@ -38,9 +38,9 @@ func (silenceError) Error() string { return "it stopped responding" }
 func (silenceError) Timeout() bool { return true }
 
 // send sends a request to the address in use. If the error proves that the server did not start the
-// operation, send tries the other addresses in turn, which is safe for every request. It returns an
-// error status as an *api.Problem. body returns a new reader of the request body, and may be nil.
-// size is the length of that body in bytes.
+// operation, send tries the other addresses in turn, which is safe for every request. A response
+// with an error status is returned as an *api.Problem. The argument body, which may be nil, returns
+// a new reader of the request body on each call, and size is that body's length in bytes.
 func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size int64) (*http.Response, error) {
 	var bestErr error // the most useful error so far
 	for tried := 1; ; tried++ {
@@ -49,6 +49,7 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 		if err != nil {
 			return nil, err
 		}
+		// A control plane that advertises its replicas' addresses also supports keepalives.
 		resp, err := c.sendTo(address, req, k, count > 1, advertises)
 		if err == nil {
 			return resp, nil
@@ -114,8 +115,8 @@ func isDialError(err error) bool {
 }
 
 // roundTrip performs one request, and returns any failure as an *Unreachable. If canFailOver is set,
-// it gives up on a replica that does not complete the TLS handshake in time. If silence is not zero,
-// it gives up on a server that sends neither a keepalive nor the response for that long.
+// it gives up on a replica that does not complete the TLS handshake in time. If the duration silence
+// is not zero, it gives up on a server that sends neither a keepalive nor the response for that long.
 func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, silence time.Duration) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(req.Context())
 	var connected, answered atomic.Bool
@@ -173,8 +174,8 @@ func (b cancelOnClose) Close() error {
 }
 
 // checkResponse returns the *api.Problem in a response with an error status, and closes its body. It
-// also records whether the server honors idempotency keys and, unless the response signals an
-// outage, that address works and which other addresses it advertises.
+// also records whether the server honors idempotency keys. Unless the response signals an outage, it
+// records that the given address works, and which other addresses the server advertises.
 func (c *Client) checkResponse(resp *http.Response, address string, k call) (err error) {
 	c.keys.observe(resp)
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
@@ -195,7 +196,9 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 func isOutage(err error) bool {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		if p.Type == api.TypeRecovery || p.Type == api.TypeHeld {
-			return false // every replica would give the same answer
+			// The database is being recovered, or is older than the node's declaration. All replicas
+			// share the database, so each would give the same answer.
+			return false
 		}
 		return p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway
 	}

@@ -11,7 +11,7 @@ import (
 // LinkNext implements [api.LinkService].
 func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
 	k := newCall(api.OpLinkNext).withBody(p)
-	if !p.Busy {
+	if !p.Busy { // the server answers a busy agent at once, and may hold any other poll open
 		k.wait = api.MaxLinkWait
 	}
 	return fetch[api.LinkResponse](ctx, c, k)

@@ -87,7 +87,7 @@ func checkProxyEnvironment(addresses []string) error {
 	if malformed == nil {
 		return nil
 	}
-	config.HTTPSProxy = "http://proxy" // any valid value shows where no_proxy applies
+	config.HTTPSProxy = "http://proxy" // a valid stand-in, so that ProxyFunc reveals which addresses no_proxy exempts
 	for _, address := range addresses {
 		u, err := url.Parse(address)
 		if err != nil {

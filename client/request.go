@@ -31,7 +31,8 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 			return fmt.Errorf("cannot encode the request: %w", err)
 		}
 	}
-	// A caller that is recording wants the changes listed, and not sent.
+	// If ctx comes from api.Record, a request that would change something is added to a list instead
+	// of being sent.
 	if recorded := api.Recording(ctx); recorded != nil && !k.op.IsRead() {
 		*recorded = append(*recorded, api.Request{Method: k.op.Method(), Path: k.target(ctx, url.Values{}), Body: body})
 		return api.ErrDryRun
@@ -62,7 +63,8 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 }
 
 // retryDelay returns how long to wait after an attempt, counted from 1, has failed with err. It
-// follows the server's Retry-After for up to five seconds.
+// follows the server's Retry-After for up to five seconds. Without Retry-After, the delay grows with
+// the square of the attempt: 200 ms, 800 ms, and so on.
 func retryDelay(attempt int, err error) time.Duration {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.RetryAfter > 0 {
 		return min(time.Duration(p.RetryAfter)*time.Second, 5*time.Second)
@@ -108,7 +110,8 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, timeout tim
 }
 
 // target returns the path and query of k's URL. The query consists of the given parameters, those of
-// k, and the reason in ctx. It modifies query.
+// k, and the operator's stated reason for the request, if ctx carries one. It modifies the argument
+// query.
 func (k call) target(ctx context.Context, query url.Values) string {
 	maps.Copy(query, k.query)
 	if reason := api.ReasonOf(ctx); reason != "" && k.op.AcceptsReason() {
@@ -146,6 +149,8 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	if c.token != "" && !usesCertificate {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+	// A checkpoint is the newest signed position in the audit log that the caller has seen. It lets the
+	// control plane notice that its database has lost entries.
 	if signed := api.CheckpointOf(ctx); signed != "" {
 		req.Header.Set(api.CheckpointHeader, base64.RawURLEncoding.EncodeToString([]byte(signed)))
 	}

@@ -28,9 +28,10 @@ type Trust struct {
 	Pair *tls.Certificate
 	// OnChange, unless it is nil, makes the client follow rotations of the CA. The client switches to
 	// the control plane's new CA certificates, and passes them to OnChange in PEM form. OnChange must
-	// not call the client. To keep the certificates across restarts, pass the newest as Learned.
+	// not call the client. To keep the certificates across restarts, save the latest ones and pass
+	// them as Learned.
 	OnChange func(ca []byte)
-	Learned  []byte // PEM; replaces CA or Fingerprint
+	Learned  []byte // PEM certificates from OnChange; if set, they are trusted instead of CA or Fingerprint
 }
 
 // certificates returns the trusted CA certificates in PEM form. It is empty if there are none yet.
@@ -99,8 +100,9 @@ func fingerprintOf(c *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// verifyPinned checks that the server's chain ends in a CA whose fingerprint is in want. It
-// runs before the request is sent, also on resumed connections.
+// verifyPinned checks that the server's chain ends in a CA with one of the wanted fingerprints. It
+// runs before the request is sent, also on resumed connections. If anyTime is set, the chain is
+// verified as of the start of the server certificate's validity, not at the current time.
 func verifyPinned(cs tls.ConnectionState, want []string, anyTime bool) error {
 	if len(cs.PeerCertificates) == 0 {
 		return ErrUntrusted

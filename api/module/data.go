@@ -15,17 +15,18 @@ import (
 // disposable. A module with a caught_up check or an evacuate command always holds data. m may be nil.
 func (m *Module) HoldsData() bool { return m != nil && (m.ChecksCopies() || m.anyStore(nil)) }
 
-// ChecksCopies reports whether m, which may be nil, has its own way to show that other placements
-// have a placement's data.
+// ChecksCopies reports whether m has a caught_up check or an evacuate command. Either one can show
+// that the data of one placement also exists on other placements. m may be nil.
 func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Evacuates() }
 
 // ChecksCatchUp reports whether m, which may be nil, has a caught_up check.
 func (m *Module) ChecksCatchUp() bool { return m != nil && m.Health != nil && m.Health.CaughtUp != "" }
 
 // DroppedData describes data that a placement would abandon by changing from version old to m, such
-// as "mount /srv/db", or returns "" if there is none. Data is abandoned if m no longer declares its
-// store, marks the store as disposable, or expects it in another place. inputs and oldInputs are
-// the placement's values of template variables after and before the change.
+// as "mount /srv/db", or returns "" if there is none. Data is abandoned if m no longer declares the
+// mount or disk that holds the data, marks it as disposable, or expects it in another place. The
+// arguments inputs and oldInputs are the placement's values of template variables after and before
+// the change.
 func (m *Module) DroppedData(inputs map[string]string, old *Module, oldInputs map[string]string) (dropped string) {
 	isUnchanged := m == old && maps.Equal(inputs, oldInputs)
 	if isUnchanged || !old.HoldsData() {
@@ -42,7 +43,7 @@ func (m *Module) DroppedData(inputs map[string]string, old *Module, oldInputs ma
 		return dropped != ""
 	})
 	if dropped == "" && !m.HoldsData() {
-		return "its data"
+		return "its data" // old had no store, and held data only by its caught_up check or evacuate command
 	}
 	return dropped
 }
@@ -55,7 +56,8 @@ type store struct{ kind, name string }
 func (m *Module) anyStore(match func(store) bool) bool {
 	matches := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
 	// The placement's durable disk is a single store, whether the module requests space on it,
-	// declares a disk resource for it, or both. If there is such a resource, it decides.
+	// declares a disk resource for it, or both. If there is a disk resource, its disposable flag
+	// decides whether the disk holds data, whatever the module requests.
 	durableDiskHoldsData := m.Requests.DurableMiB > 0
 	for i := range m.Resources {
 		for _, s := range m.Resources[i].Stores() {
@@ -71,8 +73,9 @@ func (m *Module) anyStore(match func(store) bool) bool {
 }
 
 // fillStoreName substitutes the variables in the name of a store, so that the names in two versions
-// of a module can be compared. A variable that inputs lacks stays as a placeholder. If it is one of
-// the module's values or the module's version, the placeholder is followed by what m defines for it.
+// of a module can be compared. A variable that is missing from the argument inputs stays as a
+// placeholder. For values.NAME and placement.version, the value that m defines is appended to the
+// placeholder, so that two versions with different values still give different names.
 func (m *Module) fillStoreName(text string, inputs map[string]string) string {
 	filled, err := fillText(text, func(name string) (string, bool) {
 		value, isKnown := inputs[name]

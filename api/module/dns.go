@@ -13,7 +13,7 @@ import (
 type DNS struct {
 	Domain string `json:"domain"`
 	// TTL is a duration such as "5s": how long clients may cache an answer, and so how long a
-	// placement keeps running after it has left DNS.
+	// placement keeps running after its DNS records have been removed.
 	TTL string `json:"ttl"`
 }
 
@@ -25,11 +25,12 @@ const (
 
 const (
 	maxTTL = 5 * time.Minute
-	// maxDomain leaves room for two labels in a name of 253 bytes.
+	// maxDomain is the maximum length of DNS.Domain. It leaves room to put two labels of 63 bytes in
+	// front of the domain without exceeding the 253 bytes of a DNS name.
 	maxDomain = 120
 )
 
-// TTLTime returns the TTL of a valid module.
+// TTLTime returns TTL as a duration, or 0 if TTL cannot be parsed.
 func (d *DNS) TTLTime() time.Duration {
 	ttl, _ := time.ParseDuration(d.TTL) // checked by Validate
 	return ttl
@@ -64,12 +65,13 @@ func IsDNSLabel(s string) bool {
 	return s[0] != '-' && s[len(s)-1] != '-'
 }
 
-// ServicePort returns the port that DNS announces for a placement, or 0 if there is none. allocated
-// is the placement's port from Ports, or 0. Without an allocated port, the result is the first
-// container port that is neither UDP nor bound to loopback, or else the port of the health check.
+// ServicePort returns the port that DNS announces for a placement, or 0 if there is none. The
+// argument allocated is the port that the placement was assigned from the range m.Ports, and is the
+// result unless it is 0. Otherwise the result is the first published container port that is neither
+// UDP nor bound to loopback, or else the port of the health check.
 func (m *Module) ServicePort(allocated int) int {
 	if m.DNS != nil {
-		return 0 // a DNS server answers only its own node
+		return 0 // a DNS server answers only queries from its own node, so it is not announced
 	}
 	port := allocated
 	for i := range m.Resources {

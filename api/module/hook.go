@@ -21,9 +21,9 @@ func WebhookOrigin(address string) string {
 	return scheme + "://" + rest[strings.LastIndexByte(rest, '@')+1:]
 }
 
-// Redacted returns a copy of m for read-only callers. It reduces webhook URLs to their scheme
-// and host. It hides the fields of resources that may hold a secret, and the module's values that
-// those fields refer to.
+// Redacted returns a copy of m that may be shown to API users with read-only access. It reduces
+// webhook URLs to their scheme and host. It hides the fields of resources that may hold a secret,
+// and the entries of m.Values that those fields refer to.
 func (m Module) Redacted() Module {
 	values := m.Values
 	originalValue := func(name string) (string, bool) { return values[strings.TrimPrefix(name, ValuePrefix)], true }
@@ -61,7 +61,8 @@ func (m Module) Redacted() Module {
 	return m
 }
 
-// checkNotRedacted rejects the output of Redacted, which would deploy placeholders.
+// checkNotRedacted reports an error for each secret in m that Redacted has replaced with a
+// placeholder. Deploying m would put the placeholders on nodes instead of the secrets.
 func (m *Module) checkNotRedacted(report reportFunc) {
 	for _, r := range slices.Concat(m.ResourceLists()...) {
 		if r.HasHiddenSecrets() {

@@ -22,7 +22,7 @@ const (
 	OverlayPeersVariable   = resource.SharedPeers // [Peer] sections, as in wg(8)
 )
 
-// Prefix returns the network of a valid module.
+// Prefix returns Network as a netip.Prefix, which is invalid if Network cannot be parsed.
 func (o *Overlay) Prefix() netip.Prefix {
 	p, _ := netip.ParsePrefix(o.Network) // checked by Validate
 	return p

@@ -39,13 +39,15 @@ const maxVersion = 1_000_000_000_000
 // assigns the next version number.
 func ParseDraft(source string, text []byte) (Module, error) { return ParseDirectory(source, text, nil) }
 
-// ParseDirectory is like ParseDraft for the text of a DirectoryFile. Unless read is nil, it replaces
-// each source and template_source with the content of the file that the field names.
+// ParseDirectory is like ParseDraft for the main file of a module directory (see DirectoryFile).
+// Unless the argument read is nil, each source and template_source field is replaced with the
+// content of the file that the field names.
 func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
 	return ParseWith(source, text, func(converted []byte) (Module, []resource.FieldError) { return Decode(converted, read) })
 }
 
-// ParseWith is like ParseDraft, with a function that takes the place of Decode.
+// ParseWith is like ParseDraft, but calls the given function instead of Decode to decode and
+// validate the module, once the text has been converted to JSON.
 func ParseWith(source string, text []byte, decode func([]byte) (Module, []resource.FieldError)) (Module, error) {
 	converted, err := toJSON(text)
 	if err != nil {
@@ -58,7 +60,7 @@ func ParseWith(source string, text []byte, decode func([]byte) (Module, []resour
 	return m, nil
 }
 
-// toJSON converts a module from YAML to JSON, unless it exceeds MaxBytes.
+// toJSON converts a module from YAML to JSON, and fails if the text exceeds MaxBytes.
 func toJSON(text []byte) ([]byte, error) {
 	if len(text) > MaxBytes {
 		return nil, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
@@ -66,8 +68,9 @@ func toJSON(text []byte) ([]byte, error) {
 	return resource.ToJSON(text)
 }
 
-// Decode is like ParseDirectory for a JSON text. It returns the errors without their lines, and as
-// much of the module as it could decode.
+// Decode decodes and validates a module written in JSON, which may omit its version. It uses the
+// argument read as ParseDirectory does. It returns as much of the module as it could decode, and
+// errors that have no line numbers.
 func Decode(text []byte, read SourceReader) (m Module, errs []resource.FieldError) {
 	errs, complete := resource.Decode(text, &m)
 	if !complete {
@@ -245,7 +248,7 @@ func (m *Module) checkMoves(report reportFunc) {
 	}
 }
 
-// checkSettings validates Confirm and Values by the rules of a declaration.
+// checkSettings validates m.Confirm and m.Values by the rules for the same fields of a declaration.
 func (m *Module) checkSettings(report reportFunc) {
 	if m.Confirm == "" && len(m.Values) == 0 {
 		return
@@ -381,7 +384,7 @@ func checkAllowed(r *resource.Resource, values Value, report reportFunc) {
 }
 
 // replaceUnfillable reports an error for each field of r whose variables cannot be filled in. It
-// replaces the text of those fields with sample values, so that the rest of r can be validated.
+// replaces the text of those fields with made-up values, so that the rest of r can be validated.
 func replaceUnfillable(r *resource.Resource, values Value, report reportFunc) {
 	r.EachText(func(field string, text *string) {
 		if _, err := fillText(*text, values, field == "template"); err != nil {
@@ -394,13 +397,13 @@ func replaceUnfillable(r *resource.Resource, values Value, report reportFunc) {
 	})
 }
 
-// labelSamples gives a valid value for each field in which the sample label, "1", would
-// be invalid.
+// labelSamples maps the names of resource fields to valid made-up values. When a module is
+// validated, "1" stands in for every node label, but "1" would be invalid in these fields.
 var labelSamples = map[string]string{"url": "https://example.net/sample", "sha256": strings.Repeat("0", 64), "mode": "0644"}
 
 // withSampleLabels returns copies of the resources in which fields that start with a node label,
-// such as {{ node.labels.mirror }}, hold a value from labelSamples instead. A network gets sample
-// addresses. The real values are validated later, for each node.
+// such as {{ node.labels.mirror }}, hold a value from labelSamples instead. A network resource
+// gets made-up addresses. The real values are validated later, for each node.
 func (m *Module) withSampleLabels(list []resource.Resource) []resource.Resource {
 	out := make([]resource.Resource, len(list))
 	for i := range list {
@@ -441,8 +444,8 @@ func variableInContent(r *resource.Resource, value Value) string {
 }
 
 // sampleValues returns made-up values for the template variables that m may use. They describe a
-// placement with the given name and number, which is "1" or "2". The values of two numbers differ
-// wherever those of two real placements on one node would.
+// placement with the given name and number, which is "1" or "2". A variable differs between
+// placements "1" and "2" wherever it would differ between two real placements on one node.
 func (m *Module) sampleValues(placementName, number string) Value {
 	return func(name string) (string, bool) {
 		group, field, isList := SplitListName(name)
@@ -485,8 +488,9 @@ func (m *Module) sampleValues(placementName, number string) Value {
 	}
 }
 
-// mayListGroup reports whether m may use a variable that lists a group of placements. group is the
-// variable's group, as SplitListName returns it.
+// mayListGroup reports whether m may use the given template variable, which lists a group of
+// placements, as peers.addresses and module.db.addresses do. The argument group is the part of the
+// variable's name that SplitListName returns as the group, such as "peers" or "db".
 func (m *Module) mayListGroup(variable, group string) bool {
 	if strings.HasPrefix(variable, "module.") {
 		return group == m.Name || slices.Contains(m.After, group)
@@ -505,7 +509,8 @@ type Occupancy struct {
 // may overlap, because the planner assigns only ports that are free on the node.
 const sharedPortRange = "one for each placement"
 
-// Occupies returns the resources, paths and ports that any placement of m occupies.
+// Occupies returns the resources, paths and ports that a made-up placement of m occupies, and every
+// port in the range m.Ports, since a placement may be assigned any of them.
 func (m *Module) Occupies() []Occupancy {
 	all := m.sampleOccupancy(m.Name+"-1", "1")
 	if r := m.Ports; r != nil {
@@ -539,7 +544,8 @@ func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 	return all
 }
 
-// sampleOccupancy returns the occupancies of a sample placement, without its assigned port.
+// sampleOccupancy returns the resources, paths and ports that a made-up placement with the given
+// name and number occupies. It leaves out the port that would be assigned from the range m.Ports.
 func (m *Module) sampleOccupancy(name, number string) (all []Occupancy) {
 	all = m.portOccupancies()
 	for _, list := range m.ResourceLists() {
@@ -604,7 +610,8 @@ func (m *Module) Equal(o *Module) bool {
 	if m == o {
 		return true
 	}
-	// A version is immutable, so two shallow copies of one are equal without being encoded.
+	// A version of a module never changes, so two shallow copies of the same version are equal. This
+	// shortcut avoids encoding both as JSON.
 	sharesResources := len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0]
 	if sharesResources && m.Name == o.Name && m.Version == o.Version {
 		return true

@@ -11,14 +11,14 @@ import (
 // A Rollout sets the pace at which a change reaches a module's placements. Every field
 // is optional.
 type Rollout struct {
-	// Canary is the number of placements that must be verified before any other is
-	// changed. The default is 1.
+	// Canary is the number of placements that are changed first. They must stay healthy for
+	// MinHealthy before any other is changed. The default is 1.
 	Canary *int `json:"canary,omitempty"`
-	// Batch is how many placements may be changed and not yet verified. The default is
-	// 10%, or 1 for a stateful module.
+	// Batch limits how many placements, at any one time, have been changed but have not yet stayed
+	// healthy for MinHealthy. The default is 10%, or 1 for a stateful module.
 	Batch Amount `json:"batch,omitempty"`
-	// MinHealthy is how long a changed placement must stay healthy to be verified, such
-	// as "30s". The default is set for the fleet.
+	// MinHealthy is how long a changed placement must stay healthy before its change counts as
+	// successful, such as "30s". The default is a fleet-wide setting.
 	MinHealthy string `json:"min_healthy,omitempty"`
 	// Deadline is how long a changed placement may take to become healthy, such as
 	// "1h". The default is DefaultDeadline.
@@ -57,7 +57,7 @@ func durationOr(text string, fallback time.Duration) time.Duration {
 
 // RollsBack reports whether a failed rollout of m returns to the previous version. An
 // old version may be unable to read data that a new one has written, so modules that
-// hold data must opt in.
+// hold data roll back only if they set AutoRollback.
 func (m *Module) RollsBack() bool {
 	if auto := m.Rollout.AutoRollback; auto != nil {
 		return *auto

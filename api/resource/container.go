@@ -50,7 +50,8 @@ type Mount struct {
 	Source   string `json:"source"` // absolute path, or the name of a volume
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// Disposable tells the planner that a module can do without the contents, as with a cache or a socket.
+	// Disposable tells the planner that the mount holds no data that must be kept, as with a cache or a
+	// socket.
 	Disposable bool `json:"disposable,omitempty"`
 }
 

@@ -16,7 +16,7 @@ const KindFile Kind = "file"
 type File struct {
 	Path string `json:"path"`
 	// Content is written verbatim. Template is written with each {{ name }} replaced by
-	// a fact or value.
+	// a fact about the machine, or by one of the declaration's values.
 	Content  string `json:"content,omitempty"`
 	Template string `json:"template,omitempty"`
 	// ContentBase64 is binary content, in standard base64.
@@ -24,8 +24,8 @@ type File struct {
 	// URL is where to download the content, which must have the checksum SHA256.
 	URL    string `json:"url,omitempty"`
 	SHA256 string `json:"sha256,omitempty"`
-	// Source is a file to copy, relative to the declaration. Only local declarations,
-	// setup bundles and module directories can use it.
+	// Source is the path of a file to copy, relative to the declaration's file. Only declarations
+	// stored on the machine itself, setup bundles and module directories can use it.
 	Source string `json:"source,omitempty"`
 	// TemplateSource is a file that holds the template. Only module directories can use it.
 	TemplateSource string `json:"template_source,omitempty"`
@@ -137,7 +137,8 @@ func (f *File) checkContent(report reportFunc) {
 	if f.URL != "" || f.SHA256 != "" {
 		checkDownload(f.URL, f.SHA256, report)
 	}
-	// Redaction replaces secret content with a hash, for which CheckNotRedacted has a better error.
+	// Redaction replaces secret content with a hash, which is not valid base64. That case is not
+	// reported here, because CheckNotRedacted explains it better.
 	isRedacted := f.Secret && isHash(f.ContentBase64)
 	if _, err := decodeBase64(f.ContentBase64); err != nil && !isRedacted {
 		report("content_base64", "%v", err)
@@ -161,7 +162,7 @@ func IsText(content string) bool {
 	return utf8.ValidString(content) && !strings.Contains(content, "\x00")
 }
 
-// decodeBase64 ignores white space, so that long values can be wrapped.
+// decodeBase64 decodes standard base64. It ignores white space, so that long values can be wrapped.
 func decodeBase64(text string) (string, error) {
 	content, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), ""))
 	return string(content), err

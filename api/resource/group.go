@@ -9,7 +9,7 @@ const KindGroup Kind = "group"
 type Group struct {
 	Name string `json:"name"`
 	GID  *int64 `json:"gid,omitempty"`
-	// System gives a new group an ID from the range for services.
+	// System gives a new group an ID from the range that is reserved for system accounts.
 	System bool `json:"system,omitempty"`
 }
 

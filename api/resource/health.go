@@ -21,13 +21,14 @@ type Check struct {
 type Workload struct {
 	ID        string `json:"id"` // placement ID
 	Resources []Ref  `json:"resources"`
-	// Restart is the generation in which an operator's request to restart the placement was last
-	// declared. When it increases, the agent restarts each of Resources once, except for the
-	// resources that another placement also keeps running.
+	// Restart is the generation of the declaration that carried an operator's latest request to
+	// restart the placement. When Restart increases, the agent restarts each of Resources once,
+	// except for the resources that another placement also keeps running.
 	Restart int64 `json:"restart,omitempty"`
 }
 
-// IsShared reports whether several placements keep ref running.
+// IsShared reports whether more than one of d.Workloads lists the given resource, which means that
+// several placements keep the same service or container running.
 func (d *Declaration) IsShared(ref Ref) bool {
 	count := 0
 	for _, w := range d.Workloads {
@@ -48,7 +49,7 @@ func (d *Declaration) WorkloadOf(placementID string) []Ref {
 	return nil
 }
 
-// KeepsRunning reports whether r is a workload that is declared as running.
+// KeepsRunning reports whether r is a service, container or virtual machine that is declared as running.
 func (r *Resource) KeepsRunning() bool {
 	if r.Stopped {
 		return false

@@ -18,8 +18,8 @@ const KindNetwork Kind = "network"
 // NetworkRef identifies the network resource. A machine has at most one.
 const NetworkRef Ref = "network:host"
 
-// NetworkConfirm is the confirmation period of a change to the network, unless the
-// declaration sets Confirm.
+// NetworkConfirm is how long the agent has to reach the control plane again after it changes the
+// network, before it reverts the change. It applies unless the declaration sets Confirm.
 const NetworkConfirm = 2 * time.Minute
 
 // A Network configures a machine's interfaces. It is a subset of netplan version 2, which is
@@ -53,7 +53,7 @@ type LinkSettings struct {
 	Nameservers    *Nameservers  `json:"nameservers,omitempty"`
 	MACAddress     string        `json:"macaddress,omitempty"`
 	MTU            Number        `json:"mtu,omitempty"`
-	// Optional means that neither a boot nor an apply waits for the interface.
+	// Optional means that neither the machine's boot nor the agent waits for the interface to come up.
 	Optional Flag `json:"optional,omitempty"`
 }
 
@@ -123,7 +123,8 @@ type Nameservers struct {
 	Search    []string `json:"search,omitempty"`
 }
 
-// An Ethernet configures the NICs that Match selects or, without it, the NIC whose name is the ID.
+// An Ethernet configures the NICs that Match selects or, if Match is nil, the NIC whose name is
+// the Ethernet's key in Network.Ethernets.
 type Ethernet struct {
 	Match   *NICMatch `json:"match,omitempty"`
 	SetName string    `json:"set-name,omitempty"`
@@ -140,7 +141,8 @@ type NICMatch struct {
 // Loopback is the name of the loopback interface, which netplan configures as an ethernet.
 const Loopback = "lo"
 
-// MatchOf returns the match of the ethernet with the given ID. By default, the ID is the NIC's name.
+// MatchOf returns the criteria that select the NICs of the ethernet with the given ID. If the
+// ethernet has no Match, they select the NIC whose name equals the ID.
 func (n *Network) MatchOf(id string) NICMatch {
 	return *cmp.Or(n.Ethernets[id].Match, &NICMatch{Name: id})
 }
@@ -204,7 +206,7 @@ type BridgeParameters struct {
 	ForwardDelay *Seconds `json:"forward-delay,omitempty"`
 }
 
-// The types of interface. All but LinkEthernet are also the kernel's names.
+// The types of interface. Except for LinkEthernet, the kernel uses the same names for them.
 const (
 	LinkEthernet = "ethernet"
 	LinkBond     = "bond"
@@ -220,7 +222,7 @@ type Link struct {
 	LinkSettings
 }
 
-// Path returns the interface's place in the network, such as "bonds.bond0".
+// Path returns the path of the interface's entry in the JSON form of a Network, such as "bonds.bond0".
 func (l Link) Path() string { return l.Type + "s." + l.ID }
 
 // Links returns the interfaces, sorted by type and then by ID.
@@ -258,7 +260,8 @@ func (n *Network) Links() (all []Link) {
 func (*Network) traits() traits {
 	return traits{
 		kind: KindNetwork, keyField: "name",
-		// Only the agent writes the network's configuration files, so it also removes files that it found.
+		// Only the agent writes the network's configuration files. So when the resource is removed,
+		// the files are deleted even if they already existed when the agent first applied it.
 		removal:       removals{created: RemovalRemove, found: RemovalRemove},
 		whyNotAdopted: "a network cannot be adopted; it overrides the machine's own configuration until it is removed",
 	}
@@ -299,7 +302,8 @@ func (n *Network) WithDefaults() *Network {
 		b.Parameters = cmp.Or(b.Parameters, &BridgeParameters{STP: new(Flag(false))})
 		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(Flag(true)))
 	})
-	// A VLAN gets the MTU of its link. The kernel lowers a VLAN's MTU with the link's, but never raises it.
+	// A VLAN without an MTU gets that of the interface below it. The value must be explicit, because
+	// the kernel lowers a VLAN's MTU along with that interface's MTU, but never raises it.
 	updateEach(c.VLANs, func(v *VLAN) {
 		if !v.UsesLeaseMTU() {
 			v.MTU = cmp.Or(v.MTU, c.Ethernets[v.Link].MTU, c.Bonds[v.Link].MTU, c.Bridges[v.Link].MTU)
@@ -398,8 +402,9 @@ const (
 	LinkUp = "up"
 )
 
-// LeaseRoutes returns the value of the property LinkLeaseRoutes. used says whether the interface
-// installs the routes of its DHCPv4 lease, and metric is the metric that those routes get.
+// LeaseRoutes returns the value of the property LinkLeaseRoutes. The argument used says whether the
+// interface installs the routes of its DHCPv4 lease, and metric is the route metric that those routes
+// get.
 func LeaseRoutes(used bool, metric Number) string {
 	if !used {
 		return "ignored"
@@ -437,7 +442,7 @@ func (n *Network) State() State {
 		set(LinkRules, strings.Join(rules, ", "))
 		set(LinkMaster, l.Master)
 		_, inBond := n.Bonds[l.Master]
-		if !inBond { // a bond sets its members' addresses
+		if !inBond { // a bond overrides the MAC addresses of its members
 			set(LinkMAC, l.MACAddress)
 		}
 		// A bond's member may be down, because the bond exists to survive that. A bridge without
@@ -478,7 +483,8 @@ func (d *Declaration) Network() *Network {
 	return nil
 }
 
-// ChangesNetwork reports whether d adds, changes or removes the network of before, which may be nil.
+// ChangesNetwork reports whether d adds, changes or removes the network resource, compared with the
+// given earlier declaration, which may be nil.
 func (d *Declaration) ChangesNetwork(before *Declaration) bool {
 	old, current := before.Network(), d.Network()
 	if old == nil || current == nil {

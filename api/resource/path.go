@@ -16,8 +16,9 @@ var forbiddenPaths = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
-// CanAdopt reports whether a resource of kind k can adopt what exists at its path. found is the
-// FieldType of the existing path. Files and links can adopt each other, and an archive a directory.
+// CanAdopt reports whether a resource of kind k can take over what already exists at its path. The
+// argument found is the type of what exists there, as in FieldType. Besides its own kind, a file can
+// take over a link, a link can take over a file, and an archive can take over a directory.
 func (k Kind) CanAdopt(found string) bool {
 	existing := Kind(found)
 	areLeaves := k.IsLeaf() && existing.IsLeaf()
@@ -76,8 +77,8 @@ func pathState(kind Kind, mode, owner, group, content string) State {
 	return s
 }
 
-// accountField returns the field to compare an account by: byNumber if it was declared as an
-// ID, otherwise byName.
+// accountField chooses the State field by which a declared user or group is compared. It returns the
+// argument byNumber if the given name is a numeric ID, and otherwise the argument byName.
 func accountField(name, byName, byNumber string) string {
 	if name != "" && consistsOf(name, digits) {
 		return byNumber

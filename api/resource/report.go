@@ -68,8 +68,8 @@ type Line struct {
 	// Differences lists the fields that were changed, or would be in a dry run.
 	// Contents appear as hashes.
 	Differences []Difference `json:"differences,omitempty"`
-	// Crashed marks a failed service or container that stopped by itself. That is not a
-	// failure of the apply, so it blocks and reverts nothing.
+	// Crashed marks a failed service or container that stopped by itself. A crash does not
+	// count as a failure to apply the declaration, so it blocks no other resource and causes no revert.
 	Crashed bool `json:"crashed,omitempty"`
 	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend on
 	// that disk. Their outcome is OutcomeUnknown.
@@ -83,7 +83,7 @@ type Line struct {
 	// out, because a later change revoked that access.
 	Withheld bool `json:"withheld,omitempty"`
 	// CanGiveUp marks a resource that the agent could not remove, or whose stop it cannot confirm.
-	// The agent keeps trying until an operator gives the resource up with ResolveForget.
+	// The agent keeps trying until an operator tells it to forget the resource, with ResolveForget.
 	CanGiveUp bool `json:"can_give_up,omitempty"`
 	// Deferred marks a resource that a retiring agent removes only after this report, because
 	// the removal may cut the machine off from the control plane.
@@ -102,12 +102,13 @@ func (l Line) Released() bool {
 // IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.
 func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == OutcomeKept }
 
-// RetryCommand returns the command, without "muster", that retries a node's reverted changes and
-// enforces again what its agent has stopped correcting.
+// RetryCommand returns the command, without "muster", that makes a node's agent retry the changes
+// that it has reverted, and resume correcting the resources whose drift kept coming back.
 func RetryCommand(node string) string { return "machine config report " + node + " --now" }
 
-// GiveUpCommand returns the command, without "muster", that gives up a resource whose line has CanGiveUp.
-// ref comes from an untrusted node, so it is quoted for a shell if necessary.
+// GiveUpCommand returns the command, without "muster", that makes a node's agent forget a resource
+// that it cannot remove (see Line.CanGiveUp). The argument ref comes from an untrusted node, so it
+// is quoted for a shell if necessary.
 func GiveUpCommand(node string, ref Ref) string {
 	word := string(ref)
 	if !shellSafeWord.MatchString(word) {
@@ -142,8 +143,8 @@ type Report struct {
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// Reverts lists the parts of Generation that are not in effect. They stay listed until the
-	// control plane changes them again.
+	// Reverts lists the changes in the declaration that the agent has undone, and that are therefore
+	// not in effect. Each stays listed until the control plane changes that part of the declaration again.
 	Reverts []Revert `json:"reverts,omitempty"`
 	// AgentRollback is set while the previous version of the agent runs because an update failed.
 	AgentRollback *AgentRollback `json:"agent_rollback,omitempty"`
@@ -177,8 +178,9 @@ func (r Report) CountOutcomes() map[Outcome]int {
 	return n
 }
 
-// Merge merges the reports of two consecutive applies. It returns next, plus the actions
-// of r on resources that next found already in order.
+// Merge merges the reports of two consecutive applies. It returns the later report, next. Where
+// the later apply found a resource already correct and did nothing, but the earlier apply acted on
+// it, the result has the line from r instead, so that the action is still reported.
 func (r Report) Merge(next Report) Report {
 	next.Started, next.Lines = r.Started, slices.Clone(next.Lines)
 	for _, l := range r.Lines {

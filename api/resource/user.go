@@ -40,7 +40,8 @@ const (
 	FieldHome    = "home"
 	FieldShell   = "shell"
 	FieldSSHKeys = "ssh_keys" // see FormatSSHKeys
-	// FieldRemoving is Yes if an unfinished removal has disabled the account, and otherwise empty.
+	// FieldRemoving is Yes if the agent has disabled the account in order to remove it, but has not
+	// finished the removal. Otherwise it is empty.
 	FieldRemoving = "removing"
 )
 
@@ -140,7 +141,7 @@ func FormatSSHKeys(text string) string {
 func (u *User) validate(_ scope, report reportFunc) {
 	checkAccountName(u.Name, "name", "a user", report)
 	checkAccountID(u.UID, "uid", report)
-	checkAccess("", "", u.Group, report)
+	checkAccess("", "", u.Group, report) // with no mode and no owner, this checks only the group's name or ID
 	for _, name := range u.Groups {
 		checkAccountName(name, "groups", "a group", report)
 	}

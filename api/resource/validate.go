@@ -13,9 +13,9 @@ import (
 // A reportFunc reports a validation error in one field.
 type reportFunc func(field, format string, args ...any)
 
-// Validate validates a declaration that was decoded rather than parsed, and returns all
-// errors joined. It also expands unit names to their full form. Unknown resources are
-// skipped.
+// Validate validates a declaration that did not come from Parse, such as one decoded from
+// JSON, and returns all errors joined. It also expands the names of services in d to full unit
+// names. Resources of a kind that this version does not know are skipped.
 func (d *Declaration) Validate() error { return joinErrors(d.validate()) }
 
 func (d *Declaration) validate() (errs []FieldError) {
@@ -88,8 +88,9 @@ func declarableKinds() string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// checkRefs verifies that each of refs is among the earlier resources. It also expands the names of
-// services in refs to full unit names.
+// checkRefs verifies that each of refs is a key of the map earlier, which holds the resources that
+// are declared before the one being validated. It also expands the names of services in refs to
+// full unit names.
 func (d *Declaration) checkRefs(field string, refs []Ref, earlier map[Ref]int, report reportFunc) {
 	for k, ref := range refs {
 		if ref.Kind() == KindService {

@@ -16,8 +16,8 @@ type phase struct {
 	name string
 	do   func() error
 	// concerns reports whether the phase is meant to change a host. It is called after the phase has
-	// ended. Declarations, applies and bytes are counted only on the remaining hosts, or on all hosts
-	// if concerns is nil.
+	// ended. Declarations, applies and bytes are counted only on the hosts for which it returns false,
+	// to show what the phase costs hosts that are not involved. If it is nil, all hosts count.
 	concerns func(h *simulatedHost) bool
 }
 
@@ -102,7 +102,7 @@ func (f *fleet) runPhase(p phase) error {
 }
 
 // costBetween returns the difference between two snapshots. It leaves out the counters of the hosts
-// that excluded selects. excluded may be nil.
+// for which the function excluded, which may be nil, returns true.
 func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHost) bool) cost {
 	c := cost{
 		CPU: after.cpu, PostgresCPU: after.postgresCPU - before.postgresCPU, PeakMemory: after.peak,

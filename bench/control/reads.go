@@ -21,10 +21,10 @@ import (
 const (
 	baselineHosts = 100 // size of the small fleet, with which the large fleet is compared
 	firstPageSize = 50
-	maxReadRatio  = 3 // the goal for the ratio of two latencies
+	maxReadRatio  = 3 // the goal: a read in the large fleet takes at most this many times as long as in the small
 )
 
-// consolePages lists the console's overview and its lists that grow with the fleet.
+// consolePages has the paths of the web console's overview, and of its lists that grow with the fleet.
 // It omits /plans, which runs the planner.
 var consolePages = []string{
 	"/", "/machines", "/disks", "/modules", "/placements", "/rollouts",
@@ -100,7 +100,7 @@ func (f *fleet) describeAll() error {
 
 // placeConfig adds the module of configModule, and waits until the planner has placed it.
 func (f *fleet) placeConfig() error {
-	if err := f.setBudget(fastBudget); err != nil { // otherwise the rollout defers disconnected nodes
+	if err := f.setBudget(fastBudget); err != nil { // with the default budget, the rollout would postpone disconnected nodes
 		return err
 	}
 	if err := f.addModule(configModule()); err != nil {
@@ -275,7 +275,8 @@ func (both readers) printComparison(samples int) error {
 		}
 		fmt.Printf("%-24s %s %s\n", path, idle[path], afterWrite)
 	}
-	// musterd rebuilds the cache before it answers that a machine does not exist.
+	// Measure a rebuild of musterd's status cache by asking for an unknown machine after a write.
+	// musterd rebuilds that cache before it answers that a machine does not exist.
 	rebuild, err := both.median("/v1/machine-views/unknown", http.StatusNotFound, min(samples, 3), true)
 	if err != nil {
 		return err

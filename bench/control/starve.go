@@ -41,6 +41,8 @@ func starve(ctx context.Context, pid int, fraction float64) {
 		if err != nil {
 			return // the process has exited
 		}
+		// At the allowed fraction of a core, the CPU time just used would take (after-before)/fraction.
+		// Pause for the part of that time which has not passed yet.
 		pause := time.Duration(float64(after-before)/fraction) - time.Since(start)
 		if pause > 0 {
 			_ = syscall.Kill(pid, syscall.SIGSTOP) // if the process has exited, the next round notices

@@ -60,9 +60,10 @@ func main() {
 	}
 }
 
-// runWriter downloads an image and writes it to the file at path, as the agent does. This program
-// stands in for muster-host in the cloud-init seed. runWriter prints /proc/self/status at the end,
-// because the peak memory that wait4 reports would include the parent's memory.
+// runWriter downloads an image and writes it to the file at path, as the agent does. Where the
+// agent copies muster-host into the image's cloud-init volume, runWriter copies the benchmark's own
+// executable. At the end it prints /proc/self/status, from which the parent process reads the peak
+// memory. The figure that wait4 reports would include the parent's memory.
 func runWriter(url, sum, path string, size int64) error {
 	program, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -115,10 +116,11 @@ func generate(w io.Writer, size int64) error {
 	return nil
 }
 
-// compress writes the image in the file raw to the file to, compressed with zstd. If raw is "", it
-// generates an image of size bytes. It returns the raw size and the checksum of the compressed file.
-func compress(to, raw string, size int64) (int64, string, error) {
-	f, err := os.Create(to)
+// compress compresses the image at rawPath with zstd, and writes the result to outPath. If rawPath
+// is "", it generates an image of the given size in bytes instead. It returns the uncompressed size
+// and the checksum of the compressed file.
+func compress(outPath, rawPath string, size int64) (int64, string, error) {
+	f, err := os.Create(outPath)
 	if err != nil {
 		return 0, "", err
 	}
@@ -129,9 +131,9 @@ func compress(to, raw string, size int64) (int64, string, error) {
 		return 0, "", err
 	}
 	var from *os.File
-	if raw == "" {
+	if rawPath == "" {
 		err = generate(w, size)
-	} else if from, err = os.Open(raw); err == nil {
+	} else if from, err = os.Open(rawPath); err == nil {
 		defer from.Close()
 		size, err = io.Copy(w, from)
 	}

@@ -4,8 +4,8 @@
 // host and back through muster's agents, and likewise through virsh migrate with TLS. Meanwhile a
 // client makes the guest write to its disk 50 times a second.
 //
-// muster's time includes the destination's checks and lasts until the source has the
-// acknowledgment. It leaves out the control plane, whose messages the benchmark sends itself.
+// muster's time includes the checks on the destination host, and lasts until the source host reports
+// the migration as done. No control plane runs; the benchmark sends the agents its messages instead.
 // Run it with scripts/bench-migrate, which gives it a network of its own.
 package main
 
@@ -93,10 +93,10 @@ func run(rounds int, prepareOnly bool) error {
 	return judge(os.Stdout, muster, virsh)
 }
 
-// measure calls migrate while the guest keeps writing to its disk. It then verifies those writes, and
-// adds the times to r.
+// measure calls the given function while the guest keeps writing to its disk. It then verifies those
+// writes, and adds the migration's duration and the guest's longest pause to r.
 func (b *bench) measure(r *result, migrate func() error) error {
-	stop := b.client.Count()
+	stop := b.client.Count() // makes the guest write to its disk until stop is called
 	began := time.Now()
 	err := migrate()
 	took := time.Since(began)

@@ -37,10 +37,10 @@ func addressText(n int) string {
 	return fmt.Sprintf("%d.%d.%d.%d", a[0], a[1], a[2], a[3])
 }
 
-// prepareBooter configures a booter with cached records and an image on disk, and an
-// unreachable control plane, as after a power loss. It serves requests by the same code
-// path as usual, without the load of running a control plane. prepareBooter returns the booter's
-// command, and the URL path at which the booter serves initrd.
+// prepareBooter configures a booter with the given number of cached boot records, an image on disk,
+// and an unreachable control plane, as after a power loss. Such a booter serves requests by the usual
+// code path, and the benchmark avoids the load of running a control plane. prepareBooter returns the
+// booter's command, and the URL path at which the booter serves the given initrd.
 func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (server, string, error) {
 	dir := filepath.Join(b.dir, name)
 	images, ipxe := filepath.Join(dir, "images"), filepath.Join(dir, "ipxe")

@@ -19,8 +19,8 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// benchDHCP compares relayed DISCOVER, OFFER, REQUEST, ACK exchanges, and then checks
-// whether the booter's cost depends on the number of records.
+// benchDHCP compares the booter with other DHCP servers on relayed DISCOVER, OFFER, REQUEST, ACK
+// exchanges. It then checks whether the booter's CPU time depends on the number of boot records.
 func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 	booter, _, err := b.prepareBooter("muster", b.records, []byte("a loader"), []byte("an initrd"))
 	if err != nil {
@@ -86,9 +86,10 @@ func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 	return []comparison{*concurrent, *sequential, *same, *all}, nil
 }
 
-// benchScaling checks whether the cost depends on the number of records. First the same
-// few machines send requests, which isolates the lookup. Then all machines take turns,
-// which adds cache misses. It returns one comparison for each of these two cases.
+// benchScaling checks whether the booter's CPU time per DHCP exchange depends on the number of boot
+// records. First the same few machines send all requests, so that only the cost of looking up a
+// record can vary. Then all machines take turns, which adds misses in the CPU's caches. It returns
+// one comparison for each of these two cases.
 func (b *bench) benchScaling(
 	ctx context.Context, ready func(server) bool, exchanges func(machines, count int) workload,
 ) (same, all *comparison, err error) {
@@ -119,8 +120,8 @@ func (b *bench) benchScaling(
 	return same, all, nil
 }
 
-// dhcpPeers configures the other DHCP servers with the same reservations and, where
-// supported, a boot file per architecture.
+// dhcpPeers configures the other DHCP servers with the same address reservations as the booter
+// and, where supported, a boot file per architecture.
 func (b *bench) dhcpPeers() ([]server, error) {
 	dir := filepath.Join(b.dir, "dhcp-peers")
 	if err := os.MkdirAll(dir, 0o777); err != nil {
@@ -226,8 +227,8 @@ func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
 	})
 }
 
-// run performs count exchanges, with at most window of them in progress. If no reply arrives within
-// timeout, all exchanges in progress count as failed.
+// run performs the given count of DHCP exchanges. The argument window limits how many are in
+// progress at once. If no reply arrives within the timeout, all exchanges in progress count as failed.
 func (l *dhcpLoad) run(count, window int, timeout time.Duration) (done, failed int, err error) {
 	for done+failed < count {
 		for len(l.pending) < min(window, count-done-failed) {
@@ -271,7 +272,8 @@ func (l *dhcpLoad) beginExchange() {
 	l.queueMessage(l.xid, a, nil)
 }
 
-// queueMessage queues a DISCOVER, or a REQUEST if server is set.
+// queueMessage queues a DISCOVER if the argument server is nil. Otherwise it queues a REQUEST, and
+// server is the server identifier from the OFFER.
 func (l *dhcpLoad) queueMessage(xid uint32, a *exchange, server []byte) {
 	n := len(l.out)
 	l.out = slices.Grow(l.out, 1)[:n+1] // reuse the slot's buffer
@@ -309,7 +311,7 @@ func (l *dhcpLoad) handleReply(in []byte) (over bool, err error) {
 }
 
 // appendMessage appends a relayed message from x64 UEFI firmware: a DISCOVER, or a
-// REQUEST if server is set.
+// REQUEST if the argument server holds the server identifier from an OFFER.
 func appendMessage(p []byte, xid uint32, a *exchange, server []byte) []byte {
 	p = append(p, make([]byte, dhcpHeaderSize)...)
 	p[0], p[1], p[2], p[3] = 1, 1, 6, 1 // BOOTREQUEST, Ethernet, a MAC of 6 bytes, one hop

@@ -29,8 +29,8 @@ const (
 	tftpOptionAck = 6
 )
 
-// benchTFTP compares downloads of a 1 MiB loader with the window sizes that firmware
-// uses, and then with many concurrent clients.
+// benchTFTP compares the booter with other TFTP servers on downloads of a 1 MiB boot loader, at each
+// window size that firmware uses. It then checks that the booter serves 500 clients at once.
 func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 	loader := testBytes(tftpSize)
 	booter, _, err := b.prepareBooter("muster", 10, loader, []byte("an initrd"))

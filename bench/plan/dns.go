@@ -18,8 +18,9 @@ import (
 	"muster.internal/internal/domain/shipped"
 )
 
-// measureDNS prints what it costs when one of count replicas becomes unhealthy, in a fleet where every
-// node runs the shipped dns module: the planner's CPU time, and the size of the update to the zone.
+// measureDNS prints what it costs when one replica of a module becomes unhealthy: the planner's CPU
+// time, and the size of the update to the DNS zone. The arguments are the numbers of nodes and of
+// replicas. Every node also runs the dns module that comes with muster.
 func measureDNS(nodes, count int) error {
 	source, _ := shipped.Find("dns")
 	dns, err := source.Parse()

@@ -1,15 +1,16 @@
 //go:build linux
 
-// Power benchmarks power control when some BMCs hang. It confirms simulated Redfish BMCs
-// with a musterd in a process of its own, and powers their machines off in pairs of rounds.
+// Power benchmarks power control when some BMCs hang. It registers simulated Redfish BMCs
+// with a musterd that runs in a separate process, and powers their machines off in pairs of rounds.
 //
 // In one round of a pair, a tenth of the BMCs accept connections and never answer. In the
 // other round, the request leaves those machines out, so the working BMCs do the same work in both
 // rounds. The benchmark compares the time until musterd has seen that all machines with working BMCs
 // are off, and fails if the median ratio exceeds the goal.
 //
-// musterd checks the machines' health meanwhile. In the round with hanging BMCs, the health checks of
-// another tenth of the machines are stuck, and block those BMCs when the power request arrives.
+// During the rounds, musterd also checks the machines' health through their BMCs. In the round with
+// hanging BMCs, the health checks of another tenth of the machines are stuck, so that those machines'
+// BMCs are busy when the power request arrives.
 package main
 
 import (

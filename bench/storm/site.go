@@ -126,7 +126,8 @@ func (s *site) stopBooter(signal syscall.Signal) {
 	}
 }
 
-// await polls done until it is true or fails, or the timeout has passed.
+// await calls the given function repeatedly until it returns true or an error, or s.timeout has
+// passed. The argument what names the awaited event in the timeout's error.
 func (s *site) await(ctx context.Context, what string, done func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()

@@ -86,7 +86,8 @@ func (f Firmware) qemuArgs() []string {
 	return a
 }
 
-// writeNVRAM copies the firmware's initial UEFI variable store to the file to. It does nothing for BIOS.
+// writeNVRAM copies the firmware's initial UEFI variable store to the given path. It does nothing for
+// BIOS.
 func (f Firmware) writeNVRAM(to string) error {
 	from := f.board().vars
 	if from == "" {
@@ -99,8 +100,8 @@ func (f Firmware) writeNVRAM(to string) error {
 	return os.WriteFile(to, vars, 0o644)
 }
 
-// parseFirmware parses a --firmware value into the kinds to assign to machines in
-// rotation.
+// parseFirmware parses a --firmware value into a list of kinds of firmware, which are assigned to
+// the machines in turn.
 func parseFirmware(name string) ([]Firmware, error) {
 	switch {
 	case name == "both":

@@ -22,7 +22,7 @@ type MachineSpec struct {
 	UUID     string
 	Serial   string
 	MAC      string
-	PoolKind api.PoolKind // pool kind for setup; the default depends on the architecture
+	PoolKind api.PoolKind // kind of storage pool to create; the default depends on the architecture
 	// Compression is the pool's compression. Under emulation, "off" saves minutes.
 	Compression string
 	MemoryMB    int      // default 512
@@ -148,7 +148,7 @@ func (m *Machine) qemuArgs() []string {
 // DiskSerial returns the serial number of disk n.
 func (m *Machine) DiskSerial(n int) string { return fmt.Sprintf("%s-D%d", m.Serial, n) }
 
-// PowerOn starts the machine and resets the console's clock.
+// PowerOn starts the machine. The timestamps of its console lines start again at zero.
 func (m *Machine) PowerOn() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -27,7 +27,7 @@ type Transcript struct {
 
 // A Line is one line of output.
 type Line struct {
-	At   time.Duration // since the start
+	At   time.Duration // since the time passed to Transcript.Begin
 	Text string
 }
 
@@ -36,7 +36,8 @@ func NewTranscript(source string) *Transcript {
 	return &Transcript{source: source, changed: make(chan struct{}), ended: "was never started"}
 }
 
-// Begin starts recording a run. Subsequent lines are timed from at, and are also copied to w.
+// Begin starts recording a run. Subsequent lines are timed from the given instant, and are also
+// copied to w.
 func (t *Transcript) Begin(at time.Time, w io.Writer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,28 +98,30 @@ func (t *Transcript) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Since returns the time since the start, which for a machine is power-on.
+// Since returns how long ago the current run began (see Begin). For a machine, that is the time since
+// power-on.
 func (t *Transcript) Since() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return time.Since(t.start)
 }
 
-// Lines returns the lines from mark onward.
+// Lines returns the lines from the given position onward, which is 0 or a result of Mark.
 func (t *Transcript) Lines(mark int) []Line {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return append([]Line(nil), t.lines[min(mark, len(t.lines)):]...)
 }
 
-// Mark returns the current position, for Lines and WaitFor.
+// Mark returns the number of lines so far. Pass it to Lines or WaitFor to consider only later lines.
 func (t *Transcript) Mark() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.lines)
 }
 
-// WaitFor waits until a line after the mark matches.
+// WaitFor waits for a line that matches re, and returns it. It skips the lines before the given
+// position, which is 0 or a result of Mark. It fails if the output or ctx ends first.
 func (t *Transcript) WaitFor(ctx context.Context, mark int, re *regexp.Regexp) (Line, error) {
 	for {
 		t.mu.Lock()

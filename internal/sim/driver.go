@@ -116,6 +116,8 @@ func (h *Driver) Create(p api.SetupPlan) error {
 	if err := h.m.countEffect(); err != nil {
 		return err
 	}
+	// Refuse disks that still belong to a pool. The plan is passed without Rebuild, so that this
+	// includes the machine's own earlier pool.
 	if err := h.DryRun(api.SetupPlan{VDevs: p.VDevs, Spares: p.Spares, Logs: p.Logs, Cache: p.Cache}); err != nil {
 		return err
 	}
@@ -133,7 +135,7 @@ func (h *Driver) Create(p api.SetupPlan) error {
 		pool.Members = append(pool.Members, d.Identity())
 	}
 	h.m.Pools = append(h.m.Pools, pool)
-	return h.m.countEffect()
+	return h.m.countEffect() // a second point at which an injected power cut can strike
 }
 
 // nextGUID returns an unused pool GUID for the machine: the start of its UUID, followed by a number.
@@ -151,7 +153,7 @@ func (m *Machine) nextGUID() string {
 	return fmt.Sprint(prefix, next)
 }
 
-// Stamp implements agent.SetupDriver.
+// Stamp implements agent.SetupDriver. It marks the imported pool with the machine's UUID.
 func (h *Driver) Stamp(p api.SetupPlan) error {
 	if err := h.m.countEffect(); err != nil {
 		return err

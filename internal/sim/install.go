@@ -51,7 +51,7 @@ func (h ImageDriver) WriteImage(i agent.Installation) error {
 	return h.m.countEffect()
 }
 
-// BootDisk starts the installed system, and returns it.
+// BootDisk boots the cloud image that is installed on one of the machine's disks, and returns it.
 func (m *Machine) BootDisk() (System, error) {
 	bootable := func(d api.Disk) bool {
 		return slices.Contains(d.Contents, seed) && m.Faults.Disks[d.Serial] != DiskRemoved

@@ -23,7 +23,7 @@ const (
 	CallSoftware = "software" // api.Software; returns api.SoftwareReceipt
 	CallServices = "services" // api.Services
 	CallOwned    = "owned"    // []resource.Owned
-	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
+	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's list of managed resources, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
 	CallReport   = "report"   // resource.Report
 	CallStored   = "stored"   // api.StoredQuery; returns api.StoredDocuments
@@ -36,8 +36,8 @@ const (
 type Transport interface {
 	// Call sends a request and waits for the response or a timeout.
 	Call(what string, in, out any) error
-	// Certify ensures that the node has a valid certificate. renew asks for a new certificate even if the
-	// current one is fresh, and rekey for a rotation of the agent key.
+	// Certify ensures that the node has a valid certificate. If renew is set, it gets a new one even
+	// if the current one is fresh. If rekey is set, it also rotates the agent's API key.
 	Certify(renew, rekey bool) error
 	// Node returns the node ID in the certificate.
 	Node() string
@@ -75,7 +75,7 @@ type Node struct {
 	Packages *Packages
 	// SavedState is the agent.PersistedState, as JSON.
 	SavedState []byte
-	// Shared holds the agent's copies of the shared sets, by name.
+	// Shared holds the agent's copies of the DNS zone and the overlay's peer list, by name.
 	Shared map[string]shared.Set
 	// Hardware, if set, returns the inventory that the agent reports.
 	Hardware func() api.Hardware
@@ -115,8 +115,8 @@ type Session struct {
 	sentDigests map[string]string
 	transport   Transport
 	uploads     agent.Uploads
-	sent        map[string][]byte // the last refresh and hardware inventory, by call
-	refused     bool              // the node is held, or the control plane is in recovery mode
+	sent        map[string][]byte // the JSON last sent with CallRefresh and CallHardware, by call name
+	refused     bool              // the control plane refuses this node's polls because its database was restored
 	answered    bool              // whether the last poll got a response
 }
 
@@ -154,13 +154,15 @@ func (l *Session) Probe() {
 		if l.node.Probe != nil {
 			probe = l.node.Probe(t)
 		}
+		// If the placement has a health command and it fails, that overrides the probe's result.
 		found[i] = t.JudgeCommand(probe, runCommand(t.Command))
 	}
 	l.Tracker.Record(found, l.Moment().Wall)
 }
 
 // Health implements agent.Link. Like the real agent, it first probes if a placement has
-// no verdict yet.
+// no health result yet. It also runs the module commands that are due, and then sends the health of
+// all placements and the state of the node's services.
 func (l *Session) Health() error {
 	all, complete := l.Tracker.Health()
 	if !complete {
@@ -207,15 +209,15 @@ func (l *Session) Save(h agent.PersistedState) error {
 	}
 	if h.Declaration == nil {
 		// The machine has just been enrolled, perhaps as a different node than before, so any copies
-		// of the shared sets are not meant for it.
+		// of the DNS zone and the overlay's peer list that it still has are not meant for it.
 		l.node.Shared = nil
 	}
 	l.node.SavedState, err = json.Marshal(h)
 	return err
 }
 
-// LedgerLost implements agent.Link. As in the real agent, an empty ledger of owned
-// resources counts as lost.
+// LedgerLost implements agent.Link. The ledger is the agent's list of the resources that it manages.
+// As in the real agent, an empty ledger counts as lost.
 func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()) == 0, nil }
 
 // Apply implements agent.Link.
@@ -296,7 +298,7 @@ func (l *Session) Node() string { return l.transport.Node() }
 func (l *Session) Expunged(tombstone string) bool { return l.transport.Expunged(tombstone) }
 
 // CheckCredential implements agent.Link. It accepts the credential without asking the control plane,
-// because simulated workloads start with their machine, before the agent could hold them back.
+// because simulated workloads start with their machine, before the agent could keep them from starting.
 func (l *Session) CheckCredential() error { return nil }
 
 // ConfirmStopped implements agent.Link.
@@ -305,7 +307,8 @@ func (l *Session) ConfirmStopped() (api.StopReceipt, error) { return l.transport
 // PowerOff implements agent.Link.
 func (l *Session) PowerOff() error { return l.transport.PowerOff() }
 
-// Recover implements agent.Link.
+// Recover implements agent.Link. It rebuilds the agent's list of managed resources from the copy that
+// the control plane keeps.
 func (l *Session) Recover() ([]resource.Line, error) {
 	var mirror []resource.Owned
 	if err := l.transport.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
@@ -368,7 +371,7 @@ func (l *Session) Describe() error {
 	return l.sendIfChanged(CallHardware, l.node.Hardware())
 }
 
-// Mirror implements agent.Link.
+// Mirror implements agent.Link. It sends the control plane the list of resources that the agent manages.
 func (l *Session) Mirror() error {
 	return l.upload(CallOwned, append([]resource.Owned{}, l.node.Resources.All()...))
 }
@@ -384,8 +387,8 @@ func (l *Session) Next(poll api.LinkPoll) (response api.LinkResponse, err error)
 	poll.Missed = !l.answered
 	err = l.transport.Call(CallNext, poll, &response)
 	l.answered = err == nil
-	l.uploads.Polled(response, err)
-	l.Tasks.Polled(response, err)
+	l.uploads.Polled(response, err) // updates which documents the control plane is assumed to have
+	l.Tasks.Polled(response, err)   // module commands run only while the declaration is known to be current
 	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
 		l.handleRecovery(p)
 	} else if err == nil {

@@ -7,10 +7,12 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// SharedCopy implements agent.Link.
+// SharedCopy implements agent.Link. It returns the version of the node's copy of the DNS zone or the
+// overlay's peer list, whichever the name selects.
 func (l *Session) SharedCopy(name string) api.SharedVersion { return l.node.Shared[name].SharedVersion }
 
-// UpdateShared implements agent.Link.
+// UpdateShared implements agent.Link. It applies u to the node's copy of the DNS zone or the overlay's
+// peer list.
 func (l *Session) UpdateShared(u api.SharedUpdate) error {
 	next, err := l.node.Shared[u.Name].Apply(u)
 	if l.node.Shared == nil {

@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// SmartOSSysinfo returns what a stock SmartOS platform announces: no public key, and
-// nothing about its disks but their size.
+// SmartOSSysinfo returns the system description that an unmodified SmartOS sends when it boots. It
+// has no public key, and nothing about the disks but their size.
 func (m *Machine) SmartOSSysinfo() (json.RawMessage, error) {
 	disks := map[string]any{}
 	for i, d := range m.Disks {

@@ -14,7 +14,7 @@ import (
 const EvacuationTime = 20 * time.Second
 
 // FailingProgram is the module command that never succeeds on a simulated node, so that users can
-// try a stall or a refusal.
+// see what happens when a module's command keeps failing.
 const FailingProgram = "/bin/false"
 
 // RunTasks runs the module commands that are due, and reports whether there were any.
@@ -62,7 +62,7 @@ func (n *Node) runTask(t *agent.Task, now time.Time) agent.TaskOutcome {
 	return outcome
 }
 
-// runCommand simulates a command, which succeeds unless its program is false.
+// runCommand simulates a command, which succeeds unless its program is "false" or "/bin/false".
 func runCommand(command []string) agent.TaskOutcome {
 	if len(command) > 0 && (command[0] == FailingProgram || command[0] == "false") {
 		return agent.TaskOutcome{Output: "exit status 1"}

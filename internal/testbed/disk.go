@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 )
 
-// CloudDisk returns a raw disk of 1 MiB that passes for a cloud image, but cannot boot. It has a
+// CloudDisk returns a raw disk of 1 MiB that looks like a cloud image, but cannot boot. It has a
 // GPT, BIOS boot code if bios is set, and an EFI system partition with the serial number
 // 1A2B-3C4D. efiLoader is the name of a boot loader on that partition, such as BOOTX64, or "" for none.
 func CloudDisk(bios bool, efiLoader string) []byte {

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ballast counts as live heap, so that garbage can reach 128 MiB before a collection. It is never
-// touched, and so takes no memory.
+// ballast is a 32 MiB allocation that makes garbage collections rarer. It counts as live heap, so with
+// a GC percent of 400, garbage can reach 128 MiB before a collection. It is never touched, and so takes
+// no physical memory.
 //
 //lint:ignore U1000 Only the garbage collector reads it.
 var ballast []byte
@@ -26,7 +27,7 @@ func Tune() {
 		panic(err)
 	}
 	flag.Parse()
-	// Test heaps are small, so the default collects many times a second.
+	// Test heaps are small, so with its default settings the garbage collector runs many times a second.
 	if !benchmarking() && os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400)
 		ballast = make([]byte, 32<<20)

@@ -77,7 +77,7 @@ func defineBootLifecycles() []*lifecycle {
 }
 
 // Enable takes the boot record r to a state in which its NIC is served, and returns the updated
-// record. It calls apply for each event that is needed: Reactivate, Enroll or both.
+// record. It calls the given function to apply each event that is needed: Reactivate, Enroll or both.
 func Enable(r api.BootRecord, apply func(api.Event) (api.BootRecord, error)) (_ api.BootRecord, err error) {
 	if r.State == api.BootDecommissioned {
 		if r, err = apply(Reactivate); err != nil {

@@ -10,8 +10,8 @@ import (
 
 // Extend returns a registration's history with the state change of its next audit entry, e, appended.
 // The history stays as it is if e changes no state. Not every audit entry names the new state, so
-// that state comes from the transition table. The entry's "to" is used only to choose among the
-// states that the table allows.
+// that state comes from the transition table. The field "to" in the entry's detail is used only to
+// choose among the states that the table allows.
 func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	from := none
 	if len(history) > 0 {
@@ -43,7 +43,8 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	return append(history, period), nil
 }
 
-// MayExtend reports whether an audit entry of a registration can be part of its history.
+// MayExtend reports whether an audit entry of a registration records an event that can change
+// the registration's state, so that Extend might add it to the registration's history.
 func MayExtend(e api.AuditEntry) bool {
 	states := append([]api.RegistrationState{none}, api.RegistrationStates...)
 	return slices.ContainsFunc(states, func(from api.RegistrationState) bool {

@@ -21,7 +21,8 @@ const (
 	FenceNode        api.Event = "fence_node"
 )
 
-// placementLifecycle is derived from the blueprint, so it has no field in State.
+// placementLifecycle defines the phases of a placement. A phase is derived from the blueprint, so
+// this lifecycle has no field in State.
 var placementLifecycle = definePlacement()
 
 func definePlacement() *lifecycle {
@@ -38,8 +39,9 @@ func definePlacement() *lifecycle {
 	)
 	type R = row[api.PlacementPhase]
 	type Exit = stateExit[api.PlacementPhase]
-	// due returns the exit of a phase that may last the given number of rollout deadlines. A timeout
-	// proves nothing about a workload, so it leaves the phase unchanged and only alerts an operator.
+	// due returns the timeout rule of phase s, which may last the given multiple of the rollout
+	// deadline. The argument out is the operator's event that ends the phase. A timeout does not show
+	// whether the workload is running, so it leaves the phase unchanged and only alerts an operator.
 	due := func(s api.PlacementPhase, deadlines time.Duration, out api.Event) *Exit {
 		return &Exit{After: deadlines * module.DefaultDeadline, Raises: PlacementOverdue, LeadsTo: s, OperatorExit: out}
 	}
@@ -78,7 +80,7 @@ func definePlacement() *lifecycle {
 }
 
 // PlacementDeadline returns how long a placement may stay in a phase if its module's rollout
-// has the given deadline, or 0 if the phase is stable.
+// has the given deadline, or 0 if the phase has no time limit.
 func PlacementDeadline(phase api.PlacementPhase, deadline time.Duration) time.Duration {
 	// The table's timeouts are multiples of the default deadline.
 	multiple := placementLifecycle.timeout(string(phase)) / module.DefaultDeadline

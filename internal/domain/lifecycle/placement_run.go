@@ -12,7 +12,8 @@ const (
 	RestoreSuspended  api.Event = "restore_suspended"
 )
 
-// runLifecycle is stored in the blueprint, so it has no field in State.
+// runLifecycle defines a placement's run state: whether it is declared as running, stopped or removed,
+// and whether the agent has confirmed that. The state is stored in the blueprint, not in State.
 var runLifecycle = defineRunState()
 
 func defineRunState() *lifecycle {

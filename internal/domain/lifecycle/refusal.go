@@ -13,7 +13,7 @@ import (
 // are allowed. The API usually returns it with the HTTP status 409.
 type Refusal struct {
 	Event     api.Event
-	Lifecycle string  // the lifecycle that owns the event
+	Lifecycle string  // the name of the lifecycle that decides whether Event is allowed
 	State     string  // the current state, or "none"
 	Unmet     []*Fact // the failed preconditions; empty if the state itself is wrong
 	Allowed   []api.Event
@@ -26,8 +26,10 @@ type Refusal struct {
 	stateText    string   // describes the state of a node or disk, replacing the generic message
 }
 
-// describeState adjusts the refusal of an event on a node or disk. Most such events are owned by the
-// policy's lifecycle, but r.State should be the actual state, and the message should name both.
+// describeState adjusts the refusal of an event on a node or disk. A node or disk has both a policy,
+// which is what the operator wants, and an actual state. Most events are refused by the policy's
+// lifecycle, which leaves the policy in r.State. describeState puts the actual state there instead,
+// and makes the message name both. The argument member is the disk's index in s.Disks.
 func (r *Refusal) describeState(s *State, info *Info, member int) {
 	switch info.Subject {
 	case Nodes:
@@ -52,8 +54,9 @@ func (r *Refusal) describeState(s *State, info *Info, member int) {
 	}
 }
 
-// newRefusal explains why the event that info describes is not allowed in s. unmet lists the failed
-// preconditions, and is empty if the event is not allowed in this state at all.
+// newRefusal explains why the given event is not allowed in s. The argument member is the index of the
+// boot record or disk concerned, or -1. The argument unmet lists the failed preconditions, and is
+// empty if the event is not allowed in this state at all.
 func (r *rules) newRefusal(s *State, info *Info, member int, unmet []*Fact) *Refusal {
 	owner := r.handlers[info.Event][0].l
 	alternatives := r.allowedEvents(s, info.By, info.Subject, member)
@@ -74,12 +77,13 @@ func (r *rules) newRefusal(s *State, info *Info, member int, unmet []*Fact) *Ref
 	return refusal
 }
 
-// withoutBlocked removes the events that the unmet facts would also reject, so that a refusal does
-// not suggest an event that would fail for the same reason.
+// withoutBlocked returns the given events without those that need one of the unmet preconditions, so
+// that a refusal does not suggest an event that would fail for the same reason.
 func (r *rules) withoutBlocked(unmet []*Fact, s *State, member int, events []api.Event) []api.Event {
 	if len(unmet) == 0 {
 		return events
 	}
+	// Assume that every caller-supplied fact is true, except those behind the unmet preconditions.
 	facts := allFacts
 	for _, fact := range unmet {
 		// An invalid request field blocks nothing, because the next request can correct it.
@@ -139,7 +143,8 @@ func (r *Refusal) NoteCause() api.NoteCause {
 
 // Problem converts the refusal to an API error. By default it is a conflict that
 // carries the state and the verbs available to the same actor. It is a bad request if
-// only request fields are wrong, and forbidden if an unmet fact is Closed.
+// only request fields are wrong, and forbidden if an operator must first allow the operation
+// (see Fact.Closed).
 func (r *Refusal) Problem() *api.Problem {
 	var fields []api.FieldError
 	for _, f := range r.Unmet {

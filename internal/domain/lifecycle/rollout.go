@@ -19,7 +19,8 @@ const (
 	SupersedeRollout api.Event = "supersede_rollout"
 )
 
-// rolloutLifecycle belongs to no machine, so it has no field in State.
+// rolloutLifecycle defines the states of a rollout. It has no field in State, which describes one
+// machine.
 var rolloutLifecycle = defineRollout()
 
 func defineRollout() *lifecycle {

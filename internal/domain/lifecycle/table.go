@@ -31,7 +31,7 @@ type row[S ~string] struct {
 	// facts hold.
 	When []*Fact
 	// Needs are preconditions. If one of them fails, the event is rejected. Only the lifecycle that
-	// owns the event may have Needs.
+	// decides whether the event is allowed (see Info.Owner) may have Needs.
 	Needs []*Fact
 	To    S
 	// Stay keeps the state unchanged. The event's data, such as a report or a new
@@ -43,8 +43,8 @@ type row[S ~string] struct {
 	Doc     string
 }
 
-// A stateDef defines one state of a lifecycle. The state is stable unless it has an
-// End.
+// A stateDef defines one state of a lifecycle. If End is nil, the state is stable: it lasts
+// indefinitely. Otherwise End defines its timeout.
 type stateDef[S ~string] struct {
 	State S
 	Doc   string
@@ -53,7 +53,7 @@ type stateDef[S ~string] struct {
 
 // A stateExit defines how a transitional state ends.
 type stateExit[S ~string] struct {
-	After        time.Duration // the timeout; if it is zero, the control plane tries the event on every pass
+	After        time.Duration // the timeout; if it is zero, the control plane tries to raise the event at every check
 	Raises       api.Event     // the event that the control plane raises after the timeout
 	LeadsTo      S             // the state after that event
 	OperatorExit api.Event     // the operator's event that leaves the state early
@@ -139,8 +139,9 @@ func in[S ~string](states ...S) []S { return states }
 // all builds a list of facts.
 func all(facts ...*Fact) []*Fact { return facts }
 
-// matchRow returns the first of rows that applies to the given member of old. If there is none, unmet
-// lists the failed Needs of the rows whose From and When matched.
+// matchRow returns the first of the given rows that applies in the state old. The argument member is
+// the index of the boot record or disk concerned, or -1 for the machine. If no row applies, the result
+// unmet lists the failed Needs of the rows whose From and When matched.
 func (l *lifecycle) matchRow(rows []*anyRow, old *State, member int, f *Facts) (row *anyRow, unmet []*Fact) {
 	current := l.at(old, member)
 	for _, r := range rows {
@@ -174,8 +175,8 @@ type rules struct {
 	lifecycles []*lifecycle
 
 	info map[api.Event]*Info
-	// handlers maps an event to the lifecycles that handle it. The lifecycle that owns the event
-	// comes first.
+	// handlers maps an event to the lifecycles that handle it. The first is the event's owner: the
+	// lifecycle that decides whether the event is allowed.
 	handlers map[api.Event][]handler
 }
 
@@ -218,10 +219,10 @@ func allLifecycles() []*lifecycle {
 	return slices.Concat(defineRegistrationLifecycles(), defineMachineLifecycles(), defineBootLifecycles(), defineNodeLifecycles(), defineDiskLifecycles())
 }
 
-// Apply returns the state after event e. The owning lifecycle must accept the event. The other
-// lifecycles then follow, each evaluated against the old state. member is the index of
-// the boot record or disk that the event applies to, or -1 for the machine. The error
-// is a *Refusal unless the event or member does not exist.
+// Apply returns the state after event e. One lifecycle, the event's owner, decides whether the event
+// is allowed. If it is, every lifecycle with a matching row makes its transition, each evaluated
+// against the old state. The argument member is the index of the boot record or disk that the event
+// applies to, or -1 for the machine. The error is a *Refusal unless the event or member does not exist.
 func Apply(old State, e api.Event, member int, facts Facts) (State, error) {
 	return table.apply(old, e, member, &facts)
 }
@@ -245,7 +246,8 @@ func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, erro
 	return next, nil
 }
 
-// step is like apply, but assumes that the event and member exist.
+// step returns the state after an event, as Apply does, but assumes that the event and the boot record
+// or disk with index member exist. If the event is not accepted, unmet lists the failed preconditions.
 func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, accepted bool, unmet []*Fact) {
 	handlers := r.handlers[info.Event]
 	owner := handlers[0]
@@ -280,7 +282,7 @@ func (i *Info) memberCount(s *State) int {
 }
 
 // affectedMembers yields the indexes of the boot records or disks for which l must handle an event.
-// An event on the machine affects all of them, and an event on one member affects only that member.
+// An event on the machine affects all of them, and an event on one record or disk affects only that one.
 // For a lifecycle of the machine itself, it yields just -1.
 func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
@@ -306,8 +308,9 @@ func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield fu
 	}
 }
 
-// allowedEvents returns the events that actor by could trigger on a subject in s if all
-// caller-supplied facts held. It omits idempotent repeats.
+// allowedEvents returns the events that the given actor could raise on the given kind of subject in
+// state s, if all caller-supplied facts were true. The argument member is the index of the boot record
+// or disk, or -1. It omits events that would change nothing because they have already happened.
 func (r *rules) allowedEvents(s *State, by Actor, on Subject, member int) (allowed []api.Event) {
 	for i := range r.events {
 		info := &r.events[i]
@@ -345,7 +348,8 @@ func Lookup(e api.Event) (Info, bool) {
 	return Info{}, false
 }
 
-// ByVerb returns the operator event for the last segment of a route.
+// ByVerb returns the operator's event with the given subject and verb, and whether there is one. The
+// verb is the last segment of the event's URL path in the API.
 func ByVerb(on Subject, verb string) (Info, bool) {
 	for _, i := range table.events {
 		if i.Subject == on && i.Verb == verb && verb != "" {

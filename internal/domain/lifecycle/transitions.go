@@ -6,11 +6,12 @@ import (
 	"muster.internal/api"
 )
 
-// A Transition is a state change that an event causes in its owning lifecycle.
+// A Transition is a state change that an event causes in the lifecycle that decides whether the
+// event is allowed.
 type Transition struct {
 	Event    api.Event
 	Subject  Subject
-	Verb     string // the operator's verb; empty if the event is not exposed
+	Verb     string // the event's name in the operator's API; empty if the API does not offer it
 	From, To string
 }
 

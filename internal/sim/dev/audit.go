@@ -110,8 +110,8 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 const maxApprovals = 3
 
 // approveSetups approves the pending setups of the selected machines as an operator
-// would: it fetches the plan and confirms the serial number. attempts counts the attempts
-// by server UUID across calls, and a machine is skipped once it has reached maxApprovals.
+// would: it fetches the plan and confirms the serial number. The map attempts counts the
+// approvals tried for each server UUID across calls. A machine is skipped after maxApprovals of them.
 func (d *Dev) approveSetups(ctx context.Context, f api.Fleet, attempts map[string]int, selected func(name string) bool) {
 	registrations, err := api.All(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {

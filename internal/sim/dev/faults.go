@@ -25,11 +25,12 @@ const (
 const faultsInterval = 250 * time.Millisecond
 
 // followFaults watches a file of faults until ctx is done, and applies its contents to the machines
-// whenever it changes. part names what the serial numbers in the file belong to, and known lists the
-// valid faults.
+// whenever it changes. The argument part says, for messages, what the serial numbers in the file
+// belong to, such as "disk". The argument known lists the valid faults.
 //
-// take is called for each machine, with machine.mu held and the faults by serial number. It applies that
-// machine's faults and deletes them from the map, so that only unknown serial numbers remain.
+// The function take is called for each machine, with machine.mu held and the faults by serial number.
+// It applies that machine's faults and deletes them from the map, so that only unknown serial numbers
+// remain.
 func followFaults[F ~string](
 	ctx context.Context, d *Dev, file, part string, known []F, take func(*machine, map[string]F),
 ) {
@@ -69,8 +70,8 @@ func followFaults[F ~string](
 	}
 }
 
-// takeMemoryFault applies the memory fault that all lists for this machine's serial number, or none, and
-// deletes it from all. The caller holds m.mu.
+// takeMemoryFault applies the memory fault that the given map has for this machine's serial number,
+// and deletes that entry. Without an entry, it clears the machine's fault. The caller holds m.mu.
 func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
 	if fault := all[m.hw.Serial]; fault != m.hw.Faults.Memory {
 		m.hw.Faults.Memory = fault
@@ -79,8 +80,8 @@ func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
 	delete(all, m.hw.Serial)
 }
 
-// takeDiskFaults applies the faults that all lists for the serial numbers of this machine's disks, and
-// deletes them from all. The caller holds m.mu.
+// takeDiskFaults applies the faults that the given map has for the serial numbers of this machine's
+// disks, and deletes those entries. The caller holds m.mu.
 func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
 	own := map[string]sim.DiskFault{}
 	for _, d := range m.hw.Disks {
@@ -104,13 +105,14 @@ func (m *machine) noteNewFaults() {
 	}
 }
 
-// isHardwareDue reports whether the agent must send the inventory. The caller holds m.mu.
+// isHardwareDue reports whether it is time for the agent to send its hardware inventory again.
+// The caller holds m.mu.
 func (m *machine) isHardwareDue() bool {
 	return time.Since(m.hardwareSentAt) >= api.DiskVerdictInterval
 }
 
 // untilFaultsChange returns a context for a poll. The context also ends when the machine's injected
-// faults change, or at once if they have changed since the agent last described the machine.
+// faults change, or at once if they have changed since the last call of linkedNode.Describe.
 func (m *machine) untilFaultsChange(ctx context.Context) (context.Context, context.CancelFunc) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -21,9 +21,9 @@ import (
 const netbootDownFile = "netboot-down"
 
 // load runs the firmware and returns the kernel that it has loaded. The machine boots from its EFI
-// partitions only if netbootDownFile exists, or if the previous boot was a failed trial of a new image.
-// A network request that times out does not cause a boot from disk, because simulated timeouts are so
-// short that a busy computer misses them.
+// partitions only if netbootDownFile exists, or if the previous boot tried a new image from the
+// network and its agent never connected. A network request that times out does not cause a boot from
+// disk, because simulated timeouts are so short that a busy computer misses them.
 func (m *machine) load(ctx context.Context, f *sim.Firmware) (sim.Boot, error) {
 	m.mu.Lock()
 	diskArgs := m.hw.BootArgs()
@@ -58,8 +58,9 @@ func (m *machine) beginTrial(kernelArgs []string) {
 	m.isOnTrial = isNodeImage && agent.Trial{Image: booted.Image}.IsDue(onDisk.Image, agent.Trial{})
 }
 
-// updateEFIPartitions ends the trial of the running image and writes that image to the EFI partitions, if
-// the machine has any. It is called once the agent has connected. The caller holds m.mu.
+// updateEFIPartitions accepts the running image as working, so that the next boot does not fall back to
+// the previous one. It also writes the image to the EFI partitions, if the machine has any. It is called
+// once the agent has connected. The caller holds m.mu.
 func (m *machine) updateEFIPartitions() error {
 	m.isOnTrial = false
 	args := agent.LocalArgs(m.cmdline)

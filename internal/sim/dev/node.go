@@ -52,7 +52,7 @@ type nodeTransport struct {
 	installing patchJob
 	guests     *guestHost
 	declared   *resource.Declaration         // the declaration that was last applied
-	polling    atomic.Pointer[client.Client] // certClient at the last poll, for the goroutines of erasures
+	polling    atomic.Pointer[client.Client] // a copy of certClient from the last poll, which the goroutines that erase disks can read safely
 }
 
 var _ sim.Transport = (*nodeTransport)(nil)
@@ -78,8 +78,8 @@ func (m *machine) newNode() *sim.Node {
 }
 
 // runLink runs the agent's main loop, which polls for declarations and applies them,
-// until ctx is done. Resources exist only in memory, so a new process creates them
-// again.
+// until ctx is done. The simulated resources exist only in memory, so the agent creates them
+// again after the simulation is restarted.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
 		m.node = m.newNode()
@@ -154,7 +154,9 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 	return r, nil
 }
 
-// Describe implements agent.Link. The reported pool reflects the agent's changes to it.
+// Describe implements agent.Link. It first copies the current state of the storage pool and the EFI
+// partitions into the node's profile, so that the report includes the agent's changes to them. It also
+// sends the hardware inventory when that is due.
 func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
@@ -210,13 +212,13 @@ const taskPollLimit = 4500 * time.Millisecond
 
 // Next implements agent.Link.
 func (l *linkedNode) Next(p api.LinkPoll) (api.LinkResponse, error) {
-	l.transport.hasTasks = !l.Tasks.Idle()
+	l.transport.hasTasks = !l.Tasks.Idle() // keeps the poll short while modules have commands to repeat
 	return l.Session.Next(p)
 }
 
 // Health implements agent.Link.
 func (l *linkedNode) Health() error {
-	l.transport.guests.markReported()
+	l.transport.guests.markReported() // the report below covers any change in a virtual machine's status
 	l.Probe()
 	return l.Session.Health()
 }
@@ -257,7 +259,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		v.Patching = n.installing.ID
 		n.m.progress.reach(Polling)
 		*response, err = n.poll(v)
-		n.m.standing.Note(err)
+		n.m.standing.Note(err) // records whether the control plane still accepts the node's credential
+		// Pass the response on to the subsystems for log streams, burn-in tests and disk erasures.
 		n.logs.Start(*response, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
 		n.burnIn.Follow(response.BurnIn, n.certClient)
@@ -333,7 +336,7 @@ func (n *nodeTransport) Certify(renew, rekey bool) error {
 
 // Expunged implements sim.Transport.
 func (n *nodeTransport) Expunged(tombstone string) bool {
-	n.m.standing.HasLeft.Store(true)
+	n.m.standing.HasLeft.Store(true) // the control plane no longer accepts this machine's credential
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
@@ -398,7 +401,7 @@ func (n *nodeTransport) requestCertificate(id credential.Identity, apiKey string
 	}
 	defer keyClient.Close()
 	signed, err := keyClient.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
-	n.m.standing.Note(err)
+	n.m.standing.Note(err) // records whether the control plane still accepts the node's credential
 	if err != nil {
 		return err
 	}

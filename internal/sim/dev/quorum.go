@@ -18,8 +18,9 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A diskLock runs the real member of the trust quorum for one boot of a node, and opens simulated
-// encrypted disks with its keys. Only the agent's main loop uses it.
+// A diskLock opens a node's simulated encrypted disks, for one boot of the node. It gets their keys by
+// running the real code of a member of the trust quorum, the group of nodes that share the secret
+// from which disk keys are derived. Only the agent's main loop uses it.
 type diskLock struct {
 	*quorumpeer.Peer
 	m                 *machine
@@ -47,7 +48,8 @@ func (k *diskLock) closeDisks() {
 }
 
 // mount opens an encrypted disk with its key from the trust quorum. It formats a new disk, and rekeys
-// a disk whose key belongs to an older epoch. It does nothing for a disk that is not encrypted.
+// a disk whose key comes from an older epoch, or version, of the quorum's secret.
+// It does nothing for a disk that is not encrypted.
 func (k *diskLock) mount(d *resource.DataDisk) error {
 	if !d.Encrypted {
 		return nil
@@ -90,9 +92,10 @@ func (k *diskLock) mount(d *resource.DataDisk) error {
 	return k.m.save()
 }
 
-// beginApply prepares for an apply of d, as the real agent does. The caller must call end after the
-// apply, even if err is set. Normally end passes the state of the encrypted disks to the quorum
-// member. A node that was expunged instead leaves the quorum, and end closes its disks.
+// beginApply prepares for an apply of d, as the real agent does. The caller must call the returned
+// function after the apply, even if there is an error. Normally that function passes the state of the
+// encrypted disks to the node's member of the trust quorum. If the trigger is TriggerCutOff, the node
+// was expunged: it leaves the quorum, and the returned function closes its disks.
 func (k *diskLock) beginApply(d *resource.Declaration, trigger string) (end func(), err error) {
 	if trigger == agent.TriggerCutOff {
 		k.hasEncryptedDisks = false
@@ -121,8 +124,8 @@ func (k *diskLock) describeDisks(d *resource.Declaration) (disks []api.QuorumDis
 // needsApply reports whether the keys of the encrypted disks have changed since the last apply.
 func (k *diskLock) needsApply() bool { return k.hasEncryptedDisks && k.Keys() != k.appliedKeys }
 
-// interruptible calls wait, and cancels it when the keys of the encrypted disks change, so that the agent
-// can apply the new keys. In that case interrupted is true and err is nil.
+// interruptible calls the given function, and cancels its context when the keys of the encrypted disks
+// change, so that the agent can apply the new keys. In that case interrupted is true and err is nil.
 func (k *diskLock) interruptible(parent context.Context, wait func(context.Context) error) (interrupted bool, err error) {
 	if !k.hasEncryptedDisks {
 		return false, wait(parent)

@@ -48,10 +48,10 @@ type Config struct {
 	// predicts its failure.
 	DriveFails func() bool
 	// ReportsBoard, if set, reports whether the BMC shows the board's serial number and no UUID, in
-	// place of the system's identity.
+	// place of the machine's own serial number and UUID.
 	ReportsBoard func() bool
 	// Recording, if set, is served in place of the simulator's own resources and identity. System is then
-	// the path of the recorded system that stands for Machine.
+	// the path of the recorded ComputerSystem resource that stands for Machine.
 	Recording Recording
 	System    string
 }
@@ -60,17 +60,17 @@ type Config struct {
 type Traits struct {
 	ResetTypes     []string // nil for On, ForceOff, GracefulShutdown and PowerCycle
 	ActionInfo     bool     // reset types are listed in a separate resource
-	GPUBoard       bool     // the list of systems starts with a GPU baseboard
-	SerialInSKU    bool     // the system's serial number is in SKU, and SerialNumber is the board's
-	SwappedUUID    bool     // the UUID has the other byte order
+	GPUBoard       bool     // the list of ComputerSystems starts with a GPU baseboard
+	SerialInSKU    bool     // the machine's serial number is in SKU, and SerialNumber is the board's
+	SwappedUUID    bool     // the UUID's first three fields are in reversed byte order
 	BootTargets    []string // nil for Pxe, Hdd and BiosSetup
-	Settings       bool     // the system has a resource for pending settings
+	Settings       bool     // the ComputerSystem has a separate resource for pending settings
 	BootInSettings bool     // only the pending settings take a boot override, and no boot targets are listed
 	ETags          bool     // PATCH requires If-Match
 	StrongETags    bool     // If-Match must lack the W/ that the server sends
-	IndicatorLED   string   // if set, the light is the older property IndicatorLED, and this value means on
+	IndicatorLED   string   // if set, the identify light uses the older property IndicatorLED, and this value means on
 	Dell           bool     // the manufacturer is Dell, whose IndicatorLED is Lit when idle
-	ChassisLight   bool     // the light belongs to the chassis
+	ChassisLight   bool     // the identify light is a property of the Chassis, not of the ComputerSystem
 	SessionsOnly   bool     // no Basic authentication
 	LoginRefusal   int      // the status for a wrong password when opening a session; 0 for 401
 	SessionByName  bool     // a session's Location has the BMC's host name
@@ -79,11 +79,11 @@ type Traits struct {
 	BootMode       string   // the initial BootSourceOverrideMode; empty if there is no such property
 	FixedBootMode  bool     // a PATCH of the boot override must not include the boot mode
 	NeedsBootMode  bool     // a PATCH of the boot override must include the boot mode
-	SecondNode     bool     // another system that can be switched has the same serial number and no UUID
+	SecondNode     bool     // a second ComputerSystem with power control has the same serial number and no UUID
 	LockAfter      int      // this many wrong passwords in a row lock the account for good; 0 for never
 	Log            string   // where the event log is, such as manager/Sel; empty for system/SEL
 	NewestFirst    bool     // the event log lists its newest entry first
-	// Transition is the number of readings that show PoweringOn or PoweringOff after a change.
+	// Transition is how many reads of PowerState show PoweringOn or PoweringOff after the power changes.
 	Transition int
 }
 
@@ -108,15 +108,15 @@ type Faults struct {
 	Hang       bool   // requests get no answer until the client gives up or the fault ends
 	Ignore     bool   // actions are accepted and have no effect
 	PowerState string // JSON that replaces the value of PowerState, such as `"Paused"` or `null`
-	DateTime   string // replaces the time of its clock
+	DateTime   string // if set, the BMC reports this as its current time
 	Busy       int    // this many actions are refused with 503
-	NoSystems  int    // this many listings of the systems are empty, and until then no system exists
+	NoSystems  int    // the list of ComputerSystems is empty for this many requests, and until then none exists
 	// Intercept, if set, is called before each request is handled. If it returns an Answer, the
 	// server sends that and does not handle the request. Calls never overlap.
 	Intercept func(r *http.Request) *Answer
 }
 
-// An Answer is an HTTP status, which is usually an error.
+// An Answer is a response, usually an error, that Faults.Intercept makes the BMC send to a request.
 type Answer struct {
 	Status     int
 	MessageID  string // such as Base.1.8.PropertyUnknown

@@ -45,7 +45,7 @@ func LoadRecording(file string) (Recording, error) {
 
 // get returns a copy of the resource at path, or nil.
 func (r Recording) get(path string) (doc object) {
-	json.Unmarshal(r[recordingKey(path)], &doc)
+	json.Unmarshal(r[recordingKey(path)], &doc) // fails for a path that was not recorded, which leaves doc nil
 	return doc
 }
 
@@ -78,7 +78,7 @@ type RecordedSystem struct {
 	resetPath, settingsPath string
 }
 
-// Systems returns the recorded systems that have a reset action.
+// Systems returns the recorded ComputerSystem resources that have a reset action.
 func (r Recording) Systems() (all []RecordedSystem) {
 	for _, member := range at[[]any](r.get(systemsPath), "Members") {
 		if s := r.system(at[string](member, "@odata.id")); s.resetPath != "" {
@@ -90,9 +90,9 @@ func (r Recording) Systems() (all []RecordedSystem) {
 
 const allowable = "@Redfish.AllowableValues"
 
-// system describes the recorded system at path. Vendors list the reset types either in the reset
-// action or in its ActionInfo resource, and the boot targets either in the system or in its pending
-// settings.
+// system describes the recorded ComputerSystem resource at path. Vendors list the reset types either
+// in the reset action or in that action's ActionInfo resource. They list the boot targets either in
+// the ComputerSystem or in its resource for pending settings.
 func (r Recording) system(path string) RecordedSystem {
 	doc := r.get(path)
 	reset := at[object](doc, "Actions", "#ComputerSystem.Reset")

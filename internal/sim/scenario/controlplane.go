@@ -27,8 +27,8 @@ import (
 )
 
 // A controlPlane is the real control plane, with its background loops driven by the
-// event queue. A second connection keeps its in-memory database alive when it is
-// killed.
+// event queue. A second database connection keeps the in-memory database alive while the control
+// plane is killed.
 type controlPlane struct {
 	w            *simulation
 	config       control.Config
@@ -38,7 +38,7 @@ type controlPlane struct {
 	auditSeq     int64                        // last audit sequence number processed
 	parked       map[string][]*parkedPoll     // by node ID
 	auditPending bool                         // whether the audit log may have new entries
-	shared       map[string]api.SharedVersion // the versions of the shared sets when the polls were last woken
+	shared       map[string]api.SharedVersion // the versions of the DNS zone and the overlay's peer list when polls were last woken
 
 	ahead          time.Duration // how far the control plane's clock is ahead of the true time
 	confirmedAhead time.Duration // the largest value of ahead that an operator has confirmed
@@ -68,7 +68,7 @@ const (
 	tickFast    = 2 * time.Second
 	tickSlow    = time.Hour
 	planSoon    = 600 * time.Millisecond // after a new audit entry
-	planProbing = 4 * time.Second        // while probes are unanswered
+	planProbing = 4 * time.Second        // while the planner waits for nodes to answer its probes
 	planLate    = 10 * time.Second       // after a call from an agent
 
 	// silenceTime is how long the planner needs to notice that a node has fallen silent.
@@ -125,7 +125,7 @@ func (p *controlPlane) open() (err error) {
 	if p.c, err = control.Open(p.w.ctx, p.config); err != nil {
 		return err
 	}
-	p.c.Core.Clock.Checked = true
+	p.c.Core.Clock.Checked = true // lets the control plane distrust its clock after a jump, as a real one does
 	p.ca = p.c.CA()
 	p.parked = map[string][]*parkedPoll{}
 	p.tick = 0 // makes markBusy start a new tick loop
@@ -178,7 +178,8 @@ func (p *controlPlane) crash(d time.Duration) {
 	})
 }
 
-// markBusy returns the background loops to their normal interval.
+// markBusy makes the control plane's background tasks run every tickFast again, if they have slowed
+// down while the fleet was idle.
 func (p *controlPlane) markBusy() {
 	if p.tick != tickFast {
 		p.tick = tickFast
@@ -188,13 +189,14 @@ func (p *controlPlane) markBusy() {
 }
 
 // scheduleTick schedules the next run of the control plane's background tasks. Each run schedules another
-// after a longer interval, until a crash or markBusy makes loop obsolete.
+// after a longer interval. The argument loop identifies this chain of runs, which ends when a crash or
+// markBusy changes p.tickLoop.
 func (p *controlPlane) scheduleTick(loop int) {
 	p.w.scheduleAfter(p.tick, func() {
 		if loop != p.tickLoop || p.c == nil {
 			return
 		}
-		p.expire()
+		p.expire() // checks the control plane's clock and deletes expired records
 		p.w.must(p.c.Core.History.UnlessRecovering(p.w.ctx, p.callBMCs))
 		p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
 		if !p.w.recovering {
@@ -269,8 +271,9 @@ func (p *controlPlane) logPlan(r api.PlanReport) {
 	p.logged = lines
 }
 
-// as returns an API session for the caller. The caller may change something, so the audit log is checked
-// after the current event, and the background loops return to their normal interval.
+// as returns an API session that acts as the given caller. Because the session may be used to change
+// something, the method also arranges for the audit log to be checked after the current simulation
+// event, and returns the background loops to their normal interval.
 func (p *controlPlane) as(by api.Caller) httpapi.Session {
 	p.auditPending = true
 	p.markBusy()
@@ -363,7 +366,7 @@ func (p *controlPlane) serveCall(s httpapi.Session, nodeID string, req request) 
 }
 
 // decodeAndCall decodes the body of a call, passes it through the session's admission check as the HTTP
-// routes do, and then calls do with it.
+// routes do, and then passes the decoded body to the given function.
 func decodeAndCall[T any](ctx context.Context, s httpapi.Session, req request, do func(T) (any, error)) (any, error) {
 	var q T
 	if err := json.Unmarshal(req.body, &q); err != nil {
@@ -382,7 +385,7 @@ func (p *controlPlane) handlePoll(m *machine, waitID int, req request, by api.Ca
 	p.w.must(json.Unmarshal(req.body, &pollRequest))
 	poll, err := p.c.Delivery.BeginPoll(p.w.ctx, by, pollRequest)
 	if err != nil {
-		p.auditPending = true // a refused poll may have put the node on hold, which is audited
+		p.auditPending = true // a refused poll can add an audit entry, if the node's declaration is newer than the database
 		p.schedulePlan(planLate)
 		p.w.sendReply(m, waitID, req, nil, err)
 		return
@@ -412,8 +415,8 @@ func (p *controlPlane) handlePoll(m *machine, waitID int, req request, by api.Ca
 	m.poll = q
 	defer m.onPollParked()
 
-	// To save events, a poll times out only if the agent has a reason to act afterward: it must retry
-	// something, or its periodic reconcile would change something.
+	// To keep the number of simulation events down, a poll times out only if the agent has a reason to
+	// act afterward: it must retry something, or its periodic apply would change something.
 	switch {
 	case len(answer.Commands) > 0, answer.Patch != nil, pollRequest.Shared.Error != "":
 		p.scheduleExpiry(q)
@@ -432,7 +435,7 @@ func (p *controlPlane) answerPoll(q *parkedPoll, response api.LinkResponse, err 
 		}
 		p.markBusy()
 	}
-	p.w.sendShared(q.m, &response)
+	p.w.sendShared(q.m, &response)             // checks any updates of the DNS zone or peer list, and may add a duplicate
 	response.NextSeconds = 1 + p.w.rng.IntN(3) // replace the control plane's own jitter with a seeded one
 	p.w.sendReply(q.m, q.waitID, q.request, response, err)
 }
@@ -486,8 +489,8 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
 	p.dropPoll(q)
 	p.watchSilence()
-	// SaveLinks records that the node is disconnected. Call it as soon as that is due, because the
-	// background loops will have slowed down by then.
+	// SaveLinks records that the node is disconnected. Call it as soon as the node has been silent for
+	// long enough, because the background loops will have slowed down by then.
 	p.w.scheduleAfter(delivery.DefaultOutageAfter, func() {
 		if p.c != nil {
 			p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
@@ -539,6 +542,6 @@ func (p *controlPlane) processAudit() {
 				p.recheckPoll(q, false)
 			}
 		}
-		p.wakeForShared()
+		p.wakeForShared() // wakes all polls if the DNS zone or the overlay's peer list has changed
 	}
 }

@@ -44,8 +44,8 @@ func (g *generator) addDiskAction() {
 	}
 }
 
-// removeDisk removes a disk in one of several ways. Most removed disks are adopted
-// again later.
+// removeDisk adds steps that take a disk out of service in one of several ways, chosen at random. In
+// most cases it also adds steps that adopt the disk again later.
 func (g *generator) removeDisk(d *generatedDisk) {
 	switch g.rng.IntN(7) {
 	case 0:
@@ -79,8 +79,8 @@ func (g *generator) blankAndAdopt(d *generatedDisk) {
 	g.adoptDisk(d)
 }
 
-// moveDisk moves a disk to another machine. It is pulled either before or after the
-// operator expunges it.
+// moveDisk adds steps that move a disk to a random machine. The disk is unplugged either before or
+// after the operator expunges it.
 func (g *generator) moveDisk(d *generatedDisk) {
 	pulled := g.rng.IntN(2) == 0
 	if pulled {
@@ -99,7 +99,7 @@ func (g *generator) moveDisk(d *generatedDisk) {
 	})
 }
 
-// pullDisk removes a disk temporarily.
+// pullDisk adds steps that unplug a random idle disk and plug it in again later.
 func (g *generator) pullDisk() {
 	if d := g.idleDisk(); d != nil {
 		g.addStep("pull %s %s", d.in, d.name)
@@ -107,8 +107,8 @@ func (g *generator) pullDisk() {
 	}
 }
 
-// scheduleDiskSteps calls addSteps with the generator's time moved ahead by a random duration of at
-// most within. No other operation picks the disk until the last of those steps.
+// scheduleDiskSteps calls addSteps with the generator's time moved ahead by a random duration, which
+// the argument within limits. No other operation picks disk d until the last of the added steps.
 func (g *generator) scheduleDiskSteps(d *generatedDisk, within time.Duration, addSteps func()) {
 	before := g.now
 	g.now += g.upTo(within)

@@ -72,8 +72,8 @@ func (b *diskInvariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	}
 }
 
-// checkChanges fails if a disk's policy or state changed without a cause. Pulling a
-// disk is not a cause.
+// checkChanges fails the scenario if a disk's policy or state has changed since the last check, and no
+// audit entry explains the change. Unplugging a disk must change neither.
 func (b *diskInvariants) checkChanges(w *simulation) {
 	if !b.dirty || len(b.tracked) == 0 {
 		return
@@ -130,8 +130,8 @@ func (b *diskInvariants) checkUnused(w *simulation, d api.NodeDisk) {
 	}
 }
 
-// checkDiskUse fails if the changed resource mounts a decommissioned disk, or if a process of
-// wholeDiskModule now shares its disk with another process.
+// checkDiskUse fails if the changed resource mounts a decommissioned disk, or if a process of the
+// module that needs a disk to itself (wholeDiskModule) now shares its disk with another process.
 func (m *machine) checkDiskUse(changed sim.Entry) {
 	w := m.w
 	if changed.From == nil || m.hasLeftFleet || w.recovering {
@@ -193,6 +193,7 @@ func (w *simulation) checkDisksConverged(nodes []api.Node, target *api.Blueprint
 }
 
 // checkHasVolume fails unless the module "volume", which runs once per disk, has a placement on disk d.
+// If the plan says that it skipped the disk, wholeDiskModule must have a placement there instead.
 func (w *simulation) checkHasVolume(d api.NodeDisk, target *api.Blueprint, report api.PlanReport) {
 	holder := "volume"
 	if slices.ContainsFunc(report.Notes, func(l api.PlanLine) bool { return l.Module == "volume" && l.Disk == d.ID }) {

@@ -14,22 +14,25 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// This file checks what no operation may do: run an exclusive placement twice, bring back revoked
-// access, or give up host configuration or the last copy of data without being asked to.
+// This file checks what no operation may do: run two copies of a placement that must run only once,
+// bring back revoked access, or, without being asked to, stop a module that a node always needs or
+// remove the last copy of a module's data.
 
 type safetyInvariants struct {
 	keys, revoked []api.CreatedKey    // the API keys that are valid, and those that were revoked
 	undone        bool                // an operator has undone a rollout of the module "access", which restores old keys
 	removed       map[string]bool     // modules that were removed at some time
 	copies        map[string]*process // by placement ID: a process that has caught up with its module's data
-	ended         map[string]bool     // by placement ID: the target has given up that entry of copies
+	ended         map[string]bool     // by placement ID: the target blueprint no longer keeps that placement's copy of the data
 }
 
 func newSafetyInvariants() safetyInvariants {
 	return safetyInvariants{removed: map[string]bool{}, copies: map[string]*process{}, ended: map[string]bool{}}
 }
 
-// checkChange checks a change to a resource of any machine, in the fleet or not.
+// checkChange checks the safety invariants after one of m's resources has changed from the first given
+// entry to the second. It does so even if m has left the fleet. It also cuts or restores m's network,
+// if the change has started or stopped a module version with the defect cutsOff.
 func (m *machine) checkChange(was, is sim.Entry) {
 	if !m.on {
 		return
@@ -60,7 +63,8 @@ func (m *machine) checkChange(was, is sim.Entry) {
 func (m *machine) isIsolated() bool { return m.partitioned || m.cutOff }
 
 // checkExclusive fails if the machines that have power run more copies of an exclusive module than it
-// has replicas or pins. That includes machines that were expunged or fenced.
+// has replicas or pinned nodes. An exclusive module is one whose old placement must stop before the
+// replacement starts. Machines that were expunged or fenced count too.
 func (w *simulation) checkExclusive() {
 	copies := map[string][]string{} // by module: the names of the machines that run it
 	limits := map[string]int{}
@@ -88,8 +92,9 @@ func (w *simulation) checkExclusive() {
 	}
 }
 
-// checkDelivery fails if the declaration d, for a node that has been held, tells it to start a guest that
-// already runs on another node.
+// checkDelivery fails if the declaration d tells m to start a virtual machine that already runs on
+// another node. It checks only machines that may at some time have had a newer declaration than the
+// database, as after a restore.
 func (w *simulation) checkDelivery(m *machine, d *resource.Declaration) {
 	for _, r := range d.Resources {
 		if r.VM == nil || r.VM.Migration != nil || r.Stopped {
@@ -104,8 +109,8 @@ func (w *simulation) checkDelivery(m *machine, d *resource.Declaration) {
 
 // checkHostConfiguration fails if c, which the agent has just stopped, belongs to a module that must
 // keep running even during a drain. The stop is allowed if the module or the node is being removed,
-// or if the version is defective. It is also allowed if the agent has reverted the container's
-// unconfirmed first start.
+// or if the version is defective. It is also allowed if the agent has reverted the change that
+// started the container.
 func (m *machine) checkHostConfiguration(c *resource.Container) {
 	w, v := m.w, m.w.versions[c.Image]
 	wasRemoved := w.invariants.safety.removed[v.module.Name]
@@ -127,7 +132,8 @@ func sshKey(version int) string {
 }
 
 // checkSSHKeys fails if the machine authorizes the SSH key of an older version of the module "access"
-// than it has had before, unless an operator has undone a rollout of that module.
+// than the newest version that the machine has had, unless an operator has undone a rollout of that
+// module.
 func (m *machine) checkSSHKeys(keys []string) {
 	for _, key := range keys {
 		version := parseInt(key[strings.LastIndexByte(key, ' ')+1:])
@@ -138,7 +144,8 @@ func (m *machine) checkSSHKeys(keys []string) {
 	}
 }
 
-// playKey executes the step key. The action "create" creates an API key, and any other revokes all keys.
+// playKey executes the scenario step "key". The action "create" creates an API key, and any other
+// revokes all keys.
 func (w *simulation) playKey(action string) error {
 	s := w.plane.as(operator)
 	safety := &w.invariants.safety
@@ -178,9 +185,9 @@ func (w *simulation) checkRevokedKeys() {
 	}
 }
 
-// checkData fails if the target removes the last complete copy of the data of a module that is still
-// desired. A placement has a complete copy once its process has caught up. Only the expunge of a node
-// or a disk may lose the last copy.
+// checkData fails if the target blueprint removes the last complete copy of the data of a module that
+// is still deployed. A placement has a complete copy once its process has caught up. Only the expunge
+// of a node or a disk may lose the last copy.
 func (w *simulation) checkData(target *api.Blueprint) {
 	copies, ended := w.invariants.safety.copies, w.invariants.safety.ended
 	for _, m := range w.machines {

@@ -34,8 +34,8 @@ func (w *simulation) randomLatency() time.Duration {
 	return w.randomDuration(time.Millisecond, max(baseLatency, w.network.delay))
 }
 
-// machineLatency returns a random delay for one message to or from m, including the delay of the step
-// slow.
+// machineLatency returns a random delay for one message to or from m, including any extra delay that
+// the scenario step "slow" has set for m.
 func (w *simulation) machineLatency(m *machine) time.Duration {
 	if m.slow == 0 {
 		return w.randomLatency()

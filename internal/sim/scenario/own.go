@@ -9,15 +9,15 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file has the steps and checks for a node's own declaration, and for resources that cannot be
-// created.
+// This file has the steps and checks for the resources that an operator declares directly on a node,
+// not through a module, and for resources that cannot be created.
 
-// ownFile is the file that the step "declare" adds to a node's own declaration, and that the step
-// "jam" breaks.
+// ownFile is the file that the scenario step "declare" declares directly on a node, not through a
+// module. The step "jam" makes it unwritable.
 var ownFile = resource.NewRef(resource.KindFile, "/etc/own.conf")
 
-// declare replaces the node's own declaration. what is "nothing" for an empty one, "file" for
-// ownFile, or the name of an adopted disk to mount.
+// declare replaces the resources that are declared directly on the node, not through a module. The
+// argument is "nothing" for no resources, "file" for ownFile, or the name of an adopted disk to mount.
 func (m *machine) declare(what string) error {
 	d := resource.Declaration{Resources: []resource.Resource{}}
 	switch what {
@@ -60,9 +60,9 @@ func (m *machine) giveUp() error {
 	return nil
 }
 
-// awaitsGivingUp reports whether the agent's latest report asks an operator to give up ownFile. It
-// ignores the request if the agent can see that the file does not exist, because the agent must then
-// need no operator.
+// awaitsGivingUp reports whether the agent's latest report asks an operator for permission to stop
+// managing ownFile. It returns false if the agent can see that the file does not exist, because a
+// correct agent then drops the file without an operator's help.
 func (m *machine) awaitsGivingUp() bool {
 	r := m.node.Resources
 	if _, exists := r.Entries[ownFile]; !exists && r.Unreadable != ownFile {
@@ -76,8 +76,8 @@ func (m *machine) awaitsGivingUp() bool {
 }
 
 // checkOwnFileReleased checks ownFile once the declaration d no longer has it. It fails if the file
-// is still in the agent's ledger, or if the file still exists although the agent was not allowed to
-// leave it behind.
+// is still in the agent's list of managed resources, or if the file still exists although the agent
+// was not allowed to leave it behind.
 func (m *machine) checkOwnFileReleased(d *resource.Declaration) {
 	if findDeclared(d, ownFile) != nil {
 		return
@@ -98,7 +98,8 @@ func findDeclared(d *resource.Declaration, ref resource.Ref) *resource.Resource 
 	return d.Find(ref)
 }
 
-// pullImage is the sim.FakeResources.Pull hook. It fails for the containers of missingModule.
+// pullImage is the sim.FakeResources.Pull hook. It fails for the containers of missingModule, the
+// module whose image does not exist.
 func pullImage(c *resource.Container) error {
 	if c.Environment["MODULE"] == missingModule {
 		return fmt.Errorf("pulling %s: no such image", c.Image)
@@ -124,8 +125,8 @@ func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report
 	}
 }
 
-// checkMissingReleased fails if the agent's ledger still has a container of missingModule that the
-// declaration d no longer has.
+// checkMissingReleased fails if the agent's list of managed resources still has a container of
+// missingModule, whose image does not exist, although the declaration d no longer has that container.
 func (m *machine) checkMissingReleased(d *resource.Declaration) {
 	for _, o := range m.node.Resources.All() {
 		if isMissingContainer(o.Ref) && findDeclared(d, o.Ref) == nil {

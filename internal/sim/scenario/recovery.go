@@ -18,7 +18,7 @@ import (
 
 const (
 	reviewTime     = 3 * time.Minute // from a restore until the operator ends recovery mode
-	acceptInterval = 2 * time.Minute // between the operator's acceptances of two held nodes
+	acceptInterval = 2 * time.Minute // from accepting one node's rollback to the restored database until accepting the next
 )
 
 // A backup is a copy of the database, and of what the simulation knows about its content.
@@ -61,8 +61,8 @@ func (w *simulation) backUp() error {
 	return err
 }
 
-// cloneIntent returns a copy of those fields of b that mirror the database, and so must go back in
-// time with it at a restore. The other fields of the result are zero.
+// cloneIntent returns a copy of the fields of b that describe the contents of the database, and so must
+// be reset when the database is restored. The other fields of the result are zero.
 func (b *invariants) cloneIntent() invariants {
 	disks := b.disks
 	disks.tracked = maps.Clone(disks.tracked)
@@ -115,7 +115,8 @@ func (w *simulation) restore() error {
 		m.wasHeld = true
 		m.lying = false
 		clear(m.decisions)
-		// The restore brings back the claims that were released after the backup. Release them again.
+		// The restore brings back external schedulers' claims on the node, even those that were released
+		// after the backup. Release those again.
 		for _, id := range saved.claims {
 			if !slices.Contains(m.claims, id) {
 				w.scheduleAfter(reviewTime, func() { m.releaseClaim(id) })
@@ -139,8 +140,9 @@ func (w *simulation) beginReview() {
 }
 
 // review takes the next action that the documentation asks of an operator after a restore: first it
-// ends recovery mode, and then it accepts the held nodes one at a time. It schedules itself again
-// until nothing is left.
+// ends recovery mode, and then it accepts the rollback of the held nodes, one at a time. A node is held,
+// and receives no declarations, while its agent may have a newer declaration than the database. review
+// schedules itself again until no node is held.
 func (w *simulation) review() {
 	if w.plane.c == nil {
 		w.scheduleAfter(acceptInterval, w.review)
@@ -162,8 +164,8 @@ func (w *simulation) review() {
 		held := r.Held[w.rng.IntN(len(r.Held))]
 		m := w.nodes[held.NodeID]
 		if held.AgentGeneration == 0 {
-			// The agent has lost its state, so it cannot remove what it created before. The preview
-			// of the acceptance asks the operator to do that by hand.
+			// The agent has lost its state, so it cannot remove what it created before. Before an
+			// operator accepts such a node's rollback, muster asks them to remove those resources by hand.
 			m.node.Resources.RemoveUnmanaged()
 		}
 		w.logRejection(m.accept())
@@ -177,7 +179,9 @@ func (w *simulation) review() {
 	w.scheduleAfter(acceptInterval, w.review)
 }
 
-// endReview resumes the checks of the budget, unless there is something new to review.
+// endReview ends the operator's review of a recovery, so that the simulation checks the disruption
+// budget again. If the recovery is not complete after all, or its state cannot be read, the review
+// continues instead.
 func (w *simulation) endReview() {
 	if w.plane.c == nil {
 		w.review()
@@ -234,15 +238,16 @@ func (w *simulation) repeatLostChanges() {
 	}
 }
 
-// accept has the operator accept that the machine's held node goes back to the database's declaration.
+// accept has the operator agree that the machine goes back to the declaration in the database, although
+// its agent may have a newer one.
 func (m *machine) accept() error {
 	m.lying = false
 	return m.w.plane.as(operator).AcceptRollback(m.w.ctx, api.AcceptRollbackRequest{Nodes: []string{m.nodeID}})
 }
 
-// lie sends the claims that a compromised node might send: that the node runs every guest, and has a
-// declaration that was never issued. The machine's real agent keeps running and reports everything
-// else correctly.
+// lie sends the false reports that a compromised node might send: that the node runs every virtual
+// machine, and has a declaration that was never issued. The machine's real agent keeps running and
+// reports everything else correctly.
 func (m *machine) lie() {
 	w := m.w
 	caller, err := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Certificate: m.identity.Certificate}, m.node.Address)
@@ -253,7 +258,7 @@ func (m *machine) lie() {
 		return
 	}
 	if w.recovering {
-		return // the operator would accept the lying node together with the honest nodes that are held
+		return // the operator would accept the lying node's rollback along with those of the honest nodes
 	}
 	s := w.plane.as(caller)
 	digests := map[string]string{}

@@ -62,17 +62,17 @@ func (s Scenario) String() string {
 //	label MACHINE LABEL=VALUE...           set labels
 //	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken, cutoff or crash=D
 //	deploy vm|ceph-vm VERSION              add a version of a virtual machine with local or Ceph disks
-//	pin MACHINE VERSION                    add a version of the module pinned, for that machine
+//	pin MACHINE VERSION                    add a version of the module named "pinned", placed on that machine
 //	key create|revoke                      create an API key, or revoke all
 //	backup                                 copy the database
-//	restore                                go back to the copy; the operator then resumes, and accepts nodes in turn
-//	accept MACHINE                         accept a held node before its turn
-//	lie MACHINE                            claim every guest, and a generation that was never issued
+//	restore                                go back to the copy; the operator then ends recovery mode, and accepts each node's rollback
+//	accept MACHINE                         accept the node's rollback to the database's declaration, without waiting for its turn
+//	lie MACHINE                            falsely report running every virtual machine, and a generation that was never issued
 //	reboot MACHINE...                      start a rolling reboot
 //	patch MACHINE...                       offer the machines updates, and start a patch
 //	patch_no_reboot MACHINE...             the same, but decline the reboot
-//	window D                               open a daily window now, with a recurring patch of rack r1; 0s removes both
-//	declare MACHINE nothing|file|DISK      replace the node's own declaration
+//	window D                               open a daily maintenance window now, with a recurring patch of rack r1; 0s removes both
+//	declare MACHINE nothing|file|DISK      replace the resources that are declared directly on the node
 //	jam MACHINE write|read                 make the declared file unwritable, or also unreadable
 //	give_up MACHINE                        tell the agent to stop managing the declared file
 //	rollout MODULE|reboot ACTION           pause, resume, force or undo
@@ -93,7 +93,7 @@ func (s Scenario) String() string {
 //	power_cut MACHINE N                    cut the power during the Nth effect from now
 //	fail_silently MACHINE N                the next N effects report success but do nothing
 //	shift_clock MACHINE D                  move its clock by D
-//	lose_state MACHINE                     erase the agent's saved state and ledger
+//	lose_state MACHINE                     erase the agent's saved state and its list of managed resources
 //	unhealthy MACHINE MODULE D             keep the module from serving on the machine
 //	pull MACHINE DISK                      remove a disk: 0, 1, or n2.1 for one that came with n2
 //	plug MACHINE DISK                      insert a disk, wherever it was

@@ -16,7 +16,8 @@ func Shrink(ctx context.Context, s Scenario, maxRuns int) (Scenario, Result, err
 	if len(smallest.Failures) == 0 {
 		return s, smallest, nil
 	}
-	// Try to remove each run of size consecutive steps, and halve size after each pass.
+	// Try to remove blocks of consecutive steps. The first pass uses blocks of half the scenario, and
+	// each later pass halves the block size.
 	for size := (len(s.Steps) + 1) / 2; size > 0; size /= 2 {
 		for from := 0; from < len(s.Steps) && maxRuns > 0 && ctx.Err() == nil; {
 			candidate := s

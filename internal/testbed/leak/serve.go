@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// socketSuffix is added to a program's path to name the Unix socket on which it reports its usage.
-// A socket in the file system can also be reached from another network namespace.
+// socketSuffix is added to a program's path to name the Unix socket on which the program reports how
+// many goroutines, file descriptors and other resources it uses. A socket in the file system can also
+// be reached from another network namespace.
 const socketSuffix = ".sock"
 
 type sample struct {
@@ -20,10 +21,11 @@ type sample struct {
 	Stacks string
 }
 
-// Serve listens on a Unix socket beside the executable, and answers each connection with the usage of
-// this process. It returns at once if another process of the same program is already listening.
+// Serve listens on a Unix socket beside the executable, and answers each connection with this
+// process's counts of goroutines, file descriptors, child processes and heap bytes. It returns at
+// once if another process of the same program is already listening.
 func Serve() {
-	runtime.MemProfileRate = 0 // linking pprof turns the heap profile on
+	runtime.MemProfileRate = 0 // turns off heap profiling, which importing pprof has turned on
 	program, err := os.Executable()
 	if err != nil {
 		panic(err)

@@ -19,8 +19,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// ErrNoPostgres is returned if PostgreSQL is not installed or not selected (see
-// testbed.Thorough). It is the only error that justifies skipping a test; a server that
+// ErrNoPostgres is returned if PostgreSQL is not installed, or if the test run is not a thorough one
+// (see testbed.Thorough). It is the only error that justifies skipping a test; a server that
 // fails to start must fail the test.
 var ErrNoPostgres = errors.New("skipping the PostgreSQL tests")
 
@@ -49,7 +49,7 @@ func Start() (*Server, error) {
 }
 
 // StartWith is like Start, but does not depend on testbed.Thorough, and leaves PostgreSQL's
-// defaults in place except for settings.
+// defaults in place except for the given command-line settings.
 func StartWith(settings ...string) (*Server, error) {
 	return start(settings, "initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C")
 }
@@ -60,7 +60,8 @@ func (p *Server) StartStandby() (*Server, error) {
 	return start(p.settings, "pg_basebackup", "-d", p.URL(""), "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
 }
 
-// start fills a data directory with the command create, and starts a server on it.
+// start runs the given command, such as initdb, to fill a new data directory. It then starts a server
+// with the given settings on that directory.
 func start(settings []string, create ...string) (*Server, error) {
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {

@@ -124,7 +124,8 @@ func (t *tree) addSource(name string, content []byte) {
 	if embedsTestdata.Match(content) {
 		t.embedsData[dir] = true
 	}
-	// Any test may build a program, except a benchmark, which only its own tests use.
+	// Any test may build any of the repository's programs. The benchmarks are the exception, because
+	// only their own tests use them.
 	if file.Name.Name == "main" && !strings.HasPrefix(dir, "bench/") {
 		t.programs = append(t.programs, dir)
 	}
@@ -147,9 +148,11 @@ func isTestSource(name string) bool {
 // page matches the names of the documentation files. No program embeds them, and no script reads them.
 var page = regexp.MustCompile(`^(docs/.*\.(md|png)|(examples/)?[^/]*\.md)$`)
 
-// inputs returns the files on which a part depends, even if its tests do not open them. Nothing
-// records which files a compiler or a script reads, so every file counts as an input unless it is
-// known to be irrelevant to the part.
+// inputs returns the files on which a part of the test suite depends, even if its tests do not open
+// them.
+//
+// Nothing records which files a compiler or a script reads, so every file counts as an input unless it
+// is known to be irrelevant to the part.
 func (t *tree) inputs(p part) []string {
 	if p.name == "go" {
 		return t.names // this part also tests every documentation page
@@ -189,7 +192,8 @@ func (t *tree) addDependencies(set map[string]bool, dirs ...string) {
 }
 
 // key returns a hash of the content of the given files and directories, the version of Go, and the
-// variables that configure tests, such as MUSTER_UPGRADE_FROM. A result is current while its key is the same.
+// variables that configure tests, such as MUSTER_UPGRADE_FROM. A saved test result stays valid for as
+// long as this hash does not change.
 func (t *tree) key(inputs, opened []string) string {
 	hash := sha256.New()
 	fmt.Fprintln(hash, runtime.Version())
@@ -210,8 +214,9 @@ func (t *tree) rewrittenSince(earlier *tree, names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return !t.written[name].Equal(earlier.written[name]) })
 }
 
-// readOpened returns the repository's files and directories that tests have opened or looked for.
-// The logs are laid out as testbed.OpenedVariable describes.
+// readOpened returns the repository's files and directories that tests have opened or looked for. The
+// argument is the directory of the tests' logs, which is laid out as testbed.OpenedVariable
+// describes.
 func readOpened(logs string) ([]string, error) {
 	root, err := os.Getwd()
 	if err != nil {

@@ -180,6 +180,7 @@ func (s *suite) runMatchingParts(ctx context.Context, patterns []string) error {
 // runMatchingTests runs the system tests and soak tests that match a pattern as for go test -run. It
 // records no results, and stops at the first part that fails.
 func (s *suite) runMatchingTests(ctx context.Context, pattern string) error {
+	// The pattern's first element selects top-level tests, and the rest selects their subtests.
 	top, _, _ := strings.Cut(pattern, "/")
 	subtests := strings.TrimPrefix(pattern, top)
 	names, err := regexp.Compile(top)

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A result is the outcome of one run of a part.
+// A result is the outcome of one run of a part of the test suite.
 type result struct {
 	Passed   bool
 	Key      string   // hash of the part's inputs and of Opened; empty if they changed during the run
@@ -27,7 +27,7 @@ type history []result
 // worktrees, and after an edit is reverted.
 const historyLength = 8
 
-// A status says what is known about a part, for the files as they are now.
+// A status says whether a part of the test suite has passed or failed on the current files.
 type status string
 
 const (
@@ -65,7 +65,8 @@ func (h history) duration() time.Duration {
 	return 0
 }
 
-// records is the directory that has each part's history and latest log.
+// records is the path of the directory that holds the saved results and the latest log of each part of
+// the test suite.
 type records string
 
 func openRecords() (records, error) {

@@ -22,7 +22,8 @@ const (
 	// cores is the number of CPUs on which the suite must work. A virtual machine keeps one busy.
 	cores = 2
 	// workers is the number of parts that run at once. Most parts with containers wait for timers, and use
-	// less than half a CPU. The additional worker is for them, so it runs none of the parts vm-*.
+	// less than half a CPU. So there is one more worker than CPUs. The extra worker never runs a part that
+	// boots virtual machines.
 	workers = cores + 1
 )
 
@@ -45,7 +46,7 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 		} else {
 			together = append(together, p)
 		}
-		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // a part without a pass may be long
+		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // assume that a part is long if it has never passed
 	}
 	// With the longest parts first, all workers end at about the same time.
 	slices.SortStableFunc(together, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
@@ -108,7 +109,8 @@ func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed 
 	return failed
 }
 
-// runPart runs a part and records its result, unless it is interrupted.
+// runPart runs a part of the test suite and records its result, unless the run is interrupted. If the
+// argument live is set, the part's output is shown as well as logged.
 func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	before, err := readTree()
 	if err != nil {
@@ -151,8 +153,9 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	return errors.Join(failure, s.records.add(p, r))
 }
 
-// hasSameJob reports whether the files in t still lead to the command in p.job. That command was built
-// when the suite started, so it does not run a test that has been added to the part since.
+// hasSameJob reports whether the command for part p, if built again from the files in t, would still
+// equal p.job. p.job was built when the suite started, so it misses any test that has been added to the
+// part since then.
 func hasSameJob(t *tree, p part) bool {
 	tests, err := findTests(t)
 	if err != nil {
