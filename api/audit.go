@@ -19,7 +19,7 @@ type AuditService interface {
 	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
 	// VerifyAudit verifies the hash chain of the audit log, including its archives.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
-	// AuditCheckpoint signs the position of the newest audit entry.
+	// AuditCheckpoint returns a signed statement of the newest audit entry's sequence number and hash.
 	AuditCheckpoint(ctx context.Context) (AuditCheckpoint, error)
 }
 
@@ -82,18 +82,19 @@ func IsRefusalSubject(subject string) bool { return strings.HasPrefix(subject, R
 // An AuditVerdict is the result of verifying the audit log's hash chain.
 type AuditVerdict struct {
 	OK         bool   `json:"ok"`
-	VerifiedTo int64  `json:"verified_to"`         // last valid entry
-	BrokenAt   int64  `json:"broken_at,omitempty"` // first invalid entry
+	VerifiedTo int64  `json:"verified_to"`         // sequence number of the last valid entry
+	BrokenAt   int64  `json:"broken_at,omitempty"` // sequence number of the first invalid entry
 	Reason     string `json:"reason,omitempty"`
-	Head       string `json:"head,omitempty"`        // hash of entry VerifiedTo
-	ArchivedTo int64  `json:"archived_to,omitempty"` // last archived entry
+	Head       string `json:"head,omitempty"`        // hash of the last valid entry
+	ArchivedTo int64  `json:"archived_to,omitempty"` // sequence number of the last archived entry
 }
 
 // An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
 type AuditFilter struct {
 	Paging
 	// Subject is a subject such as node/ID, or its name such as node/web1. A machine's hostname,
-	// serial number or ID by itself selects all subjects that belong to that machine.
+	// serial number or ID by itself selects the entries of all that machine's records,
+	// such as its registration and its node.
 	Subject string `query:"subject" maxLength:"256" doc:"Such as node/ID or node/web1. A machine's hostname, serial number or ID selects all its subjects"`
 	Kind    string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
 

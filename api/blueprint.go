@@ -14,12 +14,14 @@ type BlueprintService interface {
 	Blueprints(ctx context.Context, f BlueprintFilter) (Page[BlueprintEntry], error)
 	// Blueprint returns a blueprint by number, by ID, or by the name "target".
 	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
-	// BlueprintDiff compares two blueprints. An empty from selects the parent of to.
+	// BlueprintDiff compares two blueprints. If the argument from is empty, it compares the second
+	// blueprint with its parent.
 	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
 	// Target returns the target blueprint and whether planning is enabled.
 	Target(ctx context.Context) (BlueprintTarget, error)
 	// SetTarget restores the content of an older blueprint. It copies that content into a new child
-	// of the current target, because an agent rejects a generation older than the one it has.
+	// of the current target, because an agent rejects a declaration whose generation number is lower
+	// than that of its current declaration.
 	// Planning must be stopped first, or the planner would change the fleet back to the desired
 	// modules.
 	SetTarget(ctx context.Context, n SetTargetRequest) (BlueprintEntry, error)
@@ -88,12 +90,13 @@ type Blueprint struct {
 	Rollouts []Rollout `json:"rollouts,omitempty"`
 	// Guests holds the virtual machines of all modules, sorted by module and number.
 	Guests []Guest `json:"guests,omitempty"`
-	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
+	// Groups holds the lists of placements that template variables such as peers stand for. The key
+	// is a digest of the list, by which BlueprintPlacement.Inputs refers to it.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
 	DNS    *DNSZone                 `json:"dns,omitempty"`
-	// Shared has the version of each shared set (the DNS zone and the overlay's peers) that was
-	// ever used, by name. The entries of the sets are not stored here: they are derived from the
-	// field DNS and from each node's Overlay.
+	// Shared holds, by name, the current versions of two lists that many nodes receive: the DNS zone
+	// and the peers of the overlay network. A list that was never used has no version. The lists
+	// themselves are derived from the field DNS and from each node's Overlay.
 	Shared map[string]SharedVersion `json:"shared,omitempty"`
 	// LastOverlayAddress is the overlay address that was assigned most recently.
 	LastOverlayAddress string `json:"last_overlay_address,omitempty"`
@@ -121,7 +124,8 @@ type BlueprintNode struct {
 	// Overlay is the node's membership of the WireGuard overlay network, or nil if the node has
 	// never had an overlay address. It is shared between blueprints and must not be modified.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
-	// Variables holds the node's labels and values that templates use, by variable name.
+	// Variables holds, by variable name, those labels and other per-node values that the templates
+	// of modules use.
 	Variables map[string]string `json:"variables,omitempty"`
 	State     NodeState         `json:"state"`
 	// Generation is the generation of the node's declaration, or 0 if it never had one.
@@ -165,17 +169,18 @@ type BlueprintPlacement struct {
 	Replaces string `json:"replaces,omitempty"`
 	// Guest is the ID of the entry in Blueprint.Guests that the placement runs.
 	Guest string `json:"guest_id,omitempty"`
-	// Inputs and Secrets pin the values of the template variables, and the versions of the secrets,
-	// whose change would restart the placement. The planner updates them only when the disruption
-	// budget allows a restart. For a group variable such as peers, the value in Inputs is a key of
-	// Blueprint.Groups.
+	// Inputs holds the values of template variables, and Secrets the versions of secrets, that the
+	// placement currently uses. They list only those whose change would restart the placement, and
+	// the planner updates them only when the disruption budget allows a restart. For a variable
+	// that lists placements, such as peers, the value in Inputs is a key of Blueprint.Groups.
 	Inputs  map[string]string `json:"inputs,omitempty"`
 	Secrets map[string]int64  `json:"secrets,omitempty"`
-	// Unverified is set from a start or restart until the placement has stayed healthy
-	// for the minimum time. It is shared between blueprints and must not be modified.
+	// Unverified is set from a start or restart until the placement has stayed healthy for as long
+	// as a rollout requires. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`
-	// Progress is set while the placement is in a transitional phase. Flaps is set once the
-	// placement has been interrupted. Both are shared between blueprints and must not be modified.
+	// Progress times the placement's phase while that phase is one that should soon end. Flaps
+	// counts how often the placement has recently stopped working. Both may be nil, are shared
+	// between blueprints and must not be modified.
 	Progress *PhaseProgress `json:"progress,omitempty"`
 	Flaps    *Flaps         `json:"flaps,omitempty"`
 	// MoveRequested is set on a replica that an operator has asked to leave its node.
@@ -219,24 +224,26 @@ type PhaseProgress struct {
 	Overdue string `json:"overdue,omitempty"`
 }
 
-// Flaps counts the recent interruptions of a placement that changed the blueprint.
+// Flaps counts how often a placement has recently stopped working. Only interruptions that made the
+// planner change the blueprint count. After repeated interruptions, the planner waits longer and
+// longer before it accepts that the placement has recovered.
 type Flaps struct {
 	Count int       `json:"count"`
 	At    time.Time `json:"at"` // time of the latest interruption
 }
 
 // A Verification tracks a placement that was started or restarted, until it has stayed healthy for
-// the minimum time.
+// as long as a rollout requires.
 type Verification struct {
 	StartedAt time.Time `json:"started_at"`
 	// Restarted is set if the placement was available before this start.
 	Restarted bool `json:"restarted,omitempty"`
-	// AlreadyFailing is set if the node was already failing when the placement was started, so that
-	// a failure of the placement may not be the fault of this change.
+	// AlreadyFailing is set if something else on the node was failing when the placement was
+	// started. If the placement fails too, the cause may be the node and not the module's version.
 	AlreadyFailing bool `json:"already_failing,omitempty"`
-	// HealthyAt is when the control plane first saw the current healthy period. HealthySince is the
-	// start of that period by the node's clock. It serves only to detect interruptions, which
-	// change it.
+	// HealthyAt is when the control plane first saw the placement's current healthy period.
+	// HealthySince is the start of that period by the node's clock. HealthySince serves only to
+	// detect interruptions: if the node reports another start, the placement was unhealthy in between.
 	HealthyAt     time.Time `json:"healthy_at,omitzero"`
 	HealthySince  time.Time `json:"healthy_since,omitzero"`
 	Interruptions int       `json:"interruptions,omitempty"`
@@ -247,7 +254,8 @@ func (p *BlueprintPlacement) HasEnded() bool {
 	return p.State == PlacementRemoved || p.State == PlacementLost
 }
 
-// LeftData reports whether the placement has ended and left data that is not released yet.
+// LeftData reports whether the placement has ended and left data on its node that no operator has
+// released yet.
 func (p *BlueprintPlacement) LeftData() bool { return (p.Retained || p.Abandoned) && p.HasEnded() }
 
 // A BlueprintDisk is a disk that is being removed. The node's declaration stops using the disk at
@@ -296,11 +304,11 @@ type FieldChange struct {
 }
 
 // A SetTargetRequest names the blueprint to restore. Restoring overrides the disruption
-// budget, so it has an Impact on each module whose placements it restarts or removes.
+// budget, so the request must confirm each module whose placements would restart or be removed.
 type SetTargetRequest struct {
 	Blueprint string `json:"blueprint"` // number or ID
 	Reason    string `json:"reason"`
-	// Confirm names the modules whose Impact is accepted.
+	// Confirm names the modules whose placements may be restarted or removed; see Impact.
 	Confirm []string `json:"confirm,omitempty"`
 }
 

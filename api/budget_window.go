@@ -119,8 +119,10 @@ func (w MaintenanceWindow) Validate() error {
 // opens. w must be valid, and zone must be the location that w.TimeZone names. If a daylight saving
 // change skips or repeats the start time, the window still opens exactly once on that day.
 func (w MaintenanceWindow) Openings(zone *time.Location, now time.Time) (last, next time.Time) {
-	start, _ := time.Parse(clockLayout, w.Start)
+	start, _ := time.Parse(clockLayout, w.Start) // cannot fail, because w is valid
 	year, month, today := now.In(zone).Date()
+	// The window opens at least weekly, so search from a week ago to just over a week ahead.
+	// time.Date converts a day outside the month to a day of the neighboring month.
 	for day := today - 7; day <= today+8 && next.IsZero(); day++ {
 		weekday := time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Weekday()
 		if !slices.Contains(w.Weekdays, weekdays[weekday]) {
@@ -128,7 +130,8 @@ func (w MaintenanceWindow) Openings(zone *time.Location, now time.Time) (last, n
 		}
 		at := time.Date(year, month, day, start.Hour(), start.Minute(), 0, 0, zone)
 		// If daylight saving skips the start time in a zone west of UTC, time.Date returns a time
-		// before the gap. Reading the start with that time's offset gives the time after the gap.
+		// before the skipped hour, which would open the window too early. To get the time after the
+		// skipped hour, convert the start time to UTC with the offset from before the change.
 		_, offset := at.Zone()
 		if later := time.Date(year, month, day, start.Hour(), start.Minute(), -offset, 0, time.UTC); later.After(at) {
 			at = later.In(zone)

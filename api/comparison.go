@@ -50,8 +50,8 @@ type ModelComparison struct {
 	Model   string `json:"model"` // vendor and product; empty for the machines that cannot be compared
 	Nodes   int    `json:"nodes"`
 	Waiting int    `json:"waiting"` // machines that are not nodes yet
-	// Compared counts the properties for which the model has a usual value. It is 0 if the model
-	// has too few machines.
+	// Compared counts the properties for which enough machines of the model agree to establish a
+	// usual value. It is 0 if the model has too few machines for a comparison.
 	Compared int `json:"compared"`
 	// Differing counts the machines with a difference that has not been accepted.
 	Differing int `json:"differing"`
@@ -100,7 +100,7 @@ type ComparedProperty struct {
 	Usual      string `json:"usual,omitempty"`
 	UsualCount int    `json:"usual_count,omitempty"`
 	Compared   int    `json:"compared,omitempty"`
-	// Message describes a difference, or gives the reason for a verdict other than same.
+	// Message describes a difference, or otherwise explains why Verdict is not ComparedSame.
 	Message    string      `json:"message,omitempty"`
 	Detail     string      `json:"detail,omitempty"`     // the part of Message that names missing parts
 	Acceptance *Acceptance `json:"acceptance,omitempty"` // only in a MachineComparison

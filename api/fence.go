@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// FenceEvidence is how the work of an expunged node is known to have stopped.
+// FenceEvidence says how muster knows that the workloads of an expunged node have stopped.
 type FenceEvidence string
 
 const (
@@ -12,13 +12,14 @@ const (
 	FenceOperator FenceEvidence = "operator"  // an operator asserted that it is off
 )
 
-// A Fence records whether the work of an expunged node is known to have stopped. Until then, the
-// node's placements that must not run twice are not replaced. Once a fence has evidence, later
-// evidence does not change it.
+// A Fence records whether the workloads of an expunged node are known to have stopped. Until that
+// is known, the planner does not replace those of the node's placements that must never run in two
+// places at once. A Fence keeps the first evidence that it gets.
 type Fence struct {
 	Evidence FenceEvidence `json:"evidence"`
 	Since    time.Time     `json:"since"` // when the node was expunged
-	// At, By and Reason are empty while the fence is pending.
+	// At, By and Reason say when, by whom and why the evidence was recorded. They are empty while
+	// Evidence is FencePending.
 	At     *time.Time `json:"at,omitempty"`
 	By     string     `json:"by,omitempty"`
 	Reason string     `json:"reason,omitempty"`
@@ -38,14 +39,14 @@ func FenceCommand(nodeID string) string {
 	return "machine fence " + nodeID + " --confirm-off --reason REASON"
 }
 
-// A StopConfirmation is an expunged agent's report that its work has stopped.
+// A StopConfirmation is the report of an expunged node's agent that it has stopped the workloads.
 type StopConfirmation struct {
 	APIKey string `json:"api_key"` // the revoked agent key
 }
 
 // A StopReceipt acknowledges a StopConfirmation.
 type StopReceipt struct {
-	PowerOff bool `json:"power_off"` // the machine is fleet-owned, and must power itself off
+	PowerOff bool `json:"power_off"` // the agent must power the machine off; set only if the fleet owns the machine
 }
 
 // An ExpungeStep is one step of an expunge, or of a MachineErasure.
@@ -53,7 +54,7 @@ type ExpungeStep struct {
 	Name   ExpungeStepName `json:"name"`
 	State  StepState       `json:"state"`
 	Detail string          `json:"detail,omitempty"`
-	// Command is what an operator can run to end the wait, or to find its cause.
+	// Command is what an operator can run to complete a waiting step, or to find out why it waits.
 	Command string `json:"command,omitempty"`
 }
 

@@ -57,7 +57,8 @@ const (
 	MaxConsoleOutput = 32 << 10 // bytes of LogUpload.Output
 	MaxLogStreams    = 32       // streams that are open at once on one replica of musterd
 	MaxLogSources    = 32       // services and containers per stream
-	LogKeepalive     = 5 * time.Second
+	// LogKeepalive is the longest interval between two batches of a followed log, even an idle one.
+	LogKeepalive = 5 * time.Second
 	// LogSilence is how long each end of a stream waits for the other before it gives up.
 	LogSilence = 3 * LogKeepalive
 )
@@ -139,13 +140,13 @@ type LogBatch struct {
 // A LogRequest asks an agent to start a log stream.
 type LogRequest struct {
 	ID      string         `json:"id"`
-	Ticket  string         `json:"ticket"`            // a log ticket for the machine
+	Ticket  string         `json:"ticket"`            // a signed token that authorizes reading the machine's logs
 	Sources []resource.Ref `json:"sources,omitempty"` // services and containers; none means the whole journal
 	Since   time.Time      `json:"since,omitzero"`
 	Tail    int            `json:"tail"` // 0 means no past lines
 	Follow  bool           `json:"follow,omitempty"`
-	// Console asks for the serial console of the guest with this name, instead of a log. Ticket is then a
-	// console ticket.
+	// Console asks for the serial console of the guest with this name, instead of a log. Ticket then
+	// authorizes access to consoles.
 	Console string `json:"console,omitempty"`
 }
 
@@ -158,19 +159,19 @@ type LogUpload struct {
 	Error string `json:"error,omitempty"` // with End: why the stream failed
 	// Output and Typed are set only if the stream is the serial console of a guest. Output is what
 	// the guest has written. Typed is the total number of input bytes that the agent has passed to
-	// the guest. The control plane reads Typed even in a repeated upload, so the agent repeats an
-	// upload to ask for more input.
+	// the guest. The control plane reads Typed even in an upload whose Seq it has already seen, so an
+	// agent without new output can repeat its last upload to fetch more input.
 	Output []byte `json:"output,omitempty"`
 	Typed  *int64 `json:"typed,omitempty"`
 }
 
 // A LogReceipt answers a LogUpload.
 type LogReceipt struct {
-	// Accepted is false while the reader has not taken the previous batch. The agent must then
-	// repeat the upload.
+	// Accepted is false while the client that reads the log has not taken the previous batch. The
+	// agent must then repeat the upload.
 	Accepted bool `json:"accepted"`
-	// Input is what the operator has typed into a guest's console after the first LogUpload.Typed
-	// bytes.
+	// Input is what the operator has typed into a guest's console, without the bytes that the agent
+	// has already passed to the guest according to LogUpload.Typed.
 	Input []byte `json:"input,omitempty"`
 }
 
@@ -271,5 +272,6 @@ func truncateText(s string, limit int) (_ string, cut bool) {
 	if len(s) <= limit {
 		return s, false
 	}
+	// ToValidUTF8 drops a character that was cut in two. Clone lets the long original be freed.
 	return strings.Clone(strings.ToValidUTF8(s[:limit], "")), true
 }

@@ -11,8 +11,8 @@ import (
 type SerialConsoleService interface {
 	// OpenSerialConsole starts a session and calls f with its output until ctx ends, f fails, or
 	// the caller's credential is revoked. The first call of f has no data, and neither do the later
-	// calls that only keep the connection alive. machine is a server UUID or the ID of an expected
-	// machine.
+	// calls that only keep the connection alive. The argument machine is a server UUID, or the ID
+	// of a machine that was imported in advance (an ExpectedMachine).
 	OpenSerialConsole(ctx context.Context, machine string, r SerialConsoleRequest, f func(SerialOutput) error) error
 	// OpenGuestConsole is OpenSerialConsole for the guest of a placement. The session also ends when the
 	// guest stops or moves.
@@ -36,7 +36,7 @@ var (
 		Summary: `Open a guest's serial console, and stream it as server-sent events: "output", then "end" with a problem`,
 		Custom:  true, Produces: SSEMediaType,
 	}
-	// OpSendSerialInput can be repeated, because the offset identifies the input.
+	// OpSendSerialInput is safe to retry, because SerialInput.Offset reveals input that was already typed.
 	OpSendSerialInput = &Operation{
 		Route: "POST /v1/serial-consoles/{id}/input", Actions: []Action{ActSerialConsole},
 		ID: "send-serial-input", Summary: "Type into a serial console session",
@@ -47,7 +47,7 @@ var (
 // Limits of a serial console session.
 const (
 	MaxSerialInput    = 4096      // bytes in one SerialInput
-	SerialIdleTimeout = time.Hour // without input
+	SerialIdleTimeout = time.Hour // a session ends after this long without input
 )
 
 // A SerialConsoleRequest opens a serial console.

@@ -8,7 +8,8 @@ import (
 )
 
 // StatusService summarizes the fleet for people. Its results come from a read cache, and say how
-// recent they are. Base a change on them only if the request set MachineViewFilter.Current.
+// recent they are. Use a result to choose which machines to change only if the request set
+// MachineViewFilter.Current.
 //
 // In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger fleet,
 // a result reflects operators' changes to individual machines that are already in the cache, and
@@ -24,9 +25,9 @@ type StatusService interface {
 	// address.
 	//
 	// A full ID always selects its own server. Any other ref that matches several machines gives
-	// CodeInvalid. Several matching records may describe the same machine, as when a machine in
-	// conflict reports the serial number of a node. The node is then preferred, and after it the
-	// machine in conflict.
+	// CodeInvalid. Several matching records may describe the same machine, as when a newly seen
+	// machine is in conflict with a node because it reports the node's serial number. MachineView
+	// then prefers the node's record, and next the record of the conflicting machine.
 	MachineView(ctx context.Context, ref string) (MachineDetail, error)
 }
 
@@ -67,8 +68,8 @@ type StatusFilter struct {
 type FleetStatus struct {
 	// AsOf is when the data was read. Every earlier change is included.
 	AsOf time.Time `json:"as_of"`
-	// PlannedAt is when the answering replica last ran the planner, whose refusals and waits
-	// are among the attention items. It is zero if the planner has not run.
+	// PlannedAt is when the answering replica of musterd last ran the planner. The changes that the
+	// planner then refused or postponed are listed in Attention. It is zero if the planner has not run.
 	PlannedAt time.Time `json:"planned_at,omitzero"`
 
 	Machines map[string]int `json:"machines"` // by MachineStatus
@@ -78,8 +79,8 @@ type FleetStatus struct {
 	// Disks counts the adopted disks that are in_service, missing, in graceful_remove or
 	// expunged, except for decommissioned ones.
 	Disks map[string]int `json:"disks"`
-	// Placements counts the placements that have not ended by PlacementState, and
-	// PlacementHealth counts them by HealthStatus.
+	// Placements and PlacementHealth count the placements that have not ended. The keys of
+	// Placements are PlacementState values, and those of PlacementHealth are HealthStatus values.
 	Placements      map[string]int          `json:"placements"`
 	PlacementHealth map[string]int          `json:"placement_health"`
 	Booters         map[string]int          `json:"booters"` // running, offline, silent or stopped
@@ -102,7 +103,7 @@ type FleetStatus struct {
 // FleetCapacity is the CPU, memory and pool space of the nodes that FleetStatus.Nodes counts.
 type FleetCapacity struct {
 	Total     module.Capacity `json:"total"`
-	Reserved  module.Capacity `json:"reserved"`  // withheld by reservoirs
+	Reserved  module.Capacity `json:"reserved"`  // what operators have set aside; see Node.Reservoir
 	Allocated module.Capacity `json:"allocated"` // requested by placements
 }
 
@@ -131,10 +132,11 @@ type AttentionItem struct {
 	// Approval is set if Command approves the machine. It is the event that Command applies:
 	// approve or approve_setup.
 	Approval Event `json:"approval,omitempty"`
-	// BurnIn is the state of the machine's burn-in. It is set only if the burn-in keeps the machine
-	// from being approved.
+	// BurnIn is the state of the machine's hardware stress test. It is set only if that test keeps
+	// the machine from being approved.
 	BurnIn BurnInState `json:"burn_in,omitempty"`
-	// ClockSkewSeconds is set for AttentionClockSkew. It is how far the clock is ahead.
+	// ClockSkewSeconds is set for AttentionClockSkew. It is how far the clock of the node or booter
+	// is ahead of the control plane's clock.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
 }
 

@@ -24,7 +24,7 @@ type Services struct {
 	Failed []string `json:"failed,omitempty"`
 	// Installed has the services and templates that have a unit file, other than those that a socket or timer starts.
 	Installed []string `json:"installed,omitempty"`
-	// Declared has the units that the declaration in effect keeps running.
+	// Declared has the units that the node's current declaration says must be running.
 	Declared []string `json:"declared,omitempty"`
 }
 
@@ -34,15 +34,16 @@ type RunningService struct {
 	Name string `json:"name"`
 	// StartedAt is when the service last started, in microseconds of the node's monotonic clock.
 	StartedAt int64 `json:"started_at,omitempty"`
-	// For is the declared unit because of which the service runs. It may be the service itself, and
-	// is empty if no declared unit needs the service.
+	// For names the unit in the node's declaration that needs this service. It may be the service
+	// itself, and is empty if no declared unit needs the service.
 	For string `json:"for,omitempty"`
 	// Manual is set if nothing would start the service after a reboot.
 	Manual bool `json:"manual,omitempty"`
 }
 
 // Losses returns the sorted names of what would not start again after a reboot of the node: each
-// service with Manual set, and each workload in foreign, written as KIND:NAME.
+// service with Manual set, and each of the given workloads that muster does not manage. Those
+// workloads are written as KIND:NAME.
 func (s Services) Losses(foreign []ForeignName) (names []string) {
 	for _, service := range s.Running {
 		if service.Manual {
@@ -56,8 +57,9 @@ func (s Services) Losses(foreign []ForeignName) (names []string) {
 	return names
 }
 
-// DifferenceCode returns a short hash of the node's ID and n.Difference, or "" if Difference is
-// empty. An operator passes the code back to accept exactly that difference on this node.
+// DifferenceCode returns a short hash of the node's ID and of n.Difference, the services and
+// workloads that a reboot or patch would lose or has lost. It returns "" if there are none. An
+// operator passes the code back to accept exactly those losses on this node.
 func (n RolloutNode) DifferenceCode() string {
 	if len(n.Difference) == 0 {
 		return ""
@@ -66,7 +68,8 @@ func (n RolloutNode) DifferenceCode() string {
 	return hex.EncodeToString(sum[:5])
 }
 
-// AcceptingDifference returns a copy of n in which the entries of Difference are added to GivenUp.
+// AcceptingDifference returns a copy of n that records an operator's consent to losing the services
+// and workloads in n.Difference, by adding them to GivenUp.
 func (n RolloutNode) AcceptingDifference() RolloutNode {
 	n.GivenUp = slices.Concat(n.GivenUp, n.Difference)
 	slices.Sort(n.GivenUp)
@@ -74,8 +77,8 @@ func (n RolloutNode) AcceptingDifference() RolloutNode {
 	return n
 }
 
-// Losses returns NodeImpact.Lost for each node that would lose something, by node ID, in the form
-// that RebootRequest.GiveUp takes. It returns nil if nothing would be lost.
+// Losses returns, by node ID, the services and workloads that would not start again after a reboot.
+// The result can be passed as RebootRequest.GiveUp. It is nil if nothing would be lost.
 func (p ImpactPreview) Losses() (all map[string][]string) {
 	for _, n := range p.Nodes {
 		if len(n.Lost) == 0 {

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// expectReply registers with the boot bus for the reply to the setup script of journal
-// entry e.
+// expectReply prepares to receive the progress reports and the final reply of the setup script that
+// journal entry e describes. They arrive over the boot bus, the new machine's connection to its booter.
 func (i *installer) expectReply(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
@@ -21,9 +21,9 @@ func (i *installer) expectReply(e entry) {
 	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.handleProgress(e, p) })
 }
 
-// awaitReply waits in the background for the machine's reply. It keeps waiting after
-// the install is abandoned, because the machine must not be sent another script until
-// this one has ended.
+// awaitReply waits in the background for the machine's reply to the setup script of journal entry
+// e, and records the outcome. It keeps waiting for up to an hour past the install's deadline, even
+// if the install is abandoned, because the machine must not get another script while this one runs.
 func (i *installer) awaitReply(ctx context.Context, e entry) {
 	i.mu.Lock()
 	pending := i.awaited[e.ServerUUID]
@@ -32,6 +32,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 		timeout := time.After(e.GiveUp.Sub(i.o.Now()) + time.Hour)
 		defer pending.forget()
 		defer i.progress.deleteMachine(e.ServerUUID)
+		// Some agents never report progress. For them, log at least that the script is running.
 		noProgress := time.AfterFunc(progressGrace, func() { i.addRunningStep(e, e.At) })
 		defer noProgress.Stop()
 		select {
@@ -45,7 +46,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 				if err == nil {
 					return
 				}
-				if errors.Is(err, errStale) || ctx.Err() != nil {
+				if errors.Is(err, errStale) || ctx.Err() != nil { // errStale: an outcome is already recorded
 					return
 				}
 				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
@@ -58,6 +59,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 // handleReply notes that the setup script of journal entry e has ended, and records its outcome.
 func (i *installer) handleReply(e entry, r busReply) error {
 	i.mu.Lock()
+	// The machine may have rebooted and be running another script, which must stay listed.
 	if i.running[e.ServerUUID].boot == bootID(e.Session, e.PublicKey) {
 		delete(i.running, e.ServerUUID)
 	}
@@ -75,6 +77,7 @@ func (i *installer) recordFailure(e entry, reason string) error {
 // install already has one.
 func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) error {
 	o.Session = e.Session
+	// Report every MAC address that the machine has used during this boot.
 	macs := append(slices.Clone(i.o.Seen(e.ServerUUID)), e.MAC)
 	slices.Sort(macs)
 	o.MACs = slices.DeleteFunc(slices.Compact(macs), func(m string) bool { return m == "" })
@@ -110,14 +113,14 @@ func (i *installer) dropState(e entry) {
 func (i *installer) abandon(e entry) {
 	i.mu.Lock()
 	if _, sent := i.running[e.ServerUUID]; sent {
-		delete(i.awaited, e.ServerUUID)
+		delete(i.awaited, e.ServerUUID) // so that dropState does not cancel the wait
 	}
 	i.mu.Unlock()
 	i.dropState(e)
 }
 
-// reportOutcome reports an outcome, retrying until the control plane accepts or
-// permanently rejects it.
+// reportOutcome sends the outcome in journal entry e to the control plane, retrying until the
+// control plane accepts or permanently rejects it.
 func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 	i.flushFinalProgress(ctx, e.ServerUUID)
 	for n := 0; ; n++ {
@@ -133,8 +136,8 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 			return nil
 		case isFinalRejection(err):
 			i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "attempt", e.Attempt, "success", e.Success, "error", err)
-			// A successful entry makes the booter treat the machine as enrolled. After a
-			// rejection, the control plane's boot record must decide instead.
+			// A journal entry with Success set makes the booter treat the machine as enrolled. Clear
+			// the flag, so that the control plane's boot record decides what the machine boots.
 			e.Success = false
 			return i.writeStep(&e, stepReported)
 		}

@@ -35,7 +35,7 @@ type Control struct {
 	metrics *replicaMetrics
 	server  *server // nil until Start
 
-	databaseCheck, blobCheck sharedCheck // see Ready
+	databaseCheck, blobCheck sharedCheck // Ready's checks of the database and of the blob storage
 
 	closing  sync.Once
 	closeErr error
@@ -79,6 +79,7 @@ func (c *Control) openState(ctx context.Context) error {
 	c.cfg.Log.Info("opening the database", "engine", at.Engine(), "location", at.String())
 	self := store.Self{
 		ReplicaID: replicas.ID(c.cfg.Dir, at.ReplicaLogin()), BootID: c.cfg.BootID,
+		// c.Core does not exist yet, so it must be looked up when the function is called.
 		FillLink: func(n *api.Node) { c.Core.MarkConnected(n) },
 	}
 	s, err := c.openAndMigrate(ctx, store.Options{
@@ -100,6 +101,7 @@ func (c *Control) openState(ctx context.Context) error {
 // openFeatures opens the keys, certificates, blob storage and other state that the features need, and
 // creates the first operator. names are the host names and addresses for the server certificate.
 func (c *Control) openFeatures(ctx context.Context, names []string) error {
+	// Let this replica receive new master keys from other replicas.
 	if err := c.Keys.AcceptOffers(); err != nil {
 		return err
 	}
@@ -109,12 +111,14 @@ func (c *Control) openFeatures(ctx context.Context, names []string) error {
 	if err := c.Auth.OpenSSO(); err != nil {
 		return err
 	}
+	// Tell the clock the latest time that is known to have passed, in case the system clock is behind.
 	if err := c.Core.SetClockFloor(ctx); err != nil {
 		return err
 	}
 	if err := c.Images.OpenBlobs(ctx, c.cfg.Blobs); err != nil {
 		return err
 	}
+	// Enter recovery mode if the state directory records changes that the database has lost.
 	if err := c.Recovery.OpenLocalHistory(ctx); err != nil {
 		return err
 	}
@@ -142,7 +146,7 @@ func (c *Control) close(flush bool) error {
 				c.server.stop()
 			}
 			c.Core.Stop()
-			if flush && c.Core.Outdated() == nil { // an outdated replica's writes would be refused
+			if flush && c.Core.Outdated() == nil { // writes are refused once a newer musterd has migrated the database
 				c.closeErr = c.flush()
 			}
 			c.closeErr = errors.Join(c.closeErr, c.Core.Close(), c.Recovery.CloseLocalHistory(flush))

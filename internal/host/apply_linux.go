@@ -67,8 +67,8 @@ func (e *env) loadDeclaration(file string) (resource.Declaration, error) {
 	return d, err
 }
 
-// readSources fills in the content of each file resource of d that names a source file. file is the path
-// from which d was read, and sources are relative to its directory.
+// readSources fills in the content of each file resource of d that names a source file. Sources are
+// relative to the directory of the given file, from which d was read.
 func readSources(d *resource.Declaration, file string) error {
 	for _, r := range d.Resources {
 		if r.File == nil || r.File.Source == "" {
@@ -87,7 +87,7 @@ func readSources(d *resource.Declaration, file string) error {
 	return nil
 }
 
-// copyFile reads a whole file into to with a single allocation.
+// copyFile reads the whole named file into the builder, with a single allocation.
 func copyFile(to *strings.Builder, name string) error {
 	f, err := os.Open(name)
 	if err != nil {
@@ -122,7 +122,8 @@ func (e *env) readInput(name string) ([]byte, error) {
 	}
 	_, err := b.ReadFrom(io.LimitReader(in, resource.MaxBytes+1))
 	if b.Len() > resource.MaxBytes {
-		// Converting the encoding could shrink the truncated text below the limit, and so hide the truncation.
+		// Skip the conversion to UTF-8 below. It could shrink the truncated text below the limit, and so
+		// hide the truncation.
 		return b.Bytes(), err
 	}
 	return textfile.From(b.Bytes(), err)
@@ -158,7 +159,7 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 
 // declarationToApply returns the control plane's declaration, or nil, as the agent would apply it now.
 func declarationToApply(h agent.PersistedState) *resource.Declaration {
-	boot, _ := bootID() // without a boot ID, no exclusive placement starts, which is safe
+	boot, _ := bootID() // an error is safe: without a boot ID, no placement starts that must never run twice
 	return h.ToApply(boot)
 }
 

@@ -12,10 +12,10 @@ import (
 	"muster.internal/internal/host/passwd"
 )
 
-// setRootPassword fetches this boot's one-time root password hash and sets it in the
-// initrd. It returns the hash for the root file system: passwd.NoPassword if there is no
-// URL, or "" (keep the current one) on failure. Errors never include the URL, whose
-// nonce is secret until used.
+// setRootPassword fetches the root password's hash from a URL that works only once, and sets the password
+// in the initrd. It returns the hash, for the caller to set in the root file system too. It returns
+// passwd.NoPassword if there is no URL. On failure it returns "", which means that the current password
+// stays. Errors never include the URL, which is secret until it has been used.
 func (e *env) setRootPassword(ctx context.Context, url string) string {
 	if url == "" {
 		return passwd.NoPassword

@@ -25,6 +25,7 @@ func lvmContent(g *region) api.Content {
 		return api.Content{}
 	}
 	c := api.Content{Kind: "lvm", GUID: id}
+	// The metadata begins with the volume group's name, as in "vg0 {".
 	if name, _, ok := bytes.Cut(metadata[:min(len(metadata), 256)], []byte(" {")); ok {
 		c.Name = inventory.Printable(name)
 	}
@@ -47,6 +48,7 @@ func readPhysicalVolume(g *region) (id string, metadata []byte, found bool) {
 		id = inventory.Printable(header[:32])
 
 		// Find the first metadata area. Its entry follows the list of data areas, which ends with a zero entry.
+		// Each entry has an offset and a size, of 8 bytes each.
 		areas := header[40:]
 		for len(areas) >= 48 && le64(areas) != 0 {
 			areas = areas[16:]
@@ -134,6 +136,7 @@ func logicalVolumes(g *region) map[string]segments {
 		extent := min(number(values[group+"/extent_size"]), 1<<21) * 512 // in bytes
 		for n := range number(count) {
 			segment := group + "/logical_volumes/" + volume + "/segment" + strconv.FormatInt(n+1, 10) + "/"
+			// The stripes setting has the name of a physical volume, and the segment's first extent on it.
 			physical, first, _ := strings.Cut(values[segment+"stripes"], " ")
 			physical = group + "/physical_volumes/" + physical + "/"
 			start := number(values[physical+"pe_start"])*512 + number(first)*extent

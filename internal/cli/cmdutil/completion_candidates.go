@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// completeCommonWords registers the shell completions for the placeholders and flags that mean the
-// same in most commands.
+// completeCommonWords registers the shell completions for the flags, and for the argument names in
+// usage lines (such as MACHINE), that mean the same in most commands.
 func (a *App) completeCommonWords(root *cobra.Command) {
 	a.Complete(root, CompleteNodes, "--node")
 	a.Complete(root, CompleteMachines, "MACHINE")
@@ -40,7 +40,8 @@ func CompleteMachines(ctx context.Context, f Fleet, request CompletionRequest) (
 	return MachineCandidates(all, func(r api.Registration) bool { return accepted == nil || accepted[string(r.State)] }), err
 }
 
-// MachineCandidates returns the UUIDs, hostnames and serial numbers of the machines that accept selects.
+// MachineCandidates returns the UUIDs, hostnames and serial numbers of the machines for which the
+// function accept returns true. As cobra expects, a tab and a description follow each candidate.
 func MachineCandidates(all []api.Registration, accept func(api.Registration) bool) (words []string) {
 	for _, r := range all {
 		if accept(r) {
@@ -117,6 +118,7 @@ func CompleteNICs(ctx context.Context, f Fleet, request CompletionRequest) ([]st
 
 func completeImages(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Images, api.ImageFilter{})
+	// Leave out the images whose name now belongs to another image.
 	all = slices.DeleteFunc(all, func(i api.Image) bool { return i.Replaced })
 	return Candidates(all, func(i api.Image) (string, string) { return i.Name, i.Comment }), err
 }

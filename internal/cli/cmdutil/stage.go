@@ -14,8 +14,8 @@ import (
 const stageInterval = 25 * time.Second
 
 // A stageReporter repeats what a command is doing, and for how long. It prints from its own goroutine, so
-// that a request that hangs is reported too. All output of the command therefore takes the reporter's
-// lock, in a sharedWriter. A nil reporter prints nothing.
+// that a request that hangs is reported too. All output of the command therefore goes through a
+// sharedWriter, which takes the reporter's lock. A nil reporter prints nothing.
 type stageReporter struct {
 	stderr   io.Writer
 	interval time.Duration
@@ -55,7 +55,8 @@ func (s sharedWriter) Write(p []byte) (int, error) {
 }
 
 // BeginStage declares that the command does something that can be slow, such as "building the image". Until
-// end is called, the stage and the elapsed time are repeated on standard error, in every output format.
+// the returned function is called, that text and the elapsed time are printed periodically on standard
+// error, in every output format.
 // Stages can be nested, and the innermost stage's text is printed. The command must not prompt during a stage.
 func (a *App) BeginStage(stage string) (end func()) {
 	r := a.stages

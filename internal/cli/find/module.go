@@ -37,16 +37,17 @@ func placementsOf(ctx context.Context, f api.Fleet, module string) ([]api.Placem
 	if err != nil {
 		return nil, err
 	}
-	// The control plane does not reveal to an operator with a selector which modules exist. Such an
-	// operator gets an empty list for an unknown module too.
+	// An operator whose access is limited to some nodes is not told which modules exist. For an
+	// unknown module, the control plane gives such an operator an empty list instead of an error.
 	if len(all) == 0 && cmdutil.IsLimited(ctx) {
 		return nil, api.Problemf(api.CodeNotFound, "none of your nodes runs a module named %q", module)
 	}
 	return all, nil
 }
 
-// Module returns the name of the module that ref stands for. An unknown name is returned as it is, for the
-// control plane to refuse.
+// Module returns the name of the module that the command-line argument ref stands for. ref may also
+// name a related object; see OtherKind. An unknown name is returned as it is, for the control plane
+// to refuse.
 func Module(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return orUnchanged(ctx, f, ref, KindModule)
 }
@@ -60,7 +61,9 @@ func Rollout(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return orUnchanged(ctx, f, ref, KindRollout)
 }
 
-// orUnchanged calls OtherKind, and returns ref unchanged if ref names no object of another kind.
+// orUnchanged handles a ref that names an object of another kind than the wanted one: as OtherKind
+// does, it returns the ID of the related object of the wanted kind, or an error. It returns any other
+// ref unchanged.
 func orUnchanged(ctx context.Context, f api.Fleet, ref string, want Kind) (string, error) {
 	id, err := OtherKind(ctx, f, ref, want, nil)
 	if err != nil {
@@ -69,7 +72,8 @@ func orUnchanged(ctx context.Context, f api.Fleet, ref string, want Kind) (strin
 	return cmp.Or(id, ref), nil
 }
 
-// FirstArgument makes c run with its first argument, if it has one, replaced by the result of resolve.
+// FirstArgument wraps command c, so that its first argument, if there is one, is translated by the
+// function resolve before the command runs. It returns c.
 func FirstArgument(a *cmdutil.App, resolve func(context.Context, api.Fleet, string) (string, error), c *cobra.Command) *cobra.Command {
 	run := c.RunE
 	c.RunE = a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

@@ -28,6 +28,7 @@ import (
 // checkInputs returns an error if a program that the plan needs is missing, or if the SSH keys, the image
 // or the boot loaders that the user supplied are unusable.
 func (s *setup) checkInputs() error {
+	// s.bundle names the bundle, if any, with which muster-host will install and start musterd.
 	if _, err := exec.LookPath("apt-get"); err != nil && s.bundle == postgreSQL {
 		hint := "name your own database in " + controlStore + " in " + controlEnv
 		if s.opts.database != "" {
@@ -78,7 +79,7 @@ func (s *setup) checkInputs() error {
 func (s *setup) checkPorts(ctx context.Context) error {
 	type socket struct{ program, device, network, host, port string }
 	var all []socket
-	if s.controlEnv != "" {
+	if s.controlEnv != "" { // the plan writes musterd's configuration
 		all = append(all, socket{"musterd", "", "tcp", "", "8443"})
 	}
 	if s.addBooter {
@@ -106,8 +107,8 @@ func (s *setup) checkPorts(ctx context.Context) error {
 	return nil
 }
 
-// tryListening opens and closes a listening socket on the interface device, or on all interfaces if
-// device is empty.
+// tryListening opens and closes a listening socket on the named network interface, or on all
+// interfaces if the argument device is empty.
 func tryListening(ctx context.Context, device, network, address string) (err error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		controlErr := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), device) })

@@ -55,16 +55,16 @@ type outcomes int
 const (
 	accepted outcomes = 1 << iota
 	dropped
-	returned  // the packet leaves the chain without a verdict
+	returned  // the packet leaves the chain, neither accepted nor dropped
 	continued // the packet goes on to the chain's next rule
 )
 
-// replace returns the set with the outcome from, if it has that, replaced by the outcome to.
-func (set outcomes) replace(from, to outcomes) outcomes {
-	if set&from == 0 {
+// replace returns the set with oldOutcome replaced by newOutcome. A set without oldOutcome is unchanged.
+func (set outcomes) replace(oldOutcome, newOutcome outcomes) outcomes {
+	if set&oldOutcome == 0 {
 		return set
 	}
-	return set&^from | to
+	return set&^oldOutcome | newOutcome
 }
 
 // warning returns a warning that names the packets that the firewall drops or may drop. It returns ""
@@ -113,7 +113,7 @@ func (w firewall) filter(p packet) outcomes {
 		if got == dropped {
 			return dropped
 		}
-		result |= got & dropped
+		result |= got & dropped // remember if this chain may drop the packet
 	}
 	return result
 }
@@ -177,6 +177,7 @@ func matchesPattern(pattern, value string) bool {
 		if prefix, err := netip.ParsePrefix(pattern); err == nil {
 			return prefix.Contains(address)
 		}
+		// If the pattern is no range of addresses, parsing fails and leaves invalid addresses.
 		low, _ := netip.ParseAddr(first)
 		high, _ := netip.ParseAddr(last)
 		inRange := low.Compare(address) <= 0 && address.Compare(high) <= 0 // false if high is invalid

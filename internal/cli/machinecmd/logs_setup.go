@@ -61,6 +61,7 @@ func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regi
 		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", find.Argument(ctx, f, r))
 		previousAttempt := r.SetupAttempt
 		printedReason := ""
+		// The function returns what it is still waiting for, or "" to end the wait.
 		err := a.Await(ctx, func(ctx context.Context) (string, error) {
 			current, err := f.Registration(ctx, r.ServerUUID)
 			switch {

@@ -60,6 +60,7 @@ func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 			fmt.Fprintf(w, "\nand %s; use -o wide to list them all\n", api.Count(len(d.LaterSteps)-i, "more step"))
 			break
 		}
+		// Step 1 is d.Report, so the later steps are numbered from 2.
 		fmt.Fprintf(w, "\nStep %d, after the previous step is applied:\n", i+2)
 		a.PrintPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
 		if a.Output == "wide" {
@@ -75,8 +76,9 @@ func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	}
 }
 
-// printLastPlan prints the result of the last planning run, those of its waits and refusals that the preview
-// does not repeat, and any failures to deliver declarations. title returns the name to show for a node ID.
+// printLastPlan prints the result of the planner's last real run, and any failures to deliver
+// declarations. It also lists the changes that the run postponed or refused, unless the preview d lists
+// them too. The function title returns the name to show for a node ID.
 func printLastPlan(a *cmdutil.App, w io.Writer, d api.PlanPreview, title func(string) string) {
 	if l := d.Last; l != nil {
 		result := "no changes"

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/textfile"
 )
 
-// minPassphrase is the length below which an archive could be opened by guessing.
+// minPassphrase is the minimum length of a backup's passphrase. A shorter one could be guessed.
 const minPassphrase = 12
 
 // readPassphrase returns the passphrase in a file.

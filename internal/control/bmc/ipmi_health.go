@@ -22,10 +22,10 @@ import (
 
 const (
 	maxSensorRecords = 1024
-	maxNewLogEntries = 1000 // read in one check; the next check continues from there
-	lastRecord       = 0xffff
-	bmcAddress       = 0x20
-	codeNotPresent   = 0xcb
+	maxNewLogEntries = 1000   // event log entries that one check reads; the next check reads on
+	lastRecord       = 0xffff // the "next record" ID that marks the end of a list
+	bmcAddress       = 0x20   // the BMC's own address among the machine's controllers
+	codeNotPresent   = 0xcb   // the completion code for a sensor or record that does not exist
 )
 
 // faultStates says which states of a sensor are faults. In each mask, bit n stands for the state with offset n.
@@ -175,7 +175,7 @@ func (d *ipmiDriver) listSensors(ctx context.Context) (all []sensor, _ error) {
 func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []byte, next uint16, err error) {
 	const headerSize, pieceSize = 5, 16
 	var r storage.GetSDRResponse
-	request := &storage.GetSDRRequest{RecordID: id, ReadBytes: 0xff}
+	request := &storage.GetSDRRequest{RecordID: id, ReadBytes: 0xff} // 0xff asks for the whole record
 	err = d.exchange(ctx, request, &r)
 	if err == nil {
 		return r.RecordData, r.NextRecordID, nil
@@ -184,7 +184,8 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 		return nil, 0, err
 	}
 
-	// The BMC refused to send the whole record. Reading in pieces needs a reservation.
+	// The BMC refused to send the whole record. IPMI allows reading in pieces only with a
+	// reservation ID, which becomes invalid if the repository changes between the pieces.
 	var reservation storage.ReserveSDRRepoResponse
 	if err := d.exchange(ctx, &storage.ReserveSDRRepoRequest{}, &reservation); err != nil {
 		return nil, 0, err
@@ -196,7 +197,7 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 			return nil, 0, err
 		}
 		if len(r.RecordData) == 0 {
-			return nil, 0, completionError(0)
+			return nil, 0, completionError(0) // treat an empty piece as a refusal, or the loop would never end
 		}
 		record = append(record, r.RecordData...)
 		if len(record) >= headerSize {
@@ -207,7 +208,8 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 	return record, r.NextRecordID, nil
 }
 
-// parseSensor returns false for a record that describes no sensor with a reading.
+// parseSensor decodes a record of the BMC's sensor repository. It returns false if the record is
+// malformed, or does not describe a sensor that can be read.
 func parseSensor(record []byte) (_ sensor, ok bool) {
 	defer func() { recover() }() // go-ipmi panics if a length in the record is wrong
 	switch r, err := types.ParseSDR(record, 0); {
@@ -235,7 +237,8 @@ func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors [
 		if names[s.name] > 1 { // Dell calls many sensors "Temp" or "Status"
 			s.name = fmt.Sprintf("%s %d", s.name, names[s.name])
 		}
-		// The sensors of other controllers, such as Intel's Management Engine, would need bridged requests.
+		// Skip sensors that have no fault states. Also skip those of other controllers, such as Intel's
+		// Management Engine, because the BMC would have to be asked to forward (bridge) each request.
 		if uint8(s.owner.OwnerID()) != bmcAddress || s.faults() == (faultStates{}) {
 			continue
 		}
@@ -253,6 +256,7 @@ func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors [
 			}
 			return nil
 		})
+		// A completionError is the BMC's refusal of this one reading. Any other error ends the check.
 		if err != nil && !errors.As(err, new(completionError)) {
 			return err
 		}
@@ -293,8 +297,8 @@ func (s sensor) rate(value uint8, active uint16) (_ api.Severity, message string
 }
 
 // checkLog reads the new entries of the system event log. h.LogCursor is the whole last entry that was
-// read, in hex. A timestamp would not do as the cursor, because it may count from the BMC's start, and
-// neither would an ID, because clearing the log resets the IDs.
+// read, in hex. An entry's timestamp alone would not identify it, because timestamps may count from the
+// BMC's start. Neither would its ID, because clearing the log resets the IDs.
 func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sensor) error {
 	const entrySize = 16
 	var info storage.GetSELInfoResponse
@@ -316,7 +320,7 @@ func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sen
 	// Continue after the cursor's entry if the log still has it, and otherwise from the start.
 	var next uint16 // 0 is the first entry
 	if last, _ := hex.DecodeString(h.LogCursor); len(last) == entrySize {
-		r, err := read(binary.LittleEndian.Uint16(last))
+		r, err := read(binary.LittleEndian.Uint16(last)) // an entry begins with its ID
 		switch {
 		case hasCode(err, codeNotPresent):
 		case err != nil:
@@ -347,7 +351,8 @@ func (d *ipmiDriver) checkLog(ctx context.Context, h *healthCheck, sensors []sen
 	return fmt.Errorf("it has more than %d new entries; the next check reads on", maxNewLogEntries)
 }
 
-// parseEvent returns false for an entry that is not about a fault, or has a vendor's own format.
+// parseEvent decodes an entry of the system event log, and looks up its sensor's name in the given
+// list. It returns false for an entry that is not about a fault, or has a vendor's own format.
 func parseEvent(entry []byte, sensors []sensor) (_ event, ok bool) {
 	parsed, err := types.ParseSEL(entry)
 	if err != nil {
@@ -386,6 +391,7 @@ func parseEvent(entry []byte, sensors []sensor) (_ event, ok bool) {
 // or other firmware.
 func (d *ipmiDriver) inventory(ctx context.Context) Inventory {
 	found := Inventory{Settings: map[string]string{}}
+	// If the query fails, the inventory lists no firmware.
 	d.queryVerified(ctx, func(ctx context.Context) error {
 		r, err := d.client.GetDeviceID(ctx)
 		if err != nil {

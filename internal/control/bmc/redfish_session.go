@@ -22,7 +22,10 @@ func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err
 	header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(d.Username+":"+d.Password)))
 	resp, err = d.sendPassword(ctx, r)
 	if s := statusOf(err); errors.Is(err, ErrCredentials) && s != nil && !s.offersBasic {
-		// The BMC may support only sessions. Opening a session uses up the second of the MaxRefusedLogins attempts.
+		// The BMC refused the password and does not offer Basic authentication, so it may support only
+		// sessions. Use them from now on. If the password is wrong, opening a session is the second refused
+		// login, and so reaches MaxRefusedLogins. It is tried at once only for a password that has not
+		// worked before.
 		d.useSessions = true
 		if !d.Confirmed && !isTemporary(err) {
 			header.Del("Authorization")
@@ -34,7 +37,7 @@ func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err
 
 // sendPassword sends a request that contains the password. If a login was refused a moment ago, it first
 // reads the service root, which needs no password. A BMC that refuses even that is still starting, and
-// sending it the password would waste the last login attempt.
+// sending it the password would waste the last attempt that MaxRefusedLogins allows.
 func (d *redfishDriver) sendPassword(ctx context.Context, r request) (resp response, err error) {
 	err = d.withPassword(ctx, func(justRefused bool) (err error) {
 		if justRefused {
@@ -95,7 +98,9 @@ func (d *redfishDriver) openSession(ctx context.Context) error {
 	}
 
 	// Remember the session's path for logging out. Otherwise the BMC would run out of sessions, and
-	// fencing would fail. The Location header may be missing, or contain another host name for the BMC.
+	// muster could no longer power off an expunged machine. The path comes from the Location header or,
+	// if that is missing, from the body. Only the path is kept, because the header may have another host
+	// name for the BMC.
 	var session link
 	decode(resp.body, &session)
 	if u, err := url.Parse(cmp.Or(resp.header.Get("Location"), session.Path)); err == nil {
@@ -109,12 +114,12 @@ func (d *redfishDriver) openSession(ctx context.Context) error {
 }
 
 // logInAgain repeats the Redfish login after IPMI has refused the same account. A successful login resets
-// the account's count of refused logins. Without that, an account that may use Redfish but not IPMI would
-// have its polls of the power state suspended. If the login fails, the count stays.
+// the account's count of refused logins. Otherwise, if the account may use Redfish but not IPMI, the
+// refusals would make muster stop polling the machine's power state. If the login fails, the count stays.
 func (d *redfishDriver) logInAgain(ctx context.Context) {
 	d.closeSession(ctx)
 	d.loggedIn = false
-	d.system(ctx)
+	d.system(ctx) // read the ComputerSystem only to cause a login; the result is not needed
 }
 
 func (d *redfishDriver) closeSession(ctx context.Context) error {
@@ -123,7 +128,8 @@ func (d *redfishDriver) closeSession(ctx context.Context) error {
 	if r.path == "" {
 		return nil
 	}
-	// Do not use d.read: it calls BeforeRead, which could open another session.
+	// Retry directly instead of with d.read. That would call the hook BeforeRead, which may poll the
+	// power state and so open another session.
 	return d.retry(ctx, func(ctx context.Context) error { return errorOf(d.transport.send(ctx, r)) }, mayResend)
 }
 
@@ -150,7 +156,8 @@ func (d *redfishDriver) get(ctx context.Context, path string) (*resource, error)
 }
 
 // change sends a request that changes something. A BMC that is briefly in the wrong state refuses such a
-// request with all kinds of statuses, so a refusal is final only if it names a fault of the request.
+// request with all kinds of statuses, so a refusal counts as temporary unless the BMC says that the
+// request itself is wrong.
 func (d *redfishDriver) change(ctx context.Context, r request) error {
 	err := d.write(ctx, func(ctx context.Context) error { return errorOf(d.send(ctx, r)) })
 	if s := statusOf(err); s != nil && s.mayDependOnState() {
@@ -161,7 +168,8 @@ func (d *redfishDriver) change(ctx context.Context, r request) error {
 
 func (d *redfishDriver) close(ctx context.Context) error {
 	defer d.transport.next.CloseIdleConnections()
-	// A task that has used up its budget must still delete its session.
+	// The budget limits the bytes that this connection may receive, and blocks all requests once it is
+	// used up. Replace it with a fresh one, so that the session can still be deleted.
 	d.transport.budget.end(nil)
 	d.transport.budget = sharedPool.newBudget()
 	defer d.transport.budget.end(nil)

@@ -139,7 +139,8 @@ func buildMachineImport(r *request, d *dialog) error {
 		preview, err = r.api.ImportMachines(r.ctx, request)
 		d.Impacts = api.ImpactsOf(err)
 		if d.Impacts != nil {
-			// The API returns no result until the impacts are accepted, so accept them for a second dry run.
+			// The import would disrupt some modules, and the API returns no result until the request
+			// confirms those modules. Confirm them in a second dry run, to get the preview.
 			for _, i := range d.Impacts {
 				request.Confirm = append(request.Confirm, i.Module)
 			}

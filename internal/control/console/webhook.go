@@ -105,7 +105,7 @@ func webhookPage(r *request) (*page, error) {
 	return p.add(newCard("Deliveries", t.paginate(r, deliveries.Next))), nil
 }
 
-// attemptResult describes the latest attempt of a delivery.
+// attemptResult describes the latest attempt to send a webhook event: its HTTP status and duration.
 func attemptResult(d api.WebhookDelivery) value {
 	switch {
 	case d.AttemptedAt == nil:
@@ -152,7 +152,8 @@ func webhookDeliveryPage(r *request) (*page, error) {
 }
 
 // showQueued makes the dialog go to the page of a delivery that was just queued, where its result will
-// appear. name is the webhook's name. err is the error of the call that queued it, and is passed through.
+// appear. name is the webhook's name. err is the error of the call that queued the delivery, and is
+// returned unchanged.
 func (d *dialog) showQueued(name string, queued api.WebhookDelivery, err error) error {
 	n := strconv.FormatInt(queued.Number, 10)
 	d.Done = "Queued delivery " + n

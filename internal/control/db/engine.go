@@ -29,14 +29,14 @@ import (
 type engine interface {
 	// open opens the connection pools for migrations and for reads.
 	open(ctx context.Context, at Location) (writer, reader *sql.DB, err error)
-	// connect opens the writer's connection.
+	// connect opens the single connection on which this process runs its write transactions.
 	connect(ctx context.Context) (*conn, error)
 	close() error
 	dialect() goose.Dialect
 	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
 	rewritePlaceholders(text string) string
-	// beginWriteSQL returns the statement that starts a write transaction. With slow, other replicas
-	// wait longer before they end the transaction as stalled; see slowStalledAfter.
+	// beginWriteSQL returns the statement that starts a write transaction. If the argument slow is
+	// true, other replicas wait longer before they abort the transaction as stalled; see slowStalledAfter.
 	beginWriteSQL(slow bool) string
 	classifyError(err error) errorClass
 	// checkPresent returns an error if the open database was removed or replaced, or is known
@@ -111,8 +111,8 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
-	// Free some space in case the disk is full: even a read creates the index file of the write-ahead
-	// log.
+	// The ballast is a set of filler files that reserve disk space. Delete a part of it in case the disk
+	// is full, because even a read creates the index file of the write-ahead log.
 	e.ballast().Release(diskspace.PieceBytes)
 	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
 }
@@ -121,13 +121,13 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 // it grow. SQLite would otherwise keep its greatest size until the next restart.
 const walLimit = "journal_size_limit(67108864)"
 
-// These pragmas set the size of the writer's page cache, in KiB. The cache takes twice its nominal
-// size, because the allocator rounds each page up. A statement that stores a huge value would fill the
-// cache with pages that nobody reads again, so such a statement runs with smallCache.
+// These pragmas set the size of the writer's page cache; a negative size is in KiB. The cache takes
+// twice its nominal size, because the allocator rounds each page up. A statement that stores a huge
+// value would fill the cache with pages that nobody reads again, so such a statement runs with smallCache.
 const (
 	writerCache = "cache_size(-16000)"
 	smallCache  = "cache_size(-1000)"
-	hugeValue   = 256 << 10 // bytes
+	hugeValue   = 256 << 10 // the size in bytes above which a value counts as huge
 )
 
 // openMemory opens an in-memory database shared by all connections of this process.
@@ -177,8 +177,9 @@ func (e *sqlite) openPools(ctx context.Context, writerPragmas ...string) (writer
 }
 
 func (e *sqlite) connect(ctx context.Context) (*conn, error) {
-	// While the database was being opened, the pool kept its connection, because each new connection
-	// parses the schema. From now on, a connection that the writer discards must really be closed.
+	// While the database was being opened, the pool kept its idle connection, to avoid parsing the schema
+	// again for a new one. From now on it keeps none, so that a connection which the writer discards is
+	// really closed, and not handed out again.
 	e.writer.SetMaxIdleConns(0)
 	return newConn(ctx, e, e.writer)
 }
@@ -206,7 +207,7 @@ func (*sqlite) beginWriteSQL(bool) string { return "BEGIN IMMEDIATE" }
 func (*sqlite) isShared() bool            { return false }
 
 // rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
-// $n binds in order of first appearance.
+// $n binds in order of first appearance. It also removes a trailing FOR SHARE, which SQLite lacks.
 func (*sqlite) rewritePlaceholders(text string) string {
 	return strings.ReplaceAll(strings.TrimSuffix(text, ForShare), "$", "?")
 }
@@ -240,7 +241,8 @@ type postgres struct {
 	db      *sql.DB
 }
 
-// readsStandby matches a connection string that explicitly permits a standby, for example for a backup.
+// readsStandby matches a connection string that explicitly permits connecting to a read-only standby
+// server, for example to take a backup.
 var readsStandby = regexp.MustCompile(`(^|[?&\s])target_session_attrs\s*=\s*'?(any|read-only|standby|prefer-standby)\b`)
 
 func (p *postgres) open(ctx context.Context, at Location) (_, _ *sql.DB, err error) {
@@ -248,6 +250,7 @@ func (p *postgres) open(ctx context.Context, at Location) (_, _ *sql.DB, err err
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
 	c.ConnConfig.ConnectTimeout = cmp.Or(c.ConnConfig.ConnectTimeout, 5*time.Second) // for each host
 	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(c.ConnString()), p.log)
+	// Refuse a connection pooler that lets several clients share one server session.
 	if err := checkOwnSessions(ctx, &c.ConnConfig.Config); err != nil {
 		return nil, nil, err
 	}
@@ -313,7 +316,7 @@ func (*postgres) classifyError(err error) errorClass {
 	case "40001", "40P01": // serialization failure, deadlock
 		return retryable
 	case "23505": // unique violation
-		// Two processes took the same audit sequence number.
+		// In the audit table, this means that two processes took the same sequence number.
 		if e.TableName == "audit" {
 			return retryable
 		}

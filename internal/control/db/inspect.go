@@ -31,14 +31,15 @@ func (d *DB) File() string {
 // CheckWritable commits a write that changes nothing.
 func (d *DB) CheckWritable(ctx context.Context) error {
 	return d.Write(ctx, "testing a write", time.Time{}, api.SystemCaller, func(t *Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // do not count this write as a change
 		_, err := t.Exec(touchHeadQuery)
 		return err
 	})
 }
 
-// VerifyRecentAudit verifies the hash chain of the newest limit entries, and that it ends at the
-// stored head. It returns the verdict and the number of entries read.
+// VerifyRecentAudit verifies the hash chain of the given number of newest audit entries. It also
+// checks that the last entry has the sequence number and hash recorded in the table audit_head. It
+// returns the result and the number of entries read.
 func (d *DB) VerifyRecentAudit(ctx context.Context, limit int) (v api.AuditVerdict, read int, err error) {
 	err = d.Snapshot(ctx, "verifying the newest audit entries", func(r *ReadTx) error {
 		var seq int64

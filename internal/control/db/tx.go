@@ -20,10 +20,10 @@ type writeConn struct {
 	conn     *conn
 	seen     Position    // the newest audit position that this process had seen when the transaction began
 	firstErr error       // first database error; once set, the transaction is lost
-	timeout  *time.Timer // cancels the transaction's jobs; nil before they begin
+	timeout  *time.Timer // cancels the callers' queued writes (jobs) if they hang; nil before they begin
 
-	written RowKeys                // what the transaction has written to watchedTables
-	effects map[*Query]writeEffect // caches findEffect
+	written RowKeys                // the keys of the rows that the transaction has written in watchedTables
+	effects map[*Query]writeEffect // the cached result of findEffect for each query
 }
 
 // recordError records the first database error and returns err.
@@ -113,7 +113,8 @@ type Querier interface {
 	Each(q *Query, args []any, f func(scan Scan) error) error
 }
 
-// Tx is one caller's transaction within a group commit.
+// Tx is one caller's transaction. The writer may commit those of several callers together, in one
+// database transaction.
 type Tx struct {
 	ctx          context.Context
 	conn         *writeConn
@@ -254,10 +255,10 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan Scan) error) error {
 	})
 }
 
-// WriteHint runs one statement on a shared database at once, without queueing for the writer or the
-// write lock, and reports whether it changed a row. Use it only for a table whose sole purpose is to
-// spare replicas duplicate work: the write is not audited and wakes no waiters, and no transaction may
-// use that table.
+// WriteHint runs one statement on a PostgreSQL database at once, without queueing for the writer or
+// the write lock, and reports whether it changed a row. The write is not audited, and does not wake
+// the goroutines that wait for changes. Use it only for a table whose sole purpose is to spare
+// replicas duplicate work, and which no transaction uses.
 func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...any) (changed bool, err error) {
 	args, err = storedArgs(args)
 	if err != nil {
@@ -329,8 +330,8 @@ func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	return st, nil
 }
 
-// Load calls f within a read and returns f's result. read is a DB's Read or Snapshot method, and name
-// describes the operation in errors.
+// Load calls f within a read and returns f's result. The argument read is a DB's Read or Snapshot
+// method, and the argument name describes the operation in errors.
 func Load[T any](
 	ctx context.Context, read func(context.Context, string, func(*ReadTx) error) error, name string, f func(*ReadTx) (T, error),
 ) (v T, err error) {

@@ -8,8 +8,9 @@ import (
 	"muster.internal/internal/control/history"
 )
 
-// A generationCache holds, for nodes that are not held, a generation that the database is known
-// to have issued, so that most polls and reports need no query for it.
+// A generationCache remembers, for each node, a generation of its declaration that the database is
+// known to have issued. Most polls and reports then need no query to check that the agent is not
+// ahead of the database. It has no entry for a node that is held; see CheckHold.
 type generationCache struct {
 	mu     sync.Mutex
 	issued map[string]int64
@@ -53,8 +54,10 @@ func (g *generationCache) clear() {
 	g.issued = nil
 }
 
-// checkPollGeneration returns the generation to record for a node whose agent polls. refusal is the error
-// for the agent if it must not receive anything now, because recovery mode is on or its node is held.
+// checkPollGeneration checks the declaration generation that a polling agent reports, and returns the
+// generation to record for its node. refusal is the error for the agent if it must not receive anything
+// now. That is so in recovery mode, and while the node is held, which means that the agent has a
+// declaration that the database may have lost.
 func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll api.LinkPoll) (generation int64, refusal, err error) {
 	reported := poll.CurrentGeneration
 	recovery, err := s.History.Recent(ctx)
@@ -72,7 +75,7 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll a
 		return 0, nil, err
 	}
 	if !h.Held {
-		if !h.Unchecked {
+		if !h.Unchecked { // otherwise the next poll must be checked against the database again
 			s.generations.set(by.NodeID, h.Issued)
 		}
 		return reported, refusal, nil
@@ -81,8 +84,9 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll a
 	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; "+
 		"an admin must review it with muster admin recovery show", reported)
 	p.Type, p.RetryAfter = api.TypeHeld, history.RetrySeconds
-	if !h.Compared {
+	if !h.Compared { // the agent has yet to send the digests of its declaration
 		p.State = api.HeldUncompared
 	}
+	// Record at most the newest generation on which the agent and the database agree.
 	return max(0, min(reported, h.Baseline)), p, nil
 }

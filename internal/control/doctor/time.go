@@ -18,7 +18,7 @@ func (s *Service) checkLag(context.Context) (api.DoctorCheck, error) {
 }
 
 func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
-	now := s.Clock.Latest()
+	now := s.Clock.Latest() // the later of musterd's time and the system's, since either may be right
 	var findings []api.DoctorCheck
 	var lifetimes []string
 	check := func(name string, expiry time.Time, notice time.Duration, next string) {
@@ -47,6 +47,7 @@ const nodeCertificateNotice = 7 * day
 
 func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, error) {
 	now := s.Now()
+	// Find the certificates that were issued so long ago that they expire within the notice period.
 	nodes, err := s.delivery.FindOldCertificates(ctx, now.Add(nodeCertificateNotice-api.CertificateTTL))
 	if err != nil {
 		return api.DoctorCheck{}, err
@@ -66,7 +67,7 @@ func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, e
 // maxServerSkew is the tolerated difference between a replica's clock and the database server's.
 const maxServerSkew = 10 * time.Second
 
-// checkServerClocks checks that this replica's clock is plausible and agrees with its system clock. On
+// checkServerClocks checks that the time which musterd keeps is plausible and agrees with the system clock. On
 // PostgreSQL, it also compares each running replica's clock with the database server's.
 func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error) {
 	doubt, err := s.ClockDoubt(ctx)
@@ -111,8 +112,8 @@ func (s *Service) checkBooterClocks(ctx context.Context) (api.DoctorCheck, error
 	return s.checkClocksOf(ctx, api.RefBooter, "running booters")
 }
 
-// checkClocksOf reports the clock skews that the fleet status lists for nodes or for booters. objects
-// names them in the message for a check that passes.
+// checkClocksOf reports the clock skews that the fleet status lists for nodes or for booters. The
+// argument objects, such as "connected nodes", is used in the message if there is no skew.
 func (s *Service) checkClocksOf(ctx context.Context, kind api.RefKind, objects string) (api.DoctorCheck, error) {
 	snapshot, err := s.status.FleetSnapshot(ctx)
 	if err != nil {

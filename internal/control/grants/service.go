@@ -15,7 +15,7 @@ import (
 
 // Config holds the settings of the service.
 type Config struct {
-	// Provider replaces provider.New, unless it is nil.
+	// Provider creates the driver for a provider. If it is nil, provider.New is used.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	Allow    []netip.Prefix // see egress.NewSender
 }

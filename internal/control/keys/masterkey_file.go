@@ -40,7 +40,7 @@ func CreateMasterKey(path string) error {
 }
 
 // ReadMasterKeys returns the keys in a file, which has one on each line. There is more than one
-// only around a rotation.
+// only while the master key is being rotated, or just before or after.
 func ReadMasterKeys(path string) (keys [][]byte, err error) {
 	b, err := textfile.From(os.ReadFile(path))
 	if err != nil {

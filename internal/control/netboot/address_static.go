@@ -35,12 +35,13 @@ var (
 // count as conflicts.
 type AddressUser struct {
 	ServerUUID string   // empty if the NIC has no known machine
-	MACs       []string // the NICs whose reservations it may use
+	MACs       []string // the machine may use the addresses that are reserved for these NICs
 }
 
 // CheckAddressUnused checks an address that an operator has chosen for a machine. It returns a problem
 // if muster knows of anything else that has the address: a gateway, name server, relay or booter, the
-// reservation of another NIC, or the static address of another machine. field names the input in errors.
+// reservation of another NIC, or the static address of another machine.
+// Errors refer to the address by the name in the argument field.
 func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user AddressUser) error {
 	policy, err := store.FindBootPolicy(from)
 	if err != nil {
@@ -77,11 +78,11 @@ func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user Addre
 }
 
 // CheckNotInstalled returns a conflict if another machine's cloud image was installed with the address.
-// A node's own declaration is checked only with this function and not with CheckAddressUnused, because
-// the node may itself be a gateway or a booter.
+// An address that is declared directly on a node is checked only with this function and not with
+// CheckAddressUnused, because the node may itself be a gateway or a booter.
 func CheckNotInstalled(from db.Querier, at netip.Addr, serverUUID string) error {
 	var uuid, hostname string
-	pattern := "% " + at.String() + " %" // see SaveStaticAddresses
+	pattern := "% " + at.String() + " %" // SaveStaticAddresses stores each address between spaces
 	taken, err := from.Get(staticHolderQuery, []any{pattern, serverUUID}, &uuid, &hostname, new(string))
 	if err != nil {
 		return err
@@ -107,8 +108,8 @@ func SaveStaticAddresses(t *store.Tx, user AddressUser, addresses []netip.Addr) 
 	return err
 }
 
-// addStaticAddresses adds to set the static addresses of all installed cloud images and of all nodes'
-// network resources.
+// addStaticAddresses adds to the given set the static addresses of all installed cloud images
+// and of all nodes' network resources.
 func addStaticAddresses(from db.Querier, set map[netip.Addr]bool) error {
 	return from.Each(staticAddressesQuery, nil, func(scan db.Scan) error {
 		var list string

@@ -10,9 +10,10 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ApplyLabels gives each node in list exactly its listed labels within t. With prune, the other nodes
-// lose all labels except those that were imported with their expected machine. Mistakes in list are added
-// to invalid instead of being returned. The caller must review the change; see planning.ReviewChange.
+// ApplyLabels gives each listed node exactly its listed labels. If prune is true, every other node
+// loses its labels, except those that it got from an imported list of machines. Mistakes in the list
+// are collected in the argument invalid instead of being returned. The caller must check the effect on
+// placements with planning.ReviewChange.
 func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.FieldErrors) error {
 	all, err := store.FindLiveNodes(t)
 	if err != nil {
@@ -47,7 +48,8 @@ func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.
 	return nil
 }
 
-// pruneLabels removes all labels of a node except those that were imported with its expected machine.
+// pruneLabels removes all labels of a node except those that its entry in the imported list of
+// machines (its api.ExpectedMachine) has with the same value.
 func pruneLabels(t *store.Tx, n *api.Node) error {
 	expected, err := store.FindExpected(t, store.MatchedExpectedQuery, n.ServerUUID)
 	if err != nil {
@@ -72,7 +74,7 @@ func replaceLabels(t *store.Tx, n *api.Node, labels map[string]string) error {
 // node, even if another node has that ID as its name.
 type Index map[string][]*api.Node
 
-// NewIndex returns an index of pointers into all.
+// NewIndex returns an index of the given nodes. It points into the slice, and does not copy the nodes.
 func NewIndex(all []api.Node) Index {
 	x := Index{}
 	for i := range all {

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Tombstone returns the record that locks out an expunged machine, given its UUID in
-// either byte order, or nil.
+// Tombstone returns the record that locks out the expunged machine with the given UUID, or nil if
+// there is none. It tries both byte orders in which an SMBIOS UUID can be reported.
 func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, error) {
 	var found *api.Expunged
 	err := s.Snapshot(ctx, "reading a tombstone", func(r *db.ReadTx) error {
@@ -36,13 +36,16 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 	return found, err
 }
 
-// ExpungeNode expunges a node, and returns it with the progress of what follows. It is refused if the node
-// still works and has the last copy of a module's data, unless x.AbandonData names the module.
+// ExpungeNode expunges a node, and returns it with the progress of the steps that follow, such as
+// powering it off. It is refused if the node still works and has the last copy of a module's data,
+// unless x.AbandonData names the module.
 func (op Operations) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	// Describe the change, so that a dry run can preview its effect on workloads.
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Nodes: []string{nodeID}, ConfirmOff: x.ConfirmOff})
 	if err := op.erasure.CheckMayErase(ctx, x.Erase); err != nil {
 		return api.NodeDetail{}, err
 	}
+	// A transaction with the returned context fails if it would lose the last copy of a module's data.
 	guarded, err := op.planning.GuardLoss(ctx, []string{nodeID}, nil, x.AbandonData)
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -84,6 +87,7 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 		if changed {
 			err = expungeMachine(t, m, next, x.Reason)
 		} else {
+			// The node is already gone. Accept the request only as a retry of the original expunge.
 			err = store.CheckRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
 		if err != nil {
@@ -99,6 +103,7 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 		if !x.ConfirmOff {
 			return nil
 		}
+		// Record the operator's word that the machine is off, so that its placements can be replaced.
 		return power.Fence(t, m.Node, api.FenceOperator, x.Reason)
 	})
 	if err != nil {
@@ -107,8 +112,8 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 	return s.LoadNode(ctx, nodeID)
 }
 
-// expungeMachine marks the node's placements as lost, and saves the machine in the expunged state next.
-// It audits the expunge under both the node and the registration.
+// expungeMachine marks the node's placements as lost, and saves the machine in the given expunged
+// state. It writes one audit entry for the node and one for the registration.
 func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
 	d := db.Detail{
 		"from": m.Node.Policy, "node_id": m.Node.ID, "server_uuid": m.UUID,

@@ -9,9 +9,10 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ApplyModules makes each of modules the desired version, and with prune removes all other modules.
-// Mistakes in the modules are added to invalid and not returned. The notes are for the operator.
-// The caller must review the change; see ReviewChange.
+// ApplyModules stores each given module and makes it the desired version. If prune is true, it removes
+// all other modules. Mistakes in the modules are collected in the argument invalid instead of being
+// returned. The notes are remarks for the operator, for example about missing dependencies. The caller
+// must check the effect on placements with ReviewChange.
 func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *store.FieldErrors) (notes []string, err error) {
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {
@@ -64,7 +65,7 @@ func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *sto
 }
 
 // isDesired reports whether m equals its module's desired version, which need not be
-// the newest.
+// the newest version. If m has no version number, only the content is compared.
 func isDesired(m module.Module, desired []api.ModuleVersion) bool {
 	i := slices.IndexFunc(desired, func(v api.ModuleVersion) bool { return v.Name == m.Name })
 	if i < 0 {

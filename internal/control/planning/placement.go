@@ -83,9 +83,9 @@ type placementSync struct {
 	prev, next *api.Blueprint
 	seq        int64               // sequence number of the new target's audit entry
 	target     api.BlueprintTarget // the previous target
-	nodes      map[string]string   // node ID by placement ID, for finding a move's source
+	nodes      map[string]string   // node ID by placement ID, for finding the node that a placement moves from
 	changes    []placementChange   // changes not yet written
-	overdue    []placementChange   // placements that have just become overdue
+	overdue    []placementChange   // placements whose current phase has just outlasted its deadline
 }
 
 // placementChange is a placement that differs from the previous target blueprint.
@@ -130,9 +130,9 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 	return f.auditOverdue()
 }
 
-// checkGenerationsUnused rejects a plan if it gives one of the nodes a generation number that was taken
-// during planning, for example by the update of a secret. The planned declaration would otherwise look as
-// if it had been published, and never be sent.
+// checkGenerationsUnused rejects the new blueprint if it gives one of the listed nodes a generation
+// number that another change, such as the update of a secret, has used while the planner ran. The
+// planned declaration would otherwise look as if it had been published, and never be sent.
 func (f *placementSync) checkGenerationsUnused(nodeIDs []any) error {
 	var conflictingNode string
 	var newest int64
@@ -206,8 +206,8 @@ func placementInList(all []api.BlueprintPlacement, id string, likelyIndex int) *
 	return &all[i]
 }
 
-// applyBatch writes a batch of placement changes with their audit entries, and triggers hooks
-// for lost placements.
+// applyBatch writes a batch of placement changes with their audit entries. For each placement
+// that has just become lost, it triggers the on_expunge hooks of the placement's module.
 func (f *placementSync) applyBatch(all []placementChange) error {
 	var ids []any
 	for _, c := range all {
@@ -413,7 +413,8 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
 		condition := "state IN ('reserved', 'placed', 'moving')"
-		// A list for people also shows the removed placements that their nodes may still have.
+		// A list that asks for the status, and for no particular state, also shows the removed placements
+		// that may still exist on their nodes.
 		var ids []any
 		if f.State == "" && f.WithStatus {
 			_, target, err := s.LoadTarget(ctx)
@@ -440,8 +441,8 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	})
 }
 
-// maxListedRemovals limits the unconfirmed removals in a list of placements, which bounds the size of its
-// query. Further removals appear as the listed ones are confirmed.
+// maxListedRemovals limits how many removed placements a list shows while they may still exist on their
+// nodes. Each adds a term to the SQL query. Further ones appear once the listed ones are gone.
 const maxListedRemovals = 200
 
 // findUnconfirmedRemovals returns the IDs of the removed placements in b that may still exist on their
@@ -487,7 +488,8 @@ func findHeldNodes(from db.Querier) (heldNodes, error) {
 	return db.Map[string, api.RegistrationState](from, heldNodesQuery)
 }
 
-// mark returns p with NodeHeld set to the state of its node, unless p has ended.
+// mark returns p with NodeHeld set to its node's registration state, if that is pending or disabled. A
+// placement that has ended is returned unchanged.
 func (h heldNodes) mark(p api.PlacementRecord) api.PlacementRecord {
 	if !placementEnded(p.State) {
 		p.NodeHeld = h[p.NodeID]
@@ -495,8 +497,8 @@ func (h heldNodes) mark(p api.PlacementRecord) api.PlacementRecord {
 	return p
 }
 
-// nodeHeldOf returns an SQL expression for api.Node.Held of the node whose ID is in column: the state of
-// the node's registration if that is pending or disabled, and otherwise the empty string.
+// nodeHeldOf returns an SQL expression for api.Node.Held of the node whose ID is in the given column.
+// Its value is the state of the node's registration if that is pending or disabled, and otherwise "".
 func nodeHeldOf(column string) string {
 	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + store.HeldCondition + `) ` +
 		`FROM nodes WHERE nodes.node_id = ` + column + `), '')`

@@ -41,8 +41,9 @@ SELECT node_id, digest FROM node_reports WHERE slot = 'newest' AND %s`)
 	fleetGenerationsQuery = defineNodeQuery("fleet/generations", "node_id", `
 SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 	fleetHoldsQuery = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE `+store.IsUnsettledHold)
-	// Machines that wait for their first boot are left out. They get no work anyway, and must not count
-	// toward the limit on how many faulty nodes the planner avoids.
+	// fleetFaultsQuery lists the open critical conditions of nodes. The planner avoids faulty nodes, but
+	// only up to a limit. Machines that wait for their first boot get no work anyway, and are left out so
+	// that they do not count toward that limit.
 	fleetFaultsQuery = db.Define("fleet/faults", `
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
@@ -54,8 +55,8 @@ SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' L
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
-// shared with later snapshots and must not be modified, except that the reader's owner
-// may update the nodes' connection status.
+// shared with later snapshots and must not be modified, except that the code which owns the
+// FleetReader may update the nodes' connection status.
 type FleetState struct {
 	Planned         bool // false if there is nothing to plan
 	Target          api.BlueprintTarget
@@ -64,13 +65,13 @@ type FleetState struct {
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	QuorumPolicy    api.QuorumPolicy
-	Quorums         []*quorums.Quorum              // those that are not closed; their nodes have no connection status
+	Quorums         []*quorums.Quorum              // the trust quorums that are not closed; their nodes' Link is not filled in
 	Booters         []api.BooterStatus             // read only while there is a reboot rollout
 	Obstacles       map[string]work.Obstacle       // other work that blocks a reboot, by node ID; read only in a reboot rollout
-	Seed            uint64                         // constant for the lifetime of the fleet
+	Seed            uint64                         // seeds the planner's random choices; constant for the fleet's lifetime
 	NextBlueprintID string                         // ID for a blueprint planned from this state
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
-	Lost            map[string]blueprint.LostState // what nodes may be running that a restored database lost, by node ID
+	Lost            map[string]blueprint.LostState // by node ID, what may still run although a restored database lacks it
 	Incarnation     int64                          // increases each time that recovery mode ends
 	Version         int64                          // increases with each change, except of last-seen times and similar bookkeeping
 	ReadAt          time.Time                      // just after the snapshot was opened
@@ -79,33 +80,34 @@ type FleetState struct {
 // FleetNode is a node together with its agent's latest reports.
 type FleetNode struct {
 	api.Node
-	PolicySeq          int64 // see planner.Node
+	PolicySeq          int64 // sequence number of the audit entry that set the node's policy
 	Registration       api.RegistrationState
 	ReservedAddress    string   // address reserved in its boot record
 	OtherReserved      []string // addresses reserved for its other NICs
 	SourceAddress      string   // address that it registered from
-	FirstBootWait      string   // see planner.Node
+	FirstBootWait      string   // what the node waits for until its cloud image has first booted; otherwise ""
 	HasInventory       bool     // the machine has reported inventory since this node was created
 	Disks              []api.NodeDisk
-	OwnDisks           []blueprint.OwnDisk // the disks that its own resources mount
-	Claims             []api.Claim         // claims by other schedulers on the node or its disks
+	OwnDisks           []blueprint.OwnDisk // the disks that are mounted by resources declared directly on the node
+	Claims             []api.Claim         // records that a scheduler other than muster uses the node or its disks
 	DeclaredGeneration int64               // generation of the latest published declaration
-	PlannedGeneration  int64               // the node's generation in the blueprint that this declaration came from
-	// Lagging holds the generations that were published, for example for a change of the node's own
-	// resources, while its newer part of the target blueprint could not be. The value is the generation's
-	// PlannedGeneration.
+	PlannedGeneration  int64               // the node's generation in the blueprint behind the latest published declaration
+	// Lagging lists the published declarations that lack the target blueprint's latest changes to the
+	// node. Such a declaration arises if those changes cannot be delivered, and another change, such as
+	// one to the resources declared directly on the node, is published without them. The key is the
+	// declaration's generation, and the value is the older blueprint generation that it contains.
 	Lagging         map[int64]int64
-	Own             resource.Declaration // the node's own declaration that is in effect
-	OwnReverted     bool                 // its agent has reverted a newer own declaration
+	Own             resource.Declaration // the resources in effect that are declared directly on the node, not by a module
+	OwnReverted     bool                 // its agent has reverted a newer version of Own
 	DeliveryFailure *api.DeliveryFailure
 	KeyHolder       bool      // an admin has allowed it to run the control plane
 	Held            bool      // its agent keeps a declaration that the database lost
-	Unchecked       bool      // its agent has not reported since the database went back in time
+	Unchecked       bool      // its agent has not reported since the database was restored to an earlier state
 	FaultySince     time.Time // when its oldest unacknowledged critical condition began, or zero
 	ReportedState
 
 	Reboot          RebootState
-	InitrdOnlyImage string // as in api.NodeDetail
+	InitrdOnlyImage string // the name of the node's boot image, if that image has no root file system
 }
 
 // A FleetReader reads the fleet state incrementally. It reads the small tables again after any change. Of
@@ -131,13 +133,13 @@ const FullReadInterval = 10 * time.Minute
 // from.
 type nodeCache struct {
 	registrationRev                          int64
-	report, owned, profile, software, health []byte // digests
+	report, owned, profile, software, health []byte // the digest of each kind of report, as last decoded
 	reported                                 ReportedState
 	observed                                 planner.ObserveCache
 
 	declared, planned int64 // FleetNode.DeclaredGeneration and FleetNode.PlannedGeneration
 
-	ownRevision string // the state and digest of the row from which own was decrypted
+	ownRevision string // the state and digest of the row from which the next field was decrypted
 	own         resource.Declaration
 }
 
@@ -148,7 +150,8 @@ func (s *Service) NewFleetReader() *FleetReader {
 	return f
 }
 
-// resetCache discards all that was read, so that the next read starts afresh. Only the version is kept.
+// resetCache discards all that was read, so that the next read starts afresh. Only
+// FleetState.Version is kept, so that it never decreases.
 func (f *FleetReader) resetCache() {
 	f.cache = map[string]*nodeCache{}
 	f.disks = map[string]api.NodeDisk{}
@@ -156,8 +159,8 @@ func (f *FleetReader) resetCache() {
 	f.nodes = nodeRows{}
 }
 
-// Refresh makes the next read return a new version of the state, even if only bookkeeping has been written
-// that does not count as a change, such as the booters' positions in the change feed.
+// Refresh makes the next read increase FleetState.Version. Otherwise the version stays the same if only
+// bookkeeping has been written, such as how far each booter has read the change feed.
 func (f *FleetReader) Refresh() { f.refresh = true }
 
 // Read returns the current fleet state. If there has never been anything to plan, it
@@ -244,7 +247,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		}
 	}
 	if !state.Planned && !includeNodes {
-		f.nodes = nodeRows{} // the cached nodes would lack these writes, so they are discarded
+		f.nodes = nodeRows{} // the cached nodes are not updated by this read, so discard them
 		return nil
 	}
 
@@ -296,9 +299,9 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 	return f.seed, nil
 }
 
-// loadNodes reads the nodes in r's scope that are in the fleet or in the target blueprint b, which may be
-// nil. Its result is cached until db.FindWritesAfter reports a write for the node, so it may read only
-// tables that FindWritesAfter watches. Data from other tables belongs in loadExceptions.
+// loadNodes reads those of the nodes selected by r that are in the fleet or in the target blueprint b,
+// which may be nil. Each node is cached until db.FindWritesAfter reports a write for it, so loadNodes may
+// read only tables that FindWritesAfter watches. Data from other tables belongs in loadExceptions.
 func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, error) {
 	size := len(r.ids)
 	if r.whole {
@@ -406,6 +409,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		}
 		n := &all[i]
 		n.Registration, n.SourceAddress = state, source
+		// An inventory from before the node was created does not count.
 		n.HasInventory = refreshed != nil && !refreshed.Before(n.CreatedAt)
 		cached := f.cacheFor(n.ID)
 		if cached.registrationRev == rev {
@@ -470,9 +474,10 @@ func loadLinks(r *nodeScope, all []FleetNode, indexByID map[string]int) (err err
 	return err
 }
 
-// loadExceptions fills in the facts that only few nodes have, so that every read can afford to list them
-// all: waits for a first boot, the right to the master key, holds after a restore, critical conditions,
-// workload claims and delivery failures.
+// loadExceptions fills in the facts that apply to so few nodes that they are read in full each time,
+// without a cache: that a node waits for its first boot, may have the master key, may have a declaration
+// that a restored database lost, has a critical condition, is used by another scheduler, or could not be
+// sent its declaration.
 func loadExceptions(r *db.ReadTx, all []FleetNode, indexByID map[string]int) error {
 	if err := store.EachFirstBootWait(r, func(id, reason string) {
 		if i, exists := indexByID[id]; exists {
@@ -495,7 +500,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, indexByID map[string]int) err
 		var generation int64
 		err := scan(&id, &generation)
 		if i, exists := indexByID[id]; exists {
-			// The generation is -1 until the agent has reported.
+			// The stored generation is -1 until the agent has reported since the database was restored.
 			all[i].Held, all[i].Unchecked = generation >= 0, generation < 0
 		}
 		return err

@@ -16,8 +16,9 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// A repeater repeats the revocation that a lost change made. It never grants access, so if the change also
-// issued a replacement, such as a new key, that stays lost. It returns the zero outcome if the change
+// A repeater takes away access again after the change that first took it away was lost, because the
+// database was restored to an earlier state. It never grants access, so if the change also issued a
+// replacement, such as a new key, the replacement stays lost. It returns the zero outcome if the change
 // revoked nothing.
 type repeater func(c lostChange) (outcome, error)
 
@@ -50,7 +51,8 @@ var repeaters = map[string]repeater{
 	"adopt_master_key":      manualRepeater("the old master key is in use; run muster admin master-key rotate"),
 	"revoke_member":         manualRepeater("members report it when they connect; check muster disk encryption status, and repeat the expunge"),
 
-	// This action gave access. It is repeated because muster could never revoke an account that it does not know.
+	// This action gave a node an account at a provider. The record of the account is restored, because
+	// muster could never revoke an account that it does not know of.
 	"grant": restoreGrant,
 
 	registration.ActionAddBooter: adviseJoiningAgain,
@@ -62,13 +64,14 @@ func adviseJoiningAgain(lostChange) (outcome, error) {
 }
 
 // actionRevokeAgain is the audit action for a repeated revocation. Its entry contains the original action,
-// so that the revocation can be repeated once more if the database goes back a second time.
+// so that the revocation can be repeated once more if the database is restored a second time.
 const actionRevokeAgain = "revoke_again"
 
 // CanRepeat reports whether recovery knows what to do about a lost audit entry with this action.
 func CanRepeat(action string) bool { return repeaters[action] != nil || action == actionRevokeAgain }
 
-// A lostChange is an audit entry that is being repeated in a transaction.
+// A lostChange is the audit entry of a change that a restored database lacks, together with the
+// transaction in which the change's revocation is repeated.
 type lostChange struct {
 	*store.Tx
 	entry      api.AuditEntry
@@ -81,7 +84,8 @@ func detailOf[T any](c lostChange) (d T) {
 	return d
 }
 
-// An outcome is what became of a lost revocation.
+// An outcome says whether a revocation that the database had lost is in effect again, with a note for
+// the admin.
 type outcome struct {
 	state api.RevocationState
 	note  string

@@ -35,6 +35,7 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 	}
 	_, facts.Preview = planner.Plan(in)
 	facts.Last = op.planning.LastRun()
+	// Fitness holds the faults (conditions) that have been found on the machine.
 	if facts.Fitness, err = op.loadFitness(ctx, facts.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
 	}
@@ -62,6 +63,7 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 
 	x := explain.Fleet(facts)
 	if kind == api.SubjectNode {
+		// If the node is disconnected, add what an operator can do about that.
 		err = op.addChoices(ctx, &x, facts.Node.Node)
 	}
 	return x, err
@@ -69,6 +71,8 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 
 // describeReverts says which changes a node's agent has reverted, or returns "".
 func describeReverts(d api.NodeDeclaration, r resource.Report) string {
+	// The control plane may have recorded a revert of the resources declared directly on the node,
+	// although the agent's latest report lists none.
 	if len(r.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
 		return explain.Reverted(d.NodeID, "")
 	}
@@ -131,7 +135,7 @@ func (s *Service) loadMachineInput(ctx context.Context, id string) (facts explai
 		return facts, err
 	}
 
-	// The ID may be that of an expected machine, or the UUID of a machine that was deleted.
+	// The ID may be that of a machine that was imported in advance, or the UUID of a deleted machine.
 	all, err := api.All(ctx, s.registration.ExpectedMachines, api.ExpectedMachineFilter{Search: id})
 	if err != nil {
 		return facts, err
@@ -166,7 +170,7 @@ func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (fact
 		return facts, err
 	}
 	if machineID == "" {
-		return facts, nil // the machine was deleted, so only its history and any tombstone remain
+		return facts, nil // the machine was deleted, so only its history and any record of an expunge remain
 	}
 	r, err := s.registration.Registration(ctx, uuid)
 	if err != nil {

@@ -27,15 +27,16 @@ ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = ex
 UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
 )
 
-// States of a node's own declaration.
+// States of a node's own declaration, which holds the resources that an operator has declared directly
+// on the node, and not through a module.
 const (
 	ownPending  = "pending"  // the agent has not reported on it
-	ownApplied  = "applied"  // the agent has reported on it, which also confirms it
-	OwnReverted = "reverted" // the agent could not confirm it; the fallback is in effect
+	ownApplied  = "applied"  // the agent has reported on it, which shows that it did not cut the node off
+	OwnReverted = "reverted" // the agent has undone it; the last applied one (the fallback) is in effect
 )
 
-// OwnDeclarationRow is a row of the own_declarations table. Its declaration is not
-// decrypted.
+// OwnDeclarationRow is a row of the own_declarations table. It holds, still encrypted, the resources
+// that an operator has declared directly on one node, and not through a module.
 type OwnDeclarationRow struct {
 	api.OwnDeclaration
 	Found  bool
@@ -47,7 +48,8 @@ type OwnDeclarationRow struct {
 
 func ownDeclarationOwner(nodeID string) string { return "own declaration " + nodeID }
 
-// FindOwnDeclaration returns the row of a node's own declaration.
+// FindOwnDeclaration returns the row with the resources that are declared directly on a node. If there
+// is no such row, the result's Found is false.
 func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, err error) {
 	var at int64
 	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID}, &o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback)
@@ -55,8 +57,8 @@ func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, er
 	return o, err
 }
 
-// FindActiveOwnDeclarations returns, by node ID, the own declarations of the nodes that are neither
-// decommissioned nor expunged. The rows hold only what OpenOwnInEffect needs.
+// FindActiveOwnDeclarations is like FindOwnDeclaration for all nodes that are neither decommissioned nor
+// expunged. It returns the rows by node ID, and fills in only the fields that OpenOwnInEffect needs.
 func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, error) {
 	all := map[string]OwnDeclarationRow{}
 	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan db.Scan) error {
@@ -69,13 +71,14 @@ func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, e
 	return all, err
 }
 
-// OpenOwn decrypts a node's newest own declaration, even if it was reverted.
+// OpenOwn decrypts the newest version of the resources declared directly on a node, even if the agent has
+// reverted that version.
 func (s *Store) OpenOwn(o OwnDeclarationRow) (resource.Declaration, error) {
 	return s.openOwn(o.nodeID, o.sealed)
 }
 
-// OpenOwnInEffect decrypts the own declaration that a node should have. That is the newest declaration
-// or, if the agent has reverted it, the last declaration that the agent applied.
+// OpenOwnInEffect decrypts the directly declared resources that a node should have now. It uses their
+// newest version or, if the agent has reverted that, the last version that the agent applied.
 func (s *Store) OpenOwnInEffect(o OwnDeclarationRow) (resource.Declaration, error) {
 	if o.Reverted {
 		return s.openOwn(o.nodeID, o.fallback)
@@ -99,7 +102,9 @@ func (s *Store) openOwn(nodeID string, sealed []byte) (d resource.Declaration, e
 	return d, err
 }
 
-// normalizeOwn returns d as it is stored as a node's own declaration, and its digest.
+// normalizeOwn returns d in the form that the table own_declarations stores, and the digest of that form.
+// It clears the generation, and drops the resources that add or remove pool members, which only the
+// control plane may declare.
 func normalizeOwn(d resource.Declaration) (resource.Declaration, []byte, error) {
 	d.Generation, d.Resources = 0, withoutPoolMembership(d.Resources)
 	text, err := json.Marshal(d)
@@ -107,8 +112,8 @@ func normalizeOwn(d resource.Declaration) (resource.Declaration, []byte, error) 
 	return d, sum[:], err
 }
 
-// PutOwnDeclaration replaces prev, a node's own declaration, with d and delivers it. It
-// does nothing if d is already in effect.
+// PutOwnDeclaration replaces the resources declared directly on a node with d, and delivers them to the
+// agent. prev is the node's current row. It does nothing if d is already in effect.
 func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) error {
 	id := prev.nodeID
 	d, digest, err := normalizeOwn(d)
@@ -136,7 +141,8 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 		return err
 	}
 	declaredAt := db.Micros(t.Now)
-	// The agent orders revocations by this time, so it must advance even if the clock was set back.
+	// The agent uses this time to tell whether a declaration is newer than a revocation of access. The
+	// time must therefore advance even if the clock was set back.
 	if prev.Found {
 		declaredAt = max(declaredAt, db.Micros(prev.DeclaredAt)+1)
 	}
@@ -157,15 +163,15 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if published >= generation {
 		return nil // AmendDeclaration has published and audited the change
 	}
-	// The change waits for a planned generation. Its publication will be audited as the planner's
-	// action, so audit the caller's request now.
+	// The target blueprint has an undelivered generation for the node, and the change will be published
+	// with it. That will be audited as the planner's action, so audit the caller's request now.
 	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation))
 	return err
 }
 
-// RetryOwnDeclaration delivers a node's own declaration again if its agent has reverted it. The
-// declaration keeps its original time: with a new time, it would restore access that has been revoked
-// since.
+// RetryOwnDeclaration delivers the resources declared directly on a node again, if the agent has reverted
+// them. They keep their original DeclaredAt. With a new time, they would override the revocations of
+// access that were made in between.
 func (t *Tx) RetryOwnDeclaration(nodeID string) error {
 	changed, err := t.Exec(retryOwnQuery, nodeID)
 	if err != nil {
@@ -181,8 +187,9 @@ func (t *Tx) RetryOwnDeclaration(nodeID string) error {
 	return t.UpdateOne(setOwnGenerationQuery, nodeID, generation)
 }
 
-// PublishWaitingOwnDeclaration publishes a node's own declaration if it is not published yet. Call it
-// when the planned generation that was to carry the declaration has failed to be delivered.
+// PublishWaitingOwnDeclaration publishes the resources declared directly on a node, if they are still
+// waiting to be published with the target blueprint's next generation for the node. Call it when the
+// delivery of that generation has failed.
 func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 	own, err := FindOwnDeclaration(t, nodeID)
 	if err != nil {
@@ -204,16 +211,16 @@ func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 	return err
 }
 
-// SettleOwnDeclaration marks a node's pending own declaration as applied or reverted, according to the
-// agent's apply report. If newer generations were published while the agent was cut off, they contain
-// the reverted declaration too, so it publishes another generation without it.
+// SettleOwnDeclaration marks a pending change to the resources declared directly on a node as applied or
+// reverted, according to the agent's report r. If newer generations were published while the agent was
+// cut off, they contain the reverted change too. Another generation is then published without the change.
 func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	revert := r.RevertOf(resource.OwnPart)
 	switch {
 	case revert == nil && !isRejection(r):
 		_, err := t.Exec(settleOwnQuery, nodeID, r.Generation, ownApplied)
 		return err
-	case revert == nil || revert.Retrying:
+	case revert == nil || revert.Retrying: // the change was rejected or will be tried again, so it stays pending
 		return nil
 	}
 	settled, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, OwnReverted)
@@ -221,7 +228,7 @@ func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 		return err
 	}
 	if settled == 0 {
-		return nil // the reverted declaration was settled or replaced earlier
+		return nil // the reverted declaration is no longer pending, or has been replaced
 	}
 	published, err := FindLatestGeneration(t, nodeID)
 	if err != nil {

@@ -39,8 +39,8 @@ type Disk struct {
 	State        api.DiskState
 }
 
-// FindDisks returns the node's disks, keeping the newest of each identity, plus the
-// disks of the setup plan.
+// FindDisks returns the node's disks, plus the disks that the setup plan would use. A physical disk that
+// was adopted several times appears once, with its newest row. nodeID may be empty, and plan may be nil.
 func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, error) {
 	var ds []*Disk
 	byIdentity := map[string]*Disk{}
@@ -73,9 +73,10 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 	return ds, nil
 }
 
-// PutDisks creates or updates the machine's disks to match next. A decommissioned disk
-// that returns to service gets a new row.
+// PutDisks creates or updates the machine's disks to match the given lifecycle state. A
+// decommissioned disk that returns to service gets a new row. seq is the number of the audit entry.
 func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
+	// Refuse to take away a disk that the control plane's database needs.
 	if err := t.Store.ControlPlane.GuardDisks(t, m, next); err != nil {
 		return err
 	}
@@ -101,14 +102,15 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	if !changed {
 		return nil
 	}
+	// Bring pending erasures, and other schedulers' claims on the disks, in line with the new states.
 	if err := t.syncErasures(&m.Node, m.Disks); err != nil {
 		return err
 	}
 	return t.syncClaims(m.Node.ID)
 }
 
-// addDisk inserts the row of a disk that the machine's node adopts, and gives d its new ID and the
-// state to.
+// addDisk inserts the row of a disk that the machine's node adopts, and updates d with its new ID and
+// the given policy and state.
 func (t *Tx) addDisk(m *Machine, d *Disk, to lifecycle.Disk, seq int64) error {
 	adopted := cmp.Or(d.ToAdopt, d.planned)
 	if adopted == nil || m.Node.ID == "" {

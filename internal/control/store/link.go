@@ -20,9 +20,9 @@ var (
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
-// WorkLease is how long a replica keeps a webhook delivery or a hook call to itself without renewing
-// its lease. A frozen replica delays such work by at most this time, plus the interval at which the
-// other replicas look for work.
+// WorkLease is how long a webhook delivery or a hook call stays reserved for the replica of musterd that
+// took it, unless that replica renews the reservation. A frozen replica delays such work by at most this
+// time, plus the interval at which the other replicas look for work.
 const WorkLease = 8 * time.Second
 
 // scanLink reads a row of linkColumns, in which 0 stands for a time that is not set.
@@ -34,7 +34,7 @@ func scanLink(scan db.Scan) (*api.NodeLink, error) {
 		&l.ClockSkewSeconds, &l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error, &l.Replica, &restarted)
 	l.LastLinked = db.FromMicros(at)
 	l.Image = api.ParseImageRef(image)
-	l.Broken = broken == at // the last contact was the closing of a poll's connection
+	l.Broken = broken == at // the agent was last heard of when the connection of its long poll closed
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)
 	}

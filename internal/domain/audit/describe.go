@@ -58,6 +58,7 @@ func Summary(e api.AuditEntry) string {
 	reason := d.text("reason")
 	if reason != "" && api.IsRefusalSubject(e.Subject) {
 		count, _ := strconv.ParseInt(d.text("count"), 10, 64)
+		// This gives "SOURCE as CLAIMED", or only "SOURCE" if the request claimed no identity.
 		source := strings.TrimSuffix(d.text("source")+" as "+d.text("claimed"), " as ")
 		return fmt.Sprintf("%s from %s: %s", api.Times(count), source, reason)
 	}

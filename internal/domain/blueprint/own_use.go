@@ -32,7 +32,7 @@ func (o Own) Running() []resource.Ref { return o.refs((*resource.Resource).Keeps
 // Data returns the resources that keep data on the node which is not marked as disposable.
 func (o Own) Data() []resource.Ref {
 	return o.refs(func(r *resource.Resource) bool {
-		if r.VM != nil && !r.VM.HasLocalDisks() { // the machine's disks are on shared storage
+		if r.VM != nil && !r.VM.HasLocalDisks() { // the VM's disks are on shared storage
 			return false
 		}
 		return slices.ContainsFunc(r.Stores(), func(s resource.Store) bool { return !s.Disposable })
@@ -46,12 +46,12 @@ func (o Own) Demand() (sum module.Capacity) {
 		if vm == nil || o[i].Absent {
 			continue
 		}
-		// Count the machine as if it were the guest of a module.
+		// Wrap the VM in a module, to count its capacity in the same way as that of a module's guest.
 		asModule := module.Module{Moves: module.Live, Resources: o[i : i+1]}
 		demand := asModule.Demand()
 		holdsVM := func(r resource.Resource) bool { return r.Disk != nil && isWithin(vm.Path(), r.Disk.Path) }
 		if slices.ContainsFunc(o, holdsVM) {
-			demand.DiskMiB = 0 // the machine is stored on a data disk, and takes no space in the node's pool
+			demand.DiskMiB = 0 // the VM is stored on a data disk, and takes no space in the node's pool
 		}
 		sum = sum.Plus(demand)
 	}
@@ -74,9 +74,10 @@ func (o Own) FindPort(match func(port int, protocol string) bool) (ref resource.
 	return "", ""
 }
 
-// PortConflict returns an own container that publishes a port on which a placement of m would
-// listen, and that port, or "". assigned is the placement's port from m.Ports, or 0. It skips the
-// ports that m's containers publish, because FindConflict compares those.
+// PortConflict returns a container in o that publishes a port on which a placement of module m would
+// listen, and that port. Both are "" if there is none. The argument assigned is the port that the
+// placement gets from m.Ports, or 0. The ports that m's containers publish are skipped, because
+// FindConflict already checks those.
 func (o Own) PortConflict(m *module.Module, assigned int) (ref resource.Ref, port string) {
 	return o.FindPort(func(port int, protocol string) bool {
 		if port != assigned && !m.ListensOn(port, protocol) {
@@ -88,7 +89,7 @@ func (o Own) PortConflict(m *module.Module, assigned int) (ref resource.Ref, por
 	})
 }
 
-// An OwnDisk is an adopted disk that one of a node's own resources mounts.
+// An OwnDisk is an adopted disk that is mounted by a resource declared directly on the node.
 type OwnDisk struct {
 	Ref       resource.Ref
 	ID, Title string
@@ -110,12 +111,12 @@ func (o Own) Disks(records []api.NodeDisk) (all []OwnDisk) {
 	return all
 }
 
-// RecordOf returns the record of the adopted disk that the resource disk mounts, or nil. records are
-// the node's disks, oldest first. disk may be nil.
+// RecordOf returns the record of the adopted disk that the given disk resource mounts, or nil. The
+// resource may be nil. The argument records lists the node's disks, oldest first.
 //
 // A disk that was adopted more than once has several records. RecordOf prefers the record whose ID
-// the resource names, so that an old declaration does not format the disk again. Otherwise it
-// prefers the record that is in service, and then the newest.
+// the resource names, so that an old declaration is not taken to mean the newly adopted disk, which
+// it would format again. Otherwise it prefers the record that is in service, and then the newest.
 func RecordOf(disk *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk) {
 	if disk == nil {
 		return nil
@@ -132,8 +133,10 @@ func RecordOf(disk *resource.DataDisk, records []api.NodeDisk) (found *api.NodeD
 	return found
 }
 
-// WithoutDisks returns a copy of all that does not use the given disks, and lists the resources that
-// it removed and stopped. It removes the disks and every path on them, because the agent would
+// WithoutDisks returns a copy of the given resources that does not use the given disks. It also lists
+// the resources that it removed and stopped.
+//
+// It removes the disks and every path on them, because the agent would
 // otherwise create those paths on the file system below the mount point. Workloads that depend on a
 // removed resource, directly or not, are declared as stopped. Everything else stays, so that no
 // account or package is lost.

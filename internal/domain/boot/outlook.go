@@ -13,7 +13,7 @@ type Obstacle int
 
 const (
 	NoObstacle      Obstacle = iota
-	RecordNotServed          // no booter would serve its boot records
+	RecordNotServed          // the boot records of the node's NICs would not get it its image
 	BooterFault              // no booter is serving, or one failed to download the image
 	ImageNotStaged           // a booter has yet to download the image
 )
@@ -28,7 +28,7 @@ func newOutlook(boots api.Certainty, o Obstacle, reason string) Outlook {
 	return Outlook{api.BootOutlook{Boots: boots, Reason: reason}, o}
 }
 
-// A Forecast holds what the next boots of all nodes depend on.
+// A Forecast predicts whether nodes would boot, from the boot policy, the images and the booters.
 type Forecast struct {
 	policy  *Policy
 	booters []api.BooterStatus
@@ -49,9 +49,9 @@ func NewForecast(policy api.BootPolicy, images []api.Image, serving []api.Booter
 	}}
 }
 
-// Outlook returns whether node n would come back from a reboot into image. A zero image means that
-// the node keeps its image. records are the boot records of the node's machine. local describes the
-// node's EFI partitions, and may be nil.
+// Outlook returns whether node n would come back from a reboot into the given image. A zero image means
+// that the node keeps its image. The argument records holds the boot records of the node's machine. The
+// argument local describes the node's EFI partitions, and may be nil.
 func (f *Forecast) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
 	switch {
 	case n.Link == nil:
@@ -72,7 +72,8 @@ func (f *Forecast) Outlook(n *api.Node, records []api.BootRecord, local *api.Loc
 	return o
 }
 
-// fromNetwork applies the booter's own rules to each of the node's NICs until one is served.
+// fromNetwork predicts a network boot of node n. It calls Decide, as a booter would, for each of the
+// node's NICs until one would be served.
 func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.ImageRef) Outlook {
 	reason := "no boot record belongs to it; see muster boot explain " + n.ServerUUID
 	for _, r := range records {
@@ -100,7 +101,7 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 	return newOutlook(api.CertaintyNo, RecordNotServed, reason)
 }
 
-// fromBooters checks that the booters of a network can carry out a decision. Each of them needs the
+// fromBooters checks that the booters of a network can serve the image that d names. Each needs the
 // image, because any of them may answer the machine.
 func (f *Forecast) fromBooters(d *Decision, network string) Outlook {
 	booters := slices.DeleteFunc(slices.Clone(f.booters), func(b api.BooterStatus) bool { return api.IsElsewhere(b.Networks, network) })

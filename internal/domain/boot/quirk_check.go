@@ -92,6 +92,7 @@ func parseMACPrefix(s string) (prefix []byte, ok bool) {
 	}
 	isMulticast := prefix[0]&1 != 0
 	canonical := strings.ReplaceAll(fmt.Sprintf("% x", prefix), " ", ":")
+	// Comparing with the canonical form rejects colons that are missing or misplaced.
 	return prefix, !isMulticast && strings.EqualFold(s, canonical)
 }
 
@@ -192,8 +193,8 @@ func (k *quirk) parseEffect() *quirkFault {
 	return nil
 }
 
-// protocolOptions are the options that a quirk cannot change. Among other things, this
-// keeps a booter from ever sending a NAK.
+// protocolOptions are the DHCP options that a quirk cannot change. They include the message type, so
+// that no quirk can make a booter send a DHCPNAK.
 var protocolOptions = []byte{dhcp.OptSubnetMask, dhcp.OptLeaseTime, dhcp.OptOverload, dhcp.OptMessageType, dhcp.OptServerID, dhcp.OptRelayInfo}
 
 // addEdit makes the quirk set a DHCP option in replies, or drop the option if value is nil.
@@ -218,7 +219,8 @@ func checkOptionCode(code int) error {
 	return nil
 }
 
-// parsePattern parses text, or "hex:" and hexadecimal digits, with * as the wildcard.
+// parsePattern parses text, or "hex:" and hexadecimal digits, with * as the wildcard. The result
+// lists the literal parts between the wildcards.
 func parsePattern(s string) (p pattern, err error) {
 	if len(s) > maxQuirkValue || !api.Printable(s) {
 		return nil, fmt.Errorf("a value must be at most %d printable bytes; write other bytes in hexadecimal", maxQuirkValue)

@@ -15,7 +15,7 @@ import (
 
 // Capture analysis of file transfers: TFTP and HTTP.
 
-// optionalFile marks a request whose failure is normal.
+// optionalFile is appended to the description of a request for a file that may normally be missing.
 const optionalFile = " (optional)"
 
 // tftpRequest records a TFTP request, and begins to track its transfer.
@@ -43,7 +43,8 @@ func (w *captureReader) tftpRequest(f *capture.Frame) {
 	w.transfers[f.Src] = &transfer{attempt: a, line: a.addLine(l), server: f.Dst.Addr()}
 }
 
-// decideTFTP returns the current decision on a request for a file in a machine's directory.
+// decideTFTP returns how a booter would now answer a request for a file in the TFTP directory of the
+// given MAC address.
 func (w *captureReader) decideTFTP(m dhcp.MAC, file string) *api.BootVerdict {
 	site := w.sites(m.String())
 	switch {
@@ -91,7 +92,8 @@ func (w *captureReader) tftpData(f *capture.Frame) bool {
 	return true
 }
 
-// finish appends the transferred size to the request's line, once.
+// finish appends the transferred size to the line of output that describes the TFTP request. Later calls
+// do nothing.
 func (t *transfer) finish() {
 	if t.ended {
 		return
@@ -114,6 +116,7 @@ func (w *captureReader) readHTTP(f *capture.Frame) bool {
 	hasRequestForm := len(words) == 3 && strings.HasPrefix(words[2], "HTTP/1.")
 	switch {
 	case len(words) >= 2 && strings.HasPrefix(words[0], "HTTP/1."):
+		// This is a status line. Record it only if it goes to a client that is known to be booting.
 		mac := w.owners[f.Dst.Addr()]
 		if mac == "" || w.current[mac] == nil {
 			return false

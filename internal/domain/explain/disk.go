@@ -7,7 +7,7 @@ import (
 )
 
 // DiskContents lists a disk's contents and, for each pool that muster created,
-// names the machine that owns it.
+// names the machine that owns it. The machine with the given UUID is called "this machine".
 func DiskContents(cs []api.Content, serverUUID string) string {
 	parts := make([]string, len(cs))
 	for i, c := range cs {
@@ -28,8 +28,8 @@ func DiskContents(cs []api.Content, serverUUID string) string {
 	return strings.Join(parts, ", ")
 }
 
-// Misplaced returns a sentence that says where a missing disk has been found. home names the node that it
-// belongs to.
+// Misplaced returns a sentence that says where a missing disk has been found. The argument home names the
+// node that the disk belongs to.
 func Misplaced(at api.DiskLocation, home string) string {
 	where := "machine " + at.ServerUUID
 	if at.NodeID != "" {

@@ -21,10 +21,10 @@ type Evidence struct {
 	Now      time.Time
 	Record   api.BootRecord // has Synthesized set if no record is stored
 	Policy   api.BootPolicy
-	Machine  *api.Registration // nil if no machine has announced itself
+	Machine  *api.Registration // nil if no machine with this NIC has registered
 	Commands []api.NodeCommand // outstanding commands for the machine's agent
 	Removed  bool              // the machine's node is decommissioned
-	Waiting  []api.Machine     // conflicting machines that use the NIC, newest last
+	Waiting  []api.Machine     // machines with this NIC whose identity conflicts with another's, newest last
 	Window   api.Window        // the enrollment window, during which new machines may register
 	Traces   []api.BootTrace
 	Booters  []api.BooterStatus
@@ -34,7 +34,7 @@ type Evidence struct {
 	Disconnected bool
 	// SerialIsShared is set if the serial number of Machine would also select another machine in a command.
 	SerialIsShared bool
-	// Tombstone returns the tombstone for a server UUID, or nil.
+	// Tombstone returns the record that locks out the expunged machine with the given UUID, or nil.
 	Tombstone func(serverUUID string) *api.Expunged
 }
 
@@ -45,8 +45,8 @@ const (
 	// stageTimeout is how long a boot stage may take before it counts as stuck.
 	// Firmware retries much sooner.
 	stageTimeout = 45 * time.Second
-	// announceTimeout is how long an image may take from its last download to its
-	// announcement.
+	// announceTimeout is how long a machine may take from downloading the last file of its image until
+	// it has booted and announces itself.
 	announceTimeout = 4 * time.Minute
 )
 
@@ -74,8 +74,8 @@ type diagnosis struct {
 	age      time.Duration      // time since the most recent step
 }
 
-// mergeTraces returns the boot requests that all booters recorded for the NIC, in time order. steps selects
-// one list of requests from each booter's trace.
+// mergeTraces returns the boot requests that all booters recorded for the NIC, in time order. The
+// function steps selects one list of requests from each booter's trace.
 func mergeTraces(ts []api.BootTrace, steps func(api.BootTrace) []api.BootStep) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
@@ -104,8 +104,8 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 	}
 }
 
-// inspectSteps finds the last recorded boot request, the firmware that sent the last
-// DHCP message, and the answer it would get now.
+// inspectSteps finds the last recorded boot request and the last DHCP message. It records which firmware
+// sent that message, and what a booter would answer to the message now.
 func (c *diagnosis) inspectSteps() {
 	n := len(c.result.Steps)
 	if n == 0 {
@@ -235,7 +235,8 @@ func (c *diagnosis) countAlive() (n int) {
 }
 
 // setVerdict sets the result of the diagnosis. cause is a code for programs, and summary the text for people.
-// Unless Since is already set, it becomes the time at which the last request was first made.
+// The result's Since says since when the diagnosis has applied. Unless it is already set, it becomes the
+// time at which the machine began to repeat its last request.
 func (c *diagnosis) setVerdict(v api.ExplainVerdict, cause, summary string) {
 	c.result.Verdict, c.result.Cause, c.result.Summary = v, cause, summary
 	if c.result.Since == nil && c.last != nil {
@@ -244,7 +245,8 @@ func (c *diagnosis) setVerdict(v api.ExplainVerdict, cause, summary string) {
 	}
 }
 
-// setSince sets Since to the start of the unbroken run of matching steps at the end of the trace.
+// setSince records since when the diagnosis has applied: since the start of the unbroken run of matching
+// boot requests at the end of the trace.
 func (c *diagnosis) setSince(matches func(s *api.ExplainedStep) bool) {
 	for i := len(c.result.Steps) - 1; i >= 0 && matches(&c.result.Steps[i]); i-- {
 		at := c.result.Steps[i].First

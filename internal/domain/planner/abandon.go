@@ -14,10 +14,10 @@ import (
 // operator can decide that. The decision is stored in the blueprint, on the placements that it
 // names. The planner withdraws a decision that is no longer needed.
 
-// Abandonments returns the data that is given up if the input changes from before to after. A
-// placement gives up data if it must leave its node without a copy, or if a new version or label
-// drops or moves the data. Like Impacts, Abandonments omits what an earlier change has already
-// caused.
+// Abandonments returns the data that is given up between two inputs of the planner. A
+// placement gives up data if it must leave its node without a copy, if a new module version no longer
+// keeps the data, or if a changed label gives the data another path. Like Impacts, Abandonments omits
+// what an earlier change has already caused.
 func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	b := before.Parent
 	if b == nil {
@@ -26,7 +26,7 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
 	versions := indexVersions(b)
 	scaledDown := map[string][]nodePlacement{} // the replicas of each module whose replica count is lowered
-	unselected := map[string]bool{}            // IDs of the placements that their module's labels or pins no longer select
+	unselected := map[string]bool{}            // IDs of the placements whose node or disk their module no longer selects
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		for at := range n.Placements {
@@ -55,7 +55,7 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 			}
 			if pl.Guest == "" { // a guest takes its disks along when it migrates
 				if next.ChecksCopies() {
-					continue // the planner waits for evidence of a copy
+					continue // the planner removes the placement only once its data has a copy
 				}
 				place := placementLocation{n.ID, pl.Disk}
 				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.HasData(pl, running) {
@@ -80,8 +80,9 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	return all
 }
 
-// movedByLabels names data of pl, a placement of version m, whose path would change because its
-// node's labels change from before to after. It returns "" if there is none. before may be nil.
+// movedByLabels names some data of placement pl whose path would change because its node's labels change.
+// It returns "" if there is none. m is the placement's module version. The last two arguments are the
+// node before and after the change, and the first of them may be nil.
 func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *Node) string {
 	if before == nil || pl.HasEnded() {
 		return ""
@@ -143,6 +144,7 @@ func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []bl
 			surplus--
 		}
 	}
+	// In the switch below, an empty case skips the placement.
 	namesPlacement := request.Placement != ""
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
@@ -154,6 +156,7 @@ func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []bl
 		case pl.LeftData():
 			all = append(all, a)
 		case request == api.ReleaseDataRequest{}, mod.desired == nil, n.input == nil, !p.isProtected(mod, pl):
+			// The request is for the whole module, or the placement has no data that could block a change.
 		case !p.needsEvacuation(pl) && pl.Guest == "" && p.isUnwanted(n, pl, mod.desired), // it must leave its node
 			!p.needsEvacuation(pl) && namesPlacement && surplus > 0: // the operator chooses it for a scale-down
 			all = append(all, a)
@@ -200,7 +203,8 @@ func (p *plan) withdrawAbandonments() {
 			isAbandoned := pl.Abandoned && !pl.HasEnded()
 			mayStay := isAbandoned && !hasSurplus && !n.mustKeepPlacements()
 			switch {
-			// A guest that must leave its node migrates with its disks, so only a scale-down needs the decision.
+			// A guest that must leave its node migrates with its disks, so its data stays abandoned only
+			// while a scale-down is pending.
 			case mayStay && (pl.Guest != "" || !p.isUnwanted(n, pl, mod.desired)):
 				n.editPlacement(r.at).Abandoned = false
 				p.reportDone(n.subjectOf(pl),

@@ -9,23 +9,23 @@ import (
 	"muster.internal/api/module"
 )
 
-// keepDependencies keeps a removed module desired, and so protected by its minimum, while a desired
-// module depends on it. That includes a dependency of an older version that is still being replaced,
-// or that a rollback would restore.
+// keepDependencies treats a removed module as still desired while a desired module depends on it, so
+// that its minimum number of placements stays available. The dependency may also be that of an older
+// version of the desired module, if that version is still being replaced or a rollback would restore it.
 func (p *plan) keepDependencies() {
 	var live map[string][]int64 // computed on first use
 	for pending := sortedKeys(p.moduleStates); len(pending) > 0; pending = pending[1:] {
 		mod, rollout := p.moduleStates[pending[0]], p.moduleRollouts[pending[0]]
 		for _, m := range p.knownVersions(mod) {
 			for _, name := range m.After {
-				if p.moduleStates[name] != nil {
+				if p.moduleStates[name] != nil { // the dependency is desired, or has already been kept
 					continue
 				}
 				if live == nil {
 					live = liveVersions(p.input.Parent)
 				}
 				switch {
-				case len(live[name]) == 0:
+				case len(live[name]) == 0: // the dependency has no placements left to keep
 					continue
 				case m == mod.desired:
 					p.reportRefusal(subject{module: name},
@@ -135,7 +135,7 @@ func (p *plan) readinessOf(mod *moduleState) *readiness {
 	mod.readiness = &readiness{}
 	for _, r := range mod.placements {
 		switch n, pl := p.resolve(r); {
-		// The state moving does not count by itself, because a placement can be moved before it was ever up.
+		// PlacementMoving does not prove that a placement has been up, because it can be moved before then.
 		case pl.State == api.PlacementPlaced || n.up[r.at]:
 			mod.readiness.ready = true
 			return mod.readiness
@@ -149,7 +149,7 @@ func (p *plan) readinessOf(mod *moduleState) *readiness {
 
 // blockedByDependency reports whether one of module m's dependencies has never been up, and then
 // adds a wait to the plan report. If the dependency is not a desired module, it adds a refusal
-// instead. what names the blocked placements in that line, as in "web on node1".
+// instead. The last argument names the blocked placements in the report, as in "web on node1".
 func (p *plan) blockedByDependency(m *module.Module, about subject, what string) bool {
 	for _, name := range m.After {
 		mod := p.moduleStates[name]

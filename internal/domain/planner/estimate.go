@@ -12,15 +12,17 @@ import (
 // one batch. The estimate multiplies the number of batches by the time that a real batch waits.
 
 const (
-	// batchOverhead allows for the probes before a batch, its delivery, and the probes that verify it.
+	// batchOverhead is the time for the health checks before and after a batch of restarts, and for
+	// delivering the batch's declarations.
 	batchOverhead = 5 * time.Second
-	// withdrawalOverhead allows for the probes before a withdrawal from DNS, and for its delivery.
+	// withdrawalOverhead is the time for the health checks before a placement is taken out of DNS, and
+	// for delivering the changed zone.
 	withdrawalOverhead = 3 * time.Second
 )
 
 // A batchCounter counts the placements that each step of a preview starts or restarts.
 type batchCounter struct {
-	since map[string]int64 // the last known Since of each placement, by ID
+	since map[string]int64 // by placement ID, the generation of its last known change (BlueprintPlacement.Since)
 	sizes map[string][]int // the size of each batch, by module name
 }
 
@@ -37,7 +39,8 @@ func (c *batchCounter) add(b *api.Blueprint) {
 	started := map[string]int{}
 	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
-			// Unverified tells a start from the end of a live move, which also changes Since.
+			// A start or restart changes Since. So does the end of a live migration, but only a start
+			// sets Unverified.
 			pl := &b.Nodes[i].Placements[at]
 			if pl.Declared() && pl.Since != c.since[pl.ID] && pl.Unverified != nil {
 				c.since[pl.ID] = pl.Since
@@ -50,9 +53,9 @@ func (c *batchCounter) add(b *api.Blueprint) {
 	}
 }
 
-// addEstimates adds to each impact how long its module's restarts and replacements take. unfinished
-// means that the preview reached its limit of steps. The remaining placements are then assumed to
-// follow in batches as large as the largest so far.
+// addEstimates adds to each impact how long its module's restarts and replacements take. The
+// argument unfinished is true if the preview reached its limit of steps. The remaining placements are
+// then assumed to follow in batches as large as the largest so far.
 func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished bool) {
 	var p *plan
 	for _, impact := range impacts {
@@ -72,6 +75,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished b
 			}
 			e.Estimate.Batches += (max(left, 0) + size - 1) / size // rounded up
 		}
+		// Explain batches of one, unless the module itself sets both its batch size and its minimum.
 		if e.Estimate.BatchSize == 1 && (m.Rollout.Batch == "" || m.Place.Minimum == nil) {
 			e.Estimate.Reason = m.Pace().Reason
 		}
@@ -91,9 +95,11 @@ func (p *plan) batchTime(m *module.Module) time.Duration {
 			published++
 		}
 	}
-	// A module's only published placement is restarted without being withdrawn from DNS.
+	// If only one of a module's placements is in DNS, it is restarted without being taken out first.
 	if published == 0 || published == 1 && !m.Surges() {
 		return d
 	}
+	// Each batch is first taken out of DNS, and waits for cached records to expire. Batches also cannot
+	// follow each other faster than the zone may change.
 	return max(d+withdrawalOverhead+z.ttl, z.changeInterval())
 }

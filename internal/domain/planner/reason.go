@@ -2,12 +2,14 @@ package planner
 
 import "fmt"
 
-// This file has the reasons that the planner's decisions depend on, or that it counts, together with
-// their texts. To find the cause of a message, find its text here, and then search for the constant
-// beside it.
+// This file defines the reasons why a placement must leave a node, or cannot go to one, together with
+// their texts. They are constants because the planner compares or counts them. To find the cause of a
+// message, find its text here, and then search for the constant beside it.
 //
-// A wait that is only reported is a plain string, which is empty if there is no wait. No code may
-// depend on its wording. If other code has to recognize a line of the report, give the line an
+// A reason for waiting that is only shown to people is a plain string, which is empty if there is no
+// need to wait. No code may depend on its wording.
+//
+// If other code has to recognize a line of the report, give the line an
 // api.PlanReason with subject.because.
 
 // A departure is why a replica or a guest must leave its node or disk.
@@ -151,7 +153,7 @@ var rejectionTexts = [...]string{
 	diskSpaceShort:       "short of space on disk %s",
 	exceptFailingDisk:    "%s (a failing disk does not count)",
 	exceptTakenDisk:      "%s (one is taken by %s)",
-	// These three follow "taken by" instead.
+	// These three are not used alone. They complete the "taken by" of exceptTakenDisk.
 	takenByOwn:      "the node's own %s",
 	takenByModule:   "module %s",
 	takenByLeftData: "the data that module %s left behind",

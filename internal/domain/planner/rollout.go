@@ -62,7 +62,8 @@ func revisionOf(pl *api.BlueprintPlacement) api.Revision {
 	return api.Revision{Version: pl.Version, Secrets: pl.Secrets}
 }
 
-// isUpdated reports whether a placement has its module's desired revision.
+// isUpdated reports whether a placement has its module's desired revision, which is the desired version
+// with the newest secrets.
 func (mod *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
 	hasSecrets := len(pl.Secrets)+len(mod.target.Secrets) > 0
 	return pl.Version == mod.target.Version && (!hasSecrets || revisionOf(pl).Equal(mod.target))
@@ -78,7 +79,7 @@ func (mod *moduleState) isStable(pl *api.BlueprintPlacement) bool {
 func (mod *moduleState) isRollingOut() bool { return mod.rollout != nil && !mod.rollout.State.Ended() }
 
 // isCatchingUp reports whether the module's rollout has completed without some placements, such as
-// those on disconnected nodes. Its counts are still updated as they follow.
+// those on disconnected nodes. The rollout's counts keep being updated as those placements catch up.
 func (mod *moduleState) isCatchingUp() bool {
 	r := mod.rollout
 	if r == nil || r.State != api.RolloutCompleted {
@@ -88,7 +89,7 @@ func (mod *moduleState) isCatchingUp() bool {
 }
 
 // isForced reports whether the module has an unfinished rollout that an operator has exempted from
-// the budget.
+// the disruption budget.
 func (mod *moduleState) isForced() bool { return mod.isRollingOut() && mod.rollout.Forced }
 
 // isOnHold reports whether the module's rollout allows no change now, because it is paused, halted
@@ -98,7 +99,8 @@ func (mod *moduleState) isOnHold() bool {
 	return r != nil && !r.State.Running() && r.State != api.RolloutCompleted
 }
 
-// holdReason names the state that keeps the module's rollout on hold, or returns "" if it is not on hold.
+// holdReason returns a text such as "its rollout is paused" if the module's rollout allows no change now,
+// and otherwise "".
 func (mod *moduleState) holdReason() string {
 	if mod.isOnHold() {
 		return "its rollout is " + strings.ReplaceAll(string(mod.rollout.State), "_", " ")
@@ -125,6 +127,7 @@ func (p *plan) beginRollouts() {
 			p.startRollout(mod)
 		}
 		mod.progress = p.measureProgress(mod)
+		// A placement for which the desired version changes nothing gets that version without a restart.
 		mayAdopt := mod.progress.mixed && !mod.isOnHold() && !p.invalid.modules[mod.name]
 		if mayAdopt && p.adoptVersion(mod) {
 			mod.progress = p.measureProgress(mod)
@@ -134,6 +137,8 @@ func (p *plan) beginRollouts() {
 			mod.progress = p.measureProgress(mod)
 		}
 		p.chooseStartRevision(mod)
+		// Deal with the changes that agents have reverted: return those placements to their earlier
+		// revision, or try again if an operator or the agent has asked for that.
 		p.restoreReverted(mod)
 		p.retryReverted(mod)
 		p.retryRequested(mod)
@@ -165,7 +170,8 @@ func (p *plan) needsRollout(mod *moduleState) bool {
 			return false
 		}
 		// The control plane makes the earlier version the desired one when it stores a rollback. Until then,
-		// the failed version is still listed as desired, and must not be rolled out again.
+		// the failed version is still listed as desired, and must not be rolled out again. If it is desired
+		// after the rollback was stored, someone has chosen it again.
 		return last.From.Version == last.To.Version || p.isStored(last.ProgressAt)
 	}
 	// The module is new, or was removed and has returned to its old placements. In the second case it
@@ -182,8 +188,8 @@ func (p *plan) needsRollout(mod *moduleState) bool {
 	return !hasPlacements
 }
 
-// startRollout replaces the module's latest rollout with a new one, from its stable revision to
-// mod.target.
+// startRollout replaces the module's latest rollout with a new one, from the last revision that is
+// known to work to the desired revision, mod.target.
 func (p *plan) startRollout(mod *moduleState) {
 	now, last := p.input.CreatedAt, mod.rollout
 	r := &api.Rollout{
@@ -205,6 +211,8 @@ func (p *plan) startRollout(mod *moduleState) {
 	if p.inheritsHold(mod) {
 		r.State, r.Reason = last.State, last.Reason
 	}
+	// Going back to an older version must not restore the SSH keys that a newer version removed. Record
+	// those keys, and give a new declaration to each node whose keys change as a result.
 	r.Undone = p.undoneAfter(mod)
 	if last != nil {
 		p.redeclareRevoked(mod, last.Undone, r.Undone)
@@ -226,8 +234,8 @@ func (p *plan) startRollout(mod *moduleState) {
 
 // inheritsHold reports whether a module's next rollout inherits the paused or halted state of its
 // latest one. It does if the new version differs only in its replicas or minimum, because scaling
-// corrects no failure. A new secret may correct a failure, and so ends the hold, unless an operator
-// has paused a new version.
+// corrects no failure. A new secret may correct a failure, so the next rollout then runs, unless the
+// latest one was for a new version and an operator has paused it.
 func (p *plan) inheritsHold(mod *moduleState) bool {
 	last := mod.rollout
 	if !mod.isRollingOut() || last.State.Running() || last.From.Version == 0 {
@@ -237,6 +245,7 @@ func (p *plan) inheritsHold(mod *moduleState) bool {
 	if onHold == nil || last.From.Version == mod.target.Version {
 		return false
 	}
+	// Copy the scaling fields of the desired version, to see whether anything else differs.
 	scaled := *onHold
 	scaled.Version = mod.desired.Version
 	scaled.Place.Replicas, scaled.Place.Minimum = mod.desired.Place.Replicas, mod.desired.Place.Minimum
@@ -295,7 +304,7 @@ func (p *plan) changesWorkload(mod *moduleState) bool {
 
 // sameSecrets reports whether two revisions have the same versions of their secrets.
 func sameSecrets(a, b api.Revision) bool {
-	a.Version = b.Version
+	a.Version = b.Version // so that Equal compares only the secrets
 	return a.Equal(b)
 }
 
@@ -303,11 +312,12 @@ func sameSecrets(a, b api.Revision) bool {
 // failed. After a resume, it first gives the failed placements another attempt.
 func (p *plan) detectFailures(mod *moduleState) {
 	rollout := mod.rollout
-	// While the revision can still reach more placements, a verified one that becomes unhealthy also
-	// fails it.
+	// While the new revision can still spread to more placements, the rollout also fails if a placement
+	// that has already passed verification becomes unhealthy.
 	canSpread := rollout.State == api.RolloutProgressing || rollout.State == api.RolloutStalled && mod.progress.outdated > 0
 	watchVerified := canSpread && !rollout.Forced && p.changesWorkload(mod)
-	// A failure on a node that was already failing is excused only if another node can prove the revision.
+	// A failure on a node that was already failing is ignored only if the revision has been, or can
+	// be, tested on another node.
 	excusesFailingNodes := mod.progress.expectedFailures > 0 && (mod.canaryPassed() || p.hasWorkingNode(mod))
 
 	failure := "" // the first failure that counts against the rollout
@@ -322,7 +332,7 @@ func (p *plan) detectFailures(mod *moduleState) {
 		reason := ""
 		switch v := pl.Unverified; {
 		case v == nil:
-			if watchVerified && n.isUnhealthy(r.at) && !n.isLocked(r.at) {
+			if watchVerified && n.isUnhealthy(r.at) && !n.isLocked(r.at) { // a locked disk is not the revision's fault
 				reason = "it became unhealthy" + reasonSuffix(n.currentReport(r.at).Reason)
 				n.editPlacement(r.at).Unverified = p.newVerification(n, true)
 			}
@@ -374,8 +384,8 @@ func (p *plan) retryPlacement(rollout *api.Rollout, r placementRef) bool {
 		return false
 	}
 	pl = n.editPlacement(r.at)
-	// The resume may be dated by another musterd replica whose clock is ahead. The attempt must not seem
-	// to precede it, or it would be repeated.
+	// ResumedAt may come from another musterd replica whose clock is ahead. If the new attempt seemed to
+	// start before the resume, detectFailures would restart the placement once more.
 	if n.isReachable() && p.input.CreatedAt.Before(rollout.ResumedAt) {
 		pl.Unverified = &api.Verification{StartedAt: rollout.ResumedAt, Restarted: restarted}
 	}
@@ -403,15 +413,15 @@ func (mod *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool 
 type progress struct {
 	total            int      // placements that run or should run
 	serving          int      // placements of any revision that may have clients
-	outdated         int      // placements that have yet to be updated or started, and whose node is not deferred
+	outdated         int      // placements that have yet to be updated or started, and are not deferred (see below)
 	failed           int      // outdated placements that have not been serving since their last change
 	updated          int      // updated placements whose node was reachable to start them
 	verified         int      // updated placements that are verified
 	inFlight         int      // updated placements that are not verified yet
-	down             int      // placements in flight that take no slot in the batch, as they were not working before
+	down             int      // placements in flight that were not working before, and do not count toward the batch size
 	expectedFailures int      // placements in flight that have failed on a node that was already failing
 	reverted         int      // updated placements whose node has reverted the update
-	lost             int      // placements in flight whose node has disconnected since
+	lost             int      // placements in flight whose node has disconnected since their update
 	stopped          int      // guests that an operator has stopped; a rollout does not wait for them
 	stopping         int      // updated placements that are being stopped for a drain
 	deferred         []string // IDs of the nodes whose placements cannot be updated now
@@ -431,7 +441,7 @@ func (p *plan) measureProgress(mod *moduleState) (c progress) {
 		if pl.IsIncoming() {
 			continue // the source of the migration is counted instead
 		}
-		if n.needsBudget(r.at) {
+		if n.needsBudget(r.at) { // it may have clients, so stopping it would use the disruption budget
 			c.serving++
 		}
 		updated := mod.isUpdated(pl)
@@ -461,17 +471,19 @@ func (p *plan) measureProgress(mod *moduleState) (c progress) {
 	return c
 }
 
-// hasBegunVerification reports whether the time of verification v is running for a placement on node
-// n. It is not if the node has been unreachable since the change, or is no longer approved.
+// hasBegunVerification reports whether the deadline of verification v, for a placement on node n, has
+// begun to run. It has not if the node has been unreachable since the placement was changed, or is no
+// longer approved.
 func hasBegunVerification(n *node, v *api.Verification) bool {
 	return !v.StartedAt.IsZero() && !n.isUnapproved()
 }
 
-// countUnverified adds placement r to c. It has the desired revision, and is being verified.
+// countUnverified adds placement r, which has the desired revision and is being verified, to the counts in c.
 func (p *plan) countUnverified(c *progress, mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	c.updated++
-	// Once the rollout has ended, a placement holds up the others only if muster took it down.
+	// Once the rollout has ended, an unverified placement delays the updates of other placements only if
+	// it was up until muster restarted it.
 	if mod.isRollingOut() || pl.Unverified.Restarted && n.isReachable() {
 		c.inFlight++
 		if p.failedAsExpected(mod, n, r.at) {
@@ -509,7 +521,8 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 	return ""
 }
 
-// canaryPassed reports whether the desired revision may go beyond the canary.
+// canaryPassed reports whether the desired revision may spread beyond the first few placements (the
+// canary), which must normally be verified first.
 func (mod *moduleState) canaryPassed() bool {
 	if !mod.isRollingOut() || mod.rollout.Forced {
 		return true
@@ -521,14 +534,14 @@ func (mod *moduleState) canaryPassed() bool {
 	if c.verified >= mod.desired.Rollout.CanarySize() {
 		return true
 	}
-	// An update may have fewer placements to change than the canary's size. All of them are verified then.
+	// An update may have fewer placements to change than the canary's size. It passes once all are verified.
 	isUpdate := mod.rollout.From.Version != 0
 	return isUpdate && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
-// while the rollout is paused or halted, that is the stable revision, so that a failed version does
-// not spread through new nodes or replacements.
+// while the rollout is paused or halted, they get the last revision that is known to work, so that a
+// failed version does not spread through new nodes or replacements.
 func (p *plan) chooseStartRevision(mod *moduleState) {
 	mod.startVersion, mod.startRevision = mod.desired, mod.target
 	if mod.rollout == nil {
@@ -540,6 +553,7 @@ func (p *plan) chooseStartRevision(mod *moduleState) {
 		return
 	}
 	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(mod) {
+		// Run the old version, but with the desired version's placement rules and dependencies.
 		stable := *old
 		stable.Place, stable.After = mod.desired.Place, mod.desired.After
 		mod.startVersion, mod.startRevision = &stable, mod.rollout.From
@@ -565,8 +579,8 @@ func (p *plan) finishRollout(mod *moduleState) {
 
 	advanced := started > r.Started || c.verified > r.Verified
 	countsChanged := total != r.Total || started != r.Started || c.verified != r.Verified
-	// A rollout can be paused or halted for days. Do not create a blueprint each time that a node comes
-	// or goes meanwhile.
+	// A rollout can be paused or halted for days. Do not create a blueprint each time that a node
+	// connects or disconnects during that time.
 	deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
 	if countsChanged || deferredChanged {
 		r.Total, r.Started, r.Verified = total, started, c.verified
@@ -577,8 +591,8 @@ func (p *plan) finishRollout(mod *moduleState) {
 		}
 	}
 
-	// A revision that no placement has verified must not become the stable one just because no node
-	// could take it.
+	// A completed rollout makes its revision count as known to work. So a rollout must not complete
+	// without a verified placement just because no node could take the revision.
 	wasPrevented := len(deferred) > 0 || mod.refused || r.State == api.RolloutHalted
 	untested := c.verified == 0 && wasPrevented
 	remaining := c.outdated + c.inFlight + missing + mod.unremoved
@@ -604,7 +618,7 @@ func (p *plan) finishRollout(mod *moduleState) {
 	}
 }
 
-// firstObstacle returns the first refusal or wait that concerns a module.
+// firstObstacle returns the text of the first refused or postponed change of a module in the plan's report.
 func (p *plan) firstObstacle(mod *moduleState) string {
 	text := ""
 	for _, lines := range [][]api.PlanLine{p.report.Refused, p.report.Waits} {

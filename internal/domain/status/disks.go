@@ -17,14 +17,14 @@ type Storage struct {
 	Pool      *inventory.Pool // nil if it is unknown
 	Disks     []api.NodeDisk  // including decommissioned disks, which the pool may still list as missing
 	Unadopted []api.UnadoptedDisk
-	Erased    map[string]bool // the former IDs of the failing unadopted disks that were erased after their use
+	Erased    map[string]bool // marks the failing disks in Unadopted that have been erased, by PreviousDiskID
 	// CloudImage is set if the node runs an installed cloud image. Its system disk then counts as a pool
 	// member, although the node has no pool.
 	CloudImage bool
 }
 
-// checkDisks adds the items for a node's pool, its overdue scrubs, and its faulty disks. name selects the node
-// in a command.
+// checkDisks adds to l the attention items for a node's pool, its overdue scrubs, and its faulty disks. The
+// argument name is how the suggested commands refer to the node.
 func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name string, connected bool) {
 	s, found := f.Storage[n.ID]
 	if !found {
@@ -71,7 +71,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		case d.Health.Failing():
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
-		case d.Health.Faulty() && !r.hasPoolErrors(d):
+		case d.Health.Faulty() && !r.hasPoolErrors(d): // the pool's item above covers pool errors
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskWarning, disk, describeFailure(where, d.Health)+advice, command)
 		}
@@ -125,7 +125,7 @@ func describeFailure(where string, h api.DiskHealth) string {
 		h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
 }
 
-// repairs chooses the commands for the faulty disks of one node.
+// repairs chooses which commands to suggest to an operator for the faulty disks of one node.
 type repairs struct {
 	Storage
 	node    string            // the argument that selects the node in a command
@@ -192,7 +192,7 @@ func (r *repairs) canReplace(u *api.UnadoptedDisk, d api.NodeDisk) bool {
 	if name == "" || isProposedForOther {
 		return false
 	}
-	// A disk with the serial number of a pool member is part of the same device.
+	// A disk with the serial number of a pool member is part of the same device, and so is no spare.
 	serial := u.Disk.RealSerial()
 	return serial == "" || !slices.ContainsFunc(r.Disks, func(o api.NodeDisk) bool {
 		return o.Member && o.State == api.DiskInService && o.Disk.RealSerial() == serial

@@ -11,14 +11,14 @@ import (
 )
 
 // A trigger is a resource that a workload (a service or container) names in restart_on or reload_on.
-// For each of the two lists, the workload's ledger entry holds a digest of the triggers as they were when
-// the workload last loaded them.
+// The ledger is the agent's durable record of the resources that it manages. For each of the two lists, a
+// workload's ledger entry holds a digest of the triggers as they were at its last start or reload.
 
-// outdated replaces such a digest just before one of the triggers changes, and stays until the workload
-// has restarted or reloaded.
+// outdated is stored as a workload's RestartDigest or ReloadDigest just before one of its triggers changes.
+// It stays until the workload has restarted or reloaded.
 const outdated = "outdated"
 
-// A reaction is what a workload needs in order to load its triggers.
+// A reaction is what the agent must do to a workload after a resource that it watches has changed.
 type reaction string
 
 const (
@@ -27,14 +27,14 @@ const (
 	restart    reaction = "restart"
 )
 
-// markDependents durably marks the workloads that must react to a change of ref. It runs
-// before the change, so that a crash cannot lose a restart. Call undo if ref turns out
-// not to have changed.
+// markDependents records in the ledger that the workloads which name the given resource in restart_on or
+// reload_on must restart or reload. It runs before the resource is changed, so that a crash cannot lose
+// a restart. Call undo if the resource turns out not to have changed.
 func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error) {
 	if a.dependents == nil {
 		a.indexDependents()
 	}
-	var unmarked []resource.Owned
+	var unmarked []resource.Owned // the ledger entries as they were before, for undo
 	for _, d := range a.dependents[ref] {
 		o, known := a.ledger.Get(d.workload)
 		if a.DryRun || !known {
@@ -103,8 +103,8 @@ func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
 		if digest == outdated || slices.ContainsFunc(triggers, a.hasChanged) {
 			return true
 		}
-		// The digest also differs if only the list of triggers has changed. That matters only if the
-		// agent has ever modified one of them.
+		// The digest also differs if triggers were merely added to the list or removed from it. So a
+		// different digest counts only if the agent has created or modified one of the triggers.
 		return digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
 	}
 	switch {
@@ -128,8 +128,9 @@ func (a *applier) isRestartRequested(o resource.Owned) bool {
 	if o.Origin != resource.OriginFound {
 		return true
 	}
-	// The agent cannot restart a workload that it does not manage. The request applies to such a
-	// workload only if the placement has no managed one, so that the report says why nothing restarted.
+	// The agent found this workload already running and does not manage it, so it cannot restart it.
+	// Still return true if the placement has no managed workload, so that the agent's report says why
+	// nothing restarted.
 	return !slices.ContainsFunc(placement.Resources, func(ref resource.Ref) bool {
 		other, _ := a.ledger.Get(ref)
 		return isRestartable(ref) && other.Origin != resource.OriginFound
@@ -158,7 +159,7 @@ func (a *applier) wasModified(ref resource.Ref) bool {
 	return o.Origin == resource.OriginCreated && !o.Pending
 }
 
-// triggerDigest hashes the last applied state of each trigger. A trigger that is not in
+// triggerDigest hashes the last applied state of each of the given resources. A resource that is not in
 // the ledger contributes only its name.
 func (a *applier) triggerDigest(triggers []resource.Ref) string {
 	if len(triggers) == 0 {
@@ -167,12 +168,14 @@ func (a *applier) triggerDigest(triggers []resource.Ref) string {
 	b := new(strings.Builder)
 	for _, ref := range triggers {
 		o, _ := a.ledger.Get(ref)
+		// The differences from nil are a list of the applied state's fields.
 		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, o.Applied)))
 	}
 	return resource.Hash(b.String())
 }
 
-// markLoaded records in o that r runs with its triggers as they are now.
+// markLoaded records in the ledger entry o that workload r needs no restart or reload, because it runs
+// with the current state of the resources in its restart_on and reload_on.
 func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
 	o.RestartDigest = a.triggerDigest(r.RestartOn())
 	o.ReloadDigest = a.triggerDigest(r.ReloadOn())
@@ -181,7 +184,8 @@ func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
 }
 
 // loadTriggers restarts or reloads the already running workload r if one of its triggers has changed. It
-// updates the ledger entry o, and returns a line with an empty outcome if there was nothing to do.
+// updates the ledger entry o, and returns a line for the agent's report. The line has no outcome if there
+// was nothing to do.
 func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current resource.State) (resource.Line, error) {
 	due := a.dueReaction(r, *o)
 	instance := current[resource.FieldInstance]
@@ -210,8 +214,8 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 	return line, err
 }
 
-// react restarts or reloads a workload, as how says. It first marks the workloads that have this one as
-// a trigger, so that they follow.
+// react restarts or reloads a workload. It first marks the workloads that name this one in restart_on or
+// reload_on, so that they restart or reload after it.
 func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 	if _, err := a.markDependents(ref); err != nil {
 		return resource.Line{}, err

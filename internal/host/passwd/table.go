@@ -16,9 +16,10 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Debian gives a system account the next free ID in this range, so the same account can have
-// different IDs in two root file systems. The data that those share, such as /var/lib, keeps its
-// numeric owners, because the IDs in container volumes are not the host's. The accounts of a new
+// FirstSystemID and lastSystemID bound the IDs of system accounts. Debian gives each such account the
+// next free ID, so the same account can have different IDs in a node's old and new root file system.
+// Both use the same data, such as /var/lib. Changing the owners of that data would be wrong, because
+// it includes container volumes, whose IDs do not mean the host's accounts. So the accounts of the new
 // root file system are renumbered to match the data instead.
 const FirstSystemID, lastSystemID = 100, 999
 
@@ -33,7 +34,7 @@ const (
 // A Table holds the rows of passwd, group, shadow or gshadow.
 type Table [][]string
 
-// ReadTable reads the file with this name in root's /etc. A missing file has no rows.
+// ReadTable reads the named file in /etc of the given root file system. A missing file has no rows.
 func ReadTable(root, name string) (t Table, err error) {
 	text, err := os.ReadFile(filepath.Join(root, "etc", name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -78,9 +79,9 @@ func isSystemAccount(row []string) bool {
 	return err == nil && FirstSystemID <= id && id <= lastSystemID
 }
 
-// renumber gives t's system accounts the IDs that they have in previous. A system account that
-// previous lacks gets a free ID if previous uses its ID for another account. The result maps each
-// ID that changed to the new ID.
+// renumber gives t's system accounts the IDs that they have in the previous table. An account that the
+// previous table lacks keeps its ID, unless that table uses the ID for another account; it then gets a
+// free ID. The result maps each ID that changed to the new ID.
 func (t Table) renumber(previous Table) (map[string]string, error) {
 	changed, next := map[string]string{}, FirstSystemID
 	for _, row := range t {
@@ -107,7 +108,7 @@ func (t Table) renumber(previous Table) (map[string]string, error) {
 	return changed, nil
 }
 
-// replace replaces each value in a column that is a key of changed with that key's value.
+// replace rewrites the values in a column according to the given map from old to new values.
 func (t Table) replace(column int, changed map[string]string) {
 	for _, row := range t {
 		if column < len(row) && changed[row[column]] != "" {
@@ -183,7 +184,7 @@ func changeOwners(root string, uids, gids map[string]string) error {
 	})
 }
 
-// Inherit adds the system accounts that only the previous root has, without
+// Inherit copies into a new root file system the system accounts that only the previous one has, without
 // passwords. A package that is installed later then finds its account with the ID that
 // owns its data. Inherit is idempotent.
 func Inherit(root, previous string, logf func(string)) error {

@@ -48,7 +48,7 @@ func parameter(name, value string) libvirt.TypedParam {
 	return libvirt.TypedParam{Field: name, Value: *libvirt.NewTypedParamValueString(value)}
 }
 
-// A sender is the source's side of one transfer.
+// A sender is the source node's side of one attempt to migrate a running guest.
 type sender struct {
 	*server
 	guest  *guest
@@ -57,8 +57,9 @@ type sender struct {
 	paused time.Time
 }
 
-// send copies the guest to the destination and hands it over. It records the outcome. If it fails,
-// closing the streams and the connection makes libvirt end its job, and settle resumes the guest.
+// send copies the guest to the destination node, lets the destination run it, and records the outcome.
+// If the copy fails, closing the streams and the connection makes libvirt end its migration job. The
+// method settle then resumes the guest on this node.
 func (s *server) send(g *guest) {
 	t := &sender{server: s, guest: g}
 	var err error
@@ -68,6 +69,7 @@ func (s *server) send(g *guest) {
 	attempt := t.record.Migration.Attempt
 	ctx, end := g.beginTransfer(s.ctx, &t.record)
 	defer end()
+	// Record that the copy begins. The record allows this only once for each attempt.
 	if _, err = s.step(g.name, attempt, (*record).Send); err != nil {
 		return
 	}
@@ -80,6 +82,7 @@ func (s *server) send(g *guest) {
 		s.endAttempt(ctx, g.name, attempt, t.peer, err)
 		return
 	}
+	// The destination may run the guest only once this node's copy is gone. Make sure of that first.
 	if r, _, err := s.settleWithin(g.name, probeTimeout); err == nil && r.Step == resource.MigrationReleased {
 		_ = s.release(t.peer, &r, t.paused) // if this fails, advance repeats the release
 	}
@@ -91,7 +94,7 @@ func (t *sender) connect(ctx context.Context) error {
 		return err
 	}
 	t.peer = t.newPeer(c)
-	t.guest.endWith(t.peer)
+	t.guest.endWith(t.peer) // cancel the transfer if this connection ends
 	return nil
 }
 
@@ -132,7 +135,8 @@ func (t *sender) transfer(ctx context.Context) error {
 	}
 	t.running.Go(func() { t.watchProgress(streams, c, d.handle) })
 	if cookie, err = c.DomainMigratePerform3Params(d.handle, nil, params, ready.Cookie, flags); err != nil {
-		// Wait briefly for the destination, which may know the real cause. Its message ends ctx with that cause.
+		// Wait briefly for a failure message from the destination, which may know the real cause. The
+		// result is not needed, because such a message cancels ctx with that cause.
 		_, _ = t.peer.await(timeLimit(ctx, time.Second), kindFailed)
 		return fmt.Errorf("the copy failed: %w", describeLibvirtError(err))
 	}
@@ -155,7 +159,8 @@ func (t *sender) transfer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The confirmation ends the source's domain. If it fails, settle destroys the domain.
+	// The confirmation makes libvirt stop the guest's paused copy on this node. If it fails, the method
+	// settle destroys that copy.
 	_ = c.DomainMigrateConfirm3Params(d.handle, params, arrived.Cookie, uint32(flags), 0)
 	return nil
 }
@@ -245,7 +250,8 @@ func (t *sender) watchProgress(ctx context.Context, c *conn, d libvirt.Domain) {
 	}
 }
 
-// parseStatistics returns zeros if libvirt's cookie has no figures.
+// parseStatistics reads from libvirt's migration cookie how much was copied, and how long the guest was
+// paused. It returns zeros if the cookie has no statistics.
 func parseStatistics(cookie []byte) (copiedMiB int64, downtime time.Duration) {
 	var figures struct {
 		Memory         int64 `xml:"statistics>memory_processed"`
@@ -272,8 +278,8 @@ func (s *server) release(p *peer, r *record, paused time.Time) error {
 	return err
 }
 
-// repeatRelease sends the release over a new connection, after the control connection has ended without
-// an acknowledgement.
+// repeatRelease tells the destination again, over a new connection, that it may run the guest. It is
+// needed if the migration's first connection ended before the destination acknowledged that message.
 func (s *server) repeatRelease(r *record) error {
 	c, err := s.dial(s.ctx, r.VM.Name, r.Migration, streamRelease)
 	if err != nil {

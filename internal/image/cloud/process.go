@@ -23,18 +23,18 @@ const (
 	processVariable = "MUSTER_CONVERT_IMAGE"
 	// TimeLimit is how long the conversion of an image may take.
 	TimeLimit = 6 * time.Hour
-	// probeTimeLimit is for reading the beginning of a file.
+	// probeTimeLimit is how long IsPlatform may take to recognize a file's format.
 	probeTimeLimit = 5 * time.Minute
 )
 
-// A job has one field set.
+// A job is the work of one child process. Exactly one field is set.
 type job struct {
 	Probe    string // a file to test with image.IsPlatform
 	Platform *image.Platform
 	Disk     *conversion
 }
 
-// A message reports progress if it has a Step, and otherwise the end of the job.
+// A message is sent by the child process. It reports progress if it has a Step, and otherwise the job's result.
 type message struct {
 	Step        string
 	Done, Total int64
@@ -94,7 +94,7 @@ func init() {
 	}
 	if err != nil {
 		result.Failure = &failure{Text: err.Error(), NotPlatform: errors.Is(err, image.ErrNotPlatform)}
-		errors.As(err, &result.Failure.NoRoom)
+		errors.As(err, &result.Failure.NoRoom) // sets NoRoom only if disk space ran short
 	}
 	exitOnError(out.Encode(result))
 	os.Exit(0)
@@ -155,7 +155,7 @@ func (j job) exchange(ctx context.Context, stdin io.Writer, stdout io.Reader, pr
 	}
 }
 
-// sharedPath resolves the symbolic links in name, so that the child process opens the same file. A path
+// sharedPath resolves the symbolic links in a path, so that the child process opens the same file. A path
 // such as /dev/stdin would lead elsewhere in the child.
 func sharedPath(name string) string {
 	resolved, err := filepath.EvalSymlinks(name)

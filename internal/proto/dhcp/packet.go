@@ -150,8 +150,8 @@ func (p *Packet) checkOptions() error {
 	return nil
 }
 
-// scanOptions records each option of one field. A split option is marked with a nil
-// value until joinSplitOptions runs.
+// scanOptions adds the options in one field of the message to p.Options. An option whose code occurs more
+// than once is split into parts (RFC 3396). Its value is set to nil until joinSplitOptions joins the parts.
 func (p *Packet) scanOptions(field []byte) error {
 	for {
 		code, value, rest, ok := nextOption(field)

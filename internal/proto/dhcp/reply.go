@@ -21,8 +21,8 @@ type Reply struct {
 	File []byte
 	// Shape selects the options for the kind of client.
 	Shape Shape
-	// Item is echoed to a PXE client that requested it from a boot server. Without it,
-	// the client ignores the reply.
+	// Item is the PXE boot item from a client's request to a boot server. The reply must echo
+	// it, or the client ignores the reply.
 	Item BootItem
 	// Edits replace options, or drop them if the value is nil. The last edit of an option
 	// wins. They must not name the message type, server ID, lease time, subnet mask or
@@ -183,8 +183,8 @@ func appendBootFile(dst []byte, r *Reply) []byte {
 	return dst
 }
 
-// appendVendorInfo appends option 43 with the sub-options of pxeInfo. Unless item is zero, it is
-// inserted as one more sub-option before their END.
+// appendVendorInfo appends option 43 with the sub-options of pxeInfo. A boot item that is not
+// zero is inserted as one more sub-option, before the final END.
 func appendVendorInfo(dst []byte, item BootItem) []byte {
 	if item == (BootItem{}) {
 		return appendOption(dst, OptVendorInfo, pxeInfo)
@@ -216,8 +216,8 @@ type Route struct {
 // Broadcast is the destination that reaches clients without an address.
 var Broadcast = netip.AddrPortFrom(netip.AddrFrom4([4]byte{255, 255, 255, 255}), ClientPort)
 
-// Destination returns the route of the reply to req, which was received from src and is
-// assigned the address yours (RFC 2131 §4.1).
+// Destination returns the route of the reply to req, which was received from src (RFC 2131 §4.1).
+// The argument yours is the address that the reply assigns to the client, if any.
 //
 // If giaddr is set, the reply goes to that relay regardless of the flags, on the server
 // port unless the relay requests its source port (RFC 8357). Otherwise it goes to the

@@ -42,8 +42,9 @@ type Order struct {
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
 	Bundle     []byte // the encrypted credential bundle
-	// OtherURLs are the addresses of further replicas. They are not sealed in the bundle, but a
-	// machine trusts such a replica only if its certificate is from the bundle's CA.
+	// OtherURLs are the addresses of further replicas of musterd. They travel outside the encrypted
+	// bundle, which is safe because a machine trusts a replica only if its certificate is from the
+	// CA in the bundle.
 	OtherURLs []string
 }
 
