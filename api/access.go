@@ -61,16 +61,16 @@ var Scopes = []Scope{
 type Caller struct {
 	Operator string
 	Role     Role
-	Selector string // the text of the operator's NodeLimit, or "" for the whole fleet
+	Selector string // the label selectors of the nodes that the operator is limited to (a NodeLimit), or "" for no limit
 	TokenID  string // ID of the token that the operator presented
 	KeyID    string
 	Scope    Scope
-	// ServerUUID is the machine that an agent key is bound to.
+	// ServerUUID is set if the caller presented an agent key. It identifies the key's machine.
 	ServerUUID string
 	// Booter is the name of the booter that a key of scope booter or ur_enroll belongs to.
 	Booter string
-	// NodeID is set if the caller presented a node certificate. Expired is set if the
-	// credential may only be used to obtain a new certificate.
+	// NodeID is set if the caller presented a node certificate. Expired is set if the caller's key
+	// or certificate has expired, and so may only be used to obtain a new certificate.
 	NodeID  string
 	Expired bool
 	Source  string // network address, for rate limits and the audit log
@@ -129,7 +129,7 @@ const (
 	ActPolicyRead          Action = "policy_read"
 	ActPolicyChange        Action = "policy_change"
 	ActMachineRead         Action = "machine_read"
-	ActMachineChange       Action = "machine_change"  // notes and expected machines
+	ActMachineChange       Action = "machine_change"  // edit notes on machines, and the list of machines that are expected to arrive
 	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change"    // change the policy of nodes and disks
@@ -164,15 +164,15 @@ const (
 	ActBooterInstall       Action = "booter_install"
 	ActBooterJoin          Action = "booter_join"
 	ActBooterRemove        Action = "booter_remove"
-	ActAnnounce            Action = "announce"
-	ActPasswordChange      Action = "password_change" // the caller's own password
+	ActAnnounce            Action = "announce"        // a booter's calls about a new machine that has connected to it, such as to report its disks
+	ActPasswordChange      Action = "password_change" // change the caller's own password
 	ActSession             Action = "session"         // read the caller's own account, and log out
 	ActDeclare             Action = "declare"         // change a node's declaration, and see the hashes of its secrets
-	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
+	ActClaim               Action = "claim"           // create, renew and release the caller's claims, which record another scheduler's workloads
 	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
 	ActProviderManage      Action = "provider_manage"
-	ActPlanRead            Action = "plan_read"         // modules, blueprints, placements, rollouts, the budget
-	ActPlanChange          Action = "plan_change"       // modules, rollouts, the budget, the target, starting and stopping planning
+	ActPlanRead            Action = "plan_read"         // read modules, blueprints, placements, rollouts and the disruption budget
+	ActPlanChange          Action = "plan_change"       // change modules, rollouts, the disruption budget and the target blueprint; pause planning
 	ActPlacementOperate    Action = "placement_operate" // restart and move placements, and stop and start guests, within the disruption budget
 	ActLink                Action = "link"              // an agent's calls for its own node; see LinkService
 	ActLinkCertificate     Action = "link_certificate"
@@ -182,8 +182,9 @@ const (
 // role, to keys by scope, and to nodes by certificate. A row with expired set also admits an
 // expired key or certificate. A row that lists Viewer admits maintainers too.
 //
-// Permissions are about effects. If a route that is open to keys or maintainers can have an effect
-// that is reserved for admins, the code that causes the effect calls Caller.Require.
+// Checking a route's action is not always enough. If a route that is open to keys or maintainers can
+// have an effect that is reserved for admins, such as changing the image that nodes boot, the code
+// that causes the effect checks a second action with Caller.Require.
 var accessTable = map[Action]struct {
 	anonymous     bool
 	roles         []Role
@@ -273,8 +274,8 @@ func (c Caller) May(a Action) bool {
 	return c.KeyID != "" && slices.Contains(row.scopes, c.Scope)
 }
 
-// Require returns a CodeForbidden problem unless c may perform a. operation is a verb phrase that
-// follows "cannot" in the message.
+// Require returns a CodeForbidden problem unless c may perform the action a. The argument operation
+// is a verb phrase that follows "cannot" in the problem's message.
 func (c Caller) Require(a Action, operation string) error {
 	switch {
 	case c.May(a):

@@ -55,7 +55,8 @@ const (
 	BurnInFailed     BurnInState = "failed"     // a test found a fault
 	BurnInIncomplete BurnInState = "incomplete" // a test could not run, or was cut short
 	BurnInCanceled   BurnInState = "canceled"
-	// BurnInSkipped is for the check of a disk that is not part of the machine.
+	// BurnInSkipped is a state of a BurnInCheck only. It marks a disk that was not tested because it
+	// is not part of the machine.
 	BurnInSkipped BurnInState = "skipped"
 )
 
@@ -67,17 +68,18 @@ var BurnInStates = []BurnInState{
 // IsOpen reports whether the burn-in or check is pending or running.
 func (s BurnInState) IsOpen() bool { return s == BurnInPending || s == BurnInRunning }
 
-// The duration of a burn-in.
+// The default and the longest duration of a burn-in.
 const (
 	DefaultBurnInDuration = time.Hour
 	MaxBurnInDuration     = 14 * 24 * time.Hour
 )
 
-// BurnInSilence is how long a burn-in survives without contact between the machine and the control plane.
+// BurnInSilence is how long the machine and the control plane may be out of contact during a burn-in.
+// After that, the machine stops the tests and the control plane marks the burn-in as incomplete.
 const BurnInSilence = 15 * time.Minute
 
 // CheckBurnInSeconds returns a CodeInvalid problem unless seconds is from 0 to MaxBurnInDuration.
-// field is the name of the request's field, for the problem.
+// The argument field names the request's field that the problem blames.
 func CheckBurnInSeconds(field string, seconds int) error {
 	if seconds < 0 || seconds > int(MaxBurnInDuration/time.Second) {
 		return Invalid(field, "a burn-in may last from 1 second to %d days", MaxBurnInDuration/(24*time.Hour))
@@ -115,7 +117,7 @@ type BurnIn struct {
 	NodeID     string `json:"node_id,omitempty"` // empty if the machine was awaiting setup
 	// Name is the machine's present hostname, or else its serial number or UUID.
 	Name        string      `json:"name"`
-	Model       string      `json:"model,omitempty"` // vendor and product; machines without one are not compared
+	Model       string      `json:"model,omitempty"` // vendor and product; if empty, speeds are not compared with other machines
 	State       BurnInState `json:"state"`
 	RequestedBy string      `json:"requested_by"`
 	RequestedAt time.Time   `json:"requested_at"`
@@ -134,7 +136,7 @@ func (b BurnIn) IsSlow() bool {
 	return slices.ContainsFunc(b.Checks, func(c BurnInCheck) bool { return c.Slow })
 }
 
-// BurnInMemory is the Part of the check of a machine's memory and processors.
+// BurnInMemory is the value of BurnInCheck.Part for the test of a machine's memory and processors.
 const BurnInMemory = "memory"
 
 // MaxBurnInChecks limits the checks of one burn-in.
@@ -143,7 +145,7 @@ const MaxBurnInChecks = 256
 // A BurnInCheck is the test of one part of a machine.
 type BurnInCheck struct {
 	// Part is BurnInMemory, or "disk/" followed by a name of the disk. That name is the disk's
-	// serial number, WWN or path, whichever comes first that no other disk of the machine has.
+	// serial number, WWN or path: the first of these that is unique among the machine's disks.
 	Part string `json:"part"`
 	// Kind is equal for parts that should be equally fast: a disk's model, or the number of processors.
 	Kind    string      `json:"kind,omitempty"`
@@ -171,7 +173,8 @@ type BurnInFilter struct {
 // A BurnInReport is a machine's complete account of its burn-in so far.
 type BurnInReport struct {
 	ID string `json:"burn_in_id" maxLength:"64"`
-	// Execution is chosen at random when the tests start, so it changes if the agent has restarted.
+	// Execution is a random ID that the agent picks when it starts the tests. A different value for
+	// the same burn-in shows that the agent has restarted.
 	Execution string        `json:"execution" maxLength:"64"`
 	Percent   int           `json:"percent"`
 	Checks    []BurnInCheck `json:"checks,omitempty"`
@@ -179,14 +182,15 @@ type BurnInReport struct {
 	Problem   string        `json:"problem,omitempty"` // why the tests did not start
 }
 
-// A BusBurnIn is a pending or running burn-in of a machine that awaits setup. The booter runs it
-// over the machine's boot bus session.
+// A BusBurnIn is a pending or running burn-in of a machine that awaits setup. The booter runs the
+// burn-in over the machine's connection to it (the boot bus). Session identifies that connection.
 type BusBurnIn struct {
 	BurnInOrder
 	Session string `json:"session"`
 }
 
-// A BusBurnInReport is a report that a booter has fetched over a session of the boot bus.
+// A BusBurnInReport is a burn-in report that a booter has fetched from a machine that awaits setup.
+// Session identifies the machine's connection to the booter.
 type BusBurnInReport struct {
 	Session string       `json:"session"`
 	Report  BurnInReport `json:"report"`

@@ -44,8 +44,8 @@ type FilesystemUsage struct {
 	Usage
 }
 
-// Sanitized returns l with printable text and values in range. A load summary is never
-// rejected, because it travels with the poll that keeps the node connected.
+// Sanitized returns l with printable text and values in range. A bad load summary is repaired rather
+// than rejected, because it is part of the agent's poll, and rejecting polls would disconnect the node.
 func (l Load) Sanitized() Load {
 	const maxUptime = 100 * 365 * 24 * 3600 // a century, in seconds
 	l.UptimeSeconds = min(max(l.UptimeSeconds, 0), maxUptime)

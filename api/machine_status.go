@@ -12,7 +12,7 @@ import (
 type MachineStatus string
 
 const (
-	StatusExpected         MachineStatus = "expected"   // imported as an expected machine, and not seen yet
+	StatusExpected         MachineStatus = "expected"   // an operator has imported its details in advance; not seen yet
 	StatusDiscovered       MachineStatus = "discovered" // has asked to boot, and has not registered
 	StatusAwaitingApproval MachineStatus = "awaiting_approval"
 	StatusSettingUp        MachineStatus = "setting_up" // approved, and not yet in service
@@ -33,7 +33,8 @@ var MachineStatuses = []MachineStatus{
 }
 
 // mistakenStatuses maps the words that people may mistake for a MachineStatus, such as the state of
-// a registration, to what they probably mean: a status and, if there is one, an exact selector.
+// a registration, to what they probably mean: the closest status and, if there is one, a selector
+// that matches exactly the machines in that state.
 var mistakenStatuses = map[MachineStatus]struct {
 	status   MachineStatus
 	selector string
@@ -87,7 +88,8 @@ func (p MachinePower) OffAfter(signOfLife time.Time) (seenOff time.Time, isOff b
 	case p.State == PowerOff:
 		seenOff = p.ObservedAt
 	case p.Operation != nil && !p.Operation.OffAt.IsZero():
-		// The machine is on again after a power cycle, which has ended its agent's connection.
+		// The machine is not off now, but the BMC saw it off during the last power action, such as a
+		// power cycle. That counts too, because losing power has ended the agent's connection.
 		seenOff = p.Operation.OffAt
 	default:
 		return time.Time{}, false

@@ -39,7 +39,7 @@ type NodeEndpoint struct {
 	Address   string            `json:"address,omitempty"`
 	State     NodeState         `json:"state"`
 	Policy    NodePolicy        `json:"policy"`
-	Held      RegistrationState `json:"held,omitempty"` // see Node.Held
+	Held      RegistrationState `json:"held,omitempty"` // the registration's state if that is pending or disabled; see Node.Held
 	Connected bool              `json:"connected"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Modules   []string          `json:"modules,omitempty"` // the modules placed on the node, sorted

@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// An OverlayMember is a node's place in the fleet's WireGuard network.
+// An OverlayMember holds a node's address and key in the overlay, the fleet's WireGuard network.
 type OverlayMember struct {
 	// Address is the node's address in the overlay. It stays the same for as long as the node
 	// exists and the overlay's address range contains it.

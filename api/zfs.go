@@ -50,8 +50,8 @@ func (p SetupPlan) FileSystem() string {
 	return string(p.Pool)
 }
 
-// PoolBlocker returns the reason why a machine that boots the image could not import the pool that
-// p builds, or "" if it can. The version of OpenZFS does not matter, because setup enables only the
+// PoolBlocker returns why a machine that boots the image could not import the ZFS pool that the plan
+// p creates, or "" if it can. The version of OpenZFS does not matter, because setup enables only the
 // features of OpenZFS 2.1, which is the oldest version in any image.
 func (i Image) PoolBlocker(p SetupPlan) string {
 	if p.Pool != ZFS || i.Kind != LinuxImage {

@@ -12,12 +12,12 @@ import (
 // Outcomes of a transfer, as named in api.BootStep.
 const (
 	outcomeDone        = "done"
-	outcomeCut         = "cut"
-	outcomeSizeProbe   = "aborted"
+	outcomeCut         = "cut"     // an HTTP download ended early
+	outcomeSizeProbe   = "aborted" // the client only asked for the file's size
 	outcomeClientError = "client_error"
-	outcomeLost        = "lost"
-	outcomeFailed      = "failed"
-	outcomeRefused     = "refused"
+	outcomeLost        = "lost"    // a TFTP client stopped answering, or the socket failed
+	outcomeFailed      = "failed"  // the booter could not produce the content
+	outcomeRefused     = "refused" // the client may not have the secret that it asked for
 )
 
 // A fileRequest is one TFTP or HTTP request. Any host can put a machine's MAC address in a path.
@@ -33,14 +33,14 @@ type fileRequest struct {
 	fromMachine bool // src is the machine's address
 	head        bool // this is an HTTP HEAD request
 
-	arch    uint16 // the architecture that this request reports
+	arch    uint16 // the client's architecture, if this request reports it (hasArch)
 	hasArch bool
 	asked   string // the file's name or purpose, set by record
 	trace   traceHandle
 }
 
-// newFileRequest returns a request for machine m's files. If m is zero, the request
-// belongs to the machine that has the source address, if any.
+// newFileRequest returns a request for the files of the machine with the MAC address m. If m is
+// zero, the request belongs to the machine that has the source IP address, if any.
 func (b *Booter) newFileRequest(via boot.Via, m dhcp.MAC, src netip.AddrPort) fileRequest {
 	from := src.Addr().Unmap()
 	if m == (dhcp.MAC{}) {
@@ -54,7 +54,7 @@ func (b *Booter) newFileRequest(via boot.Via, m dhcp.MAC, src netip.AddrPort) fi
 	return q
 }
 
-// decide makes the boot decision for a stage.
+// decide determines whether to serve the machine the given stage of its boot, and what to serve.
 func (q *fileRequest) decide(want boot.Stage) (boot.Decision, *api.BootRecord) {
 	r := boot.Request{Via: q.via, MAC: q.mac, Want: want}
 	r.Arch, r.HasArch, r.Quirks = q.b.sightings.firmwareOf(q.mac)
@@ -79,8 +79,9 @@ func (q *fileRequest) decideLoader(file string) ([]byte, boot.Decision) {
 	return content, d
 }
 
-// record traces the request and, if d denies it, logs the reason. asked is the file's name or
-// purpose, and size is its length in bytes, or 0 if unknown. Call finish for a request that is served.
+// record adds the request to the machine's boot trace and, if d denies it, logs the reason. The
+// argument asked is the file's name or purpose, and size is the file's length in bytes, or 0 if
+// unknown. If the file is served, the caller must call finish afterwards.
 func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
 	b, now := q.b, q.b.now()
 	q.asked = asked
@@ -96,6 +97,8 @@ func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
 	case q.fromMachine && !d.Reason.IsInvalid():
 		b.denials.record(q.via, d, now)
 	default:
+		// Invalid requests and those from other hosts go to a log with its own rate limit, so that
+		// they cannot crowd out the denials of real machines.
 		b.faults.recordFrom(q.via, d, q.src.Addr(), asked, q.fromMachine, now)
 	}
 }
@@ -106,8 +109,8 @@ func (q *fileRequest) reject(asked string, r boot.Reason, detail string) {
 	q.record(asked, &d, 0)
 }
 
-// finish records the outcome of a transfer, and logs one that the client did not
-// complete.
+// finish records the outcome of a transfer. It also logs the transfer if the client did not
+// complete it.
 func (q *fileRequest) finish(outcome, detail string, sent int64) {
 	if q.head && outcome == outcomeDone {
 		outcome, sent = outcomeSizeProbe, 0

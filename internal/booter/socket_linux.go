@@ -13,7 +13,7 @@ import (
 )
 
 // listenUDP opens a UDP socket that can broadcast and reports each datagram's incoming
-// interface. Unless index is 0, the socket is bound to that interface.
+// interface. Unless index is 0, the socket is bound to the network interface with that index.
 func listenUDP(at netip.AddrPort, index int) (*net.UDPConn, error) {
 	lc := net.ListenConfig{Control: socketControl(index, func(fd int) error {
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1); err != nil {
@@ -30,7 +30,8 @@ func listenUDP(at netip.AddrPort, index int) (*net.UDPConn, error) {
 	return u, nil
 }
 
-// listenTCP opens a TCP listener. Unless index is 0, the socket is bound to that interface.
+// listenTCP opens a TCP listener. Unless index is 0, the socket is bound to the network interface
+// with that index.
 func listenTCP(at netip.AddrPort, index int) (net.Listener, error) {
 	lc := net.ListenConfig{Control: socketControl(index, func(int) error { return nil })}
 	return lc.Listen(context.Background(), "tcp4", at.String())
@@ -56,7 +57,8 @@ func socketControl(index int, setOptions func(fd int) error) func(string, string
 	}
 }
 
-// bindAdvice returns the next step after a failed bind, as a suffix for its error.
+// bindAdvice tells the operator how to fix a failed bind, as text to append to the error message.
+// It returns "" if it has no advice.
 func bindAdvice(err error) string {
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):

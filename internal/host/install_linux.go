@@ -33,12 +33,13 @@ const (
 	// netbootFile holds the device path of the UEFI entry that booted the machine for its setup, and is
 	// empty under BIOS. It is in the cloud-init seed, and later in the state directory.
 	netbootFile = "netboot-entry"
-	// booterFile holds the URL at which the machine asks the booter for the mode of its next network
-	// boot. It is in the same places as netbootFile.
+	// booterFile holds the URL at which the machine asks the booter what its next network boot would do,
+	// such as erase or enroll it. Like netbootFile, it is in the seed and later in the state directory.
 	booterFile = "booter-url"
 	// rebootsFile, in the state directory, has a line for each reboot that was meant to netboot the machine.
 	rebootsFile = "netboot-attempts"
-	// maxReboots limits those reboots. Firmware that tries the disk first would otherwise loop forever.
+	// maxReboots limits the reboots that are meant to netboot the machine. If its firmware tries the disk
+	// before the network, the machine would otherwise reboot forever.
 	maxReboots = 3
 	// downloadTimeout is how long an installation waits for the booter.
 	downloadTimeout = 2 * time.Minute
@@ -92,7 +93,7 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 }
 
 // WriteImage writes the image and its cloud-init seed to the target disk. It then tries to add a UEFI boot
-// entry for the disk, and to save the clock.
+// entry for the disk, and to save the current time in the hardware clock.
 func (m imageInstaller) WriteImage(i agent.Installation) error {
 	image, err := booterImage(i)
 	if err != nil {
@@ -146,7 +147,8 @@ func (m imageInstaller) progressLogger(size int64) func(written int64) {
 	}
 }
 
-// openTarget opens the approved disk exclusively, and verifies that its path still leads to it.
+// openTarget opens the installation's target disk exclusively, and verifies that the device at that path
+// is still the disk that the operator approved.
 func (m imageInstaller) openTarget(i agent.Installation, mode int) (*os.File, error) {
 	const failure = "cannot use %s (%s): %w"
 	disk, err := os.OpenFile(i.Target.Path, mode|unix.O_EXCL|unix.O_NOFOLLOW, 0)
@@ -262,13 +264,15 @@ func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 		return
 	}
 	whyEnroll := func() string {
-		// A retired machine has no credential. It must not reboot, because it may now serve another purpose.
+		// A machine without a credential has been retired from muster. It must not reboot to enroll
+		// again, because it may now serve another purpose.
 		if _, err := os.Stat(credentialFile(state)); err != nil {
 			return ""
 		}
 		return e.standing.WhyEnrollInstalled()
 	}
 	for {
+		// Wait until the control plane rejects the node, and the booter would erase or enroll the machine.
 		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.standing.HasLeft.Load, whyEnroll)
 		if err != nil {
 			return

@@ -29,9 +29,10 @@ const (
 	// refusedBootDelay is how long a machine that may not boot from its disks waits before it
 	// tries the network again.
 	refusedBootDelay = time.Minute
-	// bootDiskRetry is the delay after a failure to update the EFI partitions.
+	// bootDiskRetry is how long to wait before retrying a failed update of the EFI partitions.
 	bootDiskRetry = time.Minute
-	// trialContactRetry is the delay after a new image has failed to reach the control plane.
+	// trialContactRetry is how long a machine that has booted a new image for the first time waits
+	// before it retries a failed heartbeat. It is also the timeout of each such heartbeat.
 	trialContactRetry = 15 * time.Second
 )
 
@@ -53,13 +54,14 @@ func (e *env) refuseLocalBoot(ctx context.Context, reason string) error {
 }
 
 // localBootBlocker asks the control plane and the booter whether a node that has booted from its disks may
-// enter its root file system. It returns the reason if not, and "" if both allow it or do not answer. It
-// runs in the initrd, because systemd in the root would start enabled workloads before the agent.
+// enter its root file system. It returns the reason if either refuses, and otherwise "", even if neither
+// answers. It runs in the initrd, because systemd in the root file system would start enabled workloads
+// before the agent could ask.
 func (e *env) localBootBlocker(ctx context.Context, args agent.Args, c setup.Credential) string {
 	dir := filepath.Dir(filepath.Join(e.linuxMachine().Root, api.PoolName, setup.CredentialPath))
 	if hasTombstone(dir) {
-		// The agent clears the EFI partitions after an expunge. This one was missed, because its disk was
-		// absent or the power failed.
+		// The agent clears the EFI partitions after an expunge. It missed the partition that the machine
+		// has just booted from, because that disk was absent or the power failed. Clear them again.
 		e.disableLocalBoot()
 		return "this node was expunged"
 	}
@@ -87,7 +89,8 @@ func hasTombstone(dir string) bool {
 // checkCredential sends a heartbeat with the credential c, and returns its error. dir is the state directory.
 func (e *env) checkCredential(ctx context.Context, dir string, c setup.Credential) error {
 	if _, err := os.Stat(nextCredentialFile(dir)); err == nil {
-		// An interrupted key rotation may have revoked c, and only the agent can complete it.
+		// A key rotation was interrupted, and may already have revoked c. Skip the check, so that the
+		// boot continues and the agent can complete the rotation.
 		return nil
 	}
 	remote, err := e.newKeyClient(dir, c)
@@ -124,9 +127,10 @@ func booterRefusal(ctx context.Context, url string) string {
 	return fmt.Sprintf("the booter answers %q", strings.TrimSpace(string(reason)))
 }
 
-// beginTrial arranges for a fallback to the image on the disks if this is the first boot of a new image,
-// and reboots the machine if the new image misses a deadline. It needs neither a NIC nor a disk, since the
-// new image may lack their drivers. The caller must call poolOpened once the storage pool is open.
+// beginTrial starts a trial if this is the first network boot of a new image. During a trial, any restart
+// falls back to the old image on the disks, and the machine is rebooted if the new image takes too long to
+// mount its root file system. beginTrial needs neither a NIC nor a disk, since the new image may lack
+// their drivers. The caller must call poolOpened once the storage pool is open.
 func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 	m := e.linuxMachine()
 	name := api.ParseImageRef(args.Image).Name
@@ -161,9 +165,10 @@ func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 	}
 }
 
-// contactDuringTrial sends heartbeats during the trial of a new image until one succeeds, and records that
-// the image can reach the control plane. The agent's main loop connects only after its first apply, which
-// can take long in a fresh root file system.
+// contactDuringTrial sends heartbeats during the first boot of a new image until one succeeds. It then
+// records that the image can reach the control plane, which must happen before a deadline or the machine
+// falls back to its old image. The agent's main loop may be too late for that: it connects only after it
+// has applied the node's declaration, which can take long in a fresh root file system.
 func (l *link) contactDuringTrial(remote *client.Client) {
 	localBoot := l.e.linuxMachine().LocalBoot
 	contact := func() error {
@@ -194,7 +199,8 @@ func (e *env) disableLocalBoot() {
 	}
 }
 
-// An efiUpdater keeps the EFI partitions of a linked node up to date, in the background.
+// An efiUpdater copies the node's last working image to the EFI partitions in the background, so that
+// the node can boot without the network.
 type efiUpdater struct {
 	status atomic.Pointer[api.LocalBoot]
 	pool   digest // digest of the pool's description at the last update
@@ -231,14 +237,15 @@ func (l *link) updateEFIPartitions(profile inventory.Profile) {
 	updater.stop = runInBackground(l.ctx, l.runEFIUpdater)
 }
 
-// runEFIUpdater saves the running network boot as the last good one, and copies the last good boot to the
-// EFI partitions. It repeats that when it is woken and after a failure, until ctx ends.
+// runEFIUpdater saves the image and kernel arguments that the machine booted from the network as the last
+// boot known to work, and copies that saved boot to the EFI partitions. It tries again whenever it is
+// woken and after a failure, until ctx ends.
 func (l *link) runEFIUpdater(ctx context.Context) {
 	localBoot := l.e.linuxMachine().LocalBoot
 	updater := &l.efiUpdater
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	args, _ := agent.ParseArgs(string(cmdline))
-	saved := args.Local // a boot from disk already runs the last good boot
+	saved := args.Local // after a boot from disk, the running image is the saved one
 	for {
 		var saveErr error
 		if !saved {
@@ -288,7 +295,8 @@ func (l *link) clearEFIPartitions() {
 	}
 	l.efiUpdater.status.Store(nil)
 	l.efiUpdater.pool = digest{}
-	// Forget what was uploaded, so that the updater starts again only after a successful request.
+	// Forget which reports the control plane already has. They must then be sent again, so the updater
+	// restarts only after the control plane has accepted a request from this node.
 	l.reporting.described = digest{}
 	l.reporting.makeInventoryDue()
 	l.reporting.uploads.Forget()

@@ -22,13 +22,14 @@ type system interface {
 	// an error if this system cannot provide one.
 	Survey() ([]api.Disk, error)
 	// Foreign returns the workloads that muster does not manage, for the inventory of a node that only
-	// sends heartbeats. It returns nil if they are unknown, or if this system reports them in another way.
+	// sends heartbeats. It returns nil if they are unknown, or if the agent reports them in another way on
+	// this operating system.
 	Foreign() []api.ForeignName
-	// Describe returns the sysinfo object for the facts, with secrets redacted.
+	// Describe returns the given facts as the JSON document "sysinfo", with secrets redacted.
 	Describe(inventory.Facts) (json.RawMessage, error)
-	// Identify overrides the firmware's UUID.
+	// Identify sets the machine's UUID, to be used instead of the one that the firmware reports.
 	Identify(uuid string)
-	// Await returns when file may have appeared or ctx is done. It uses notifications
+	// Await returns when the given file may have appeared, or ctx is done. It uses notifications
 	// where the system has them, and polls once a minute otherwise.
 	Await(ctx context.Context, file string) error
 	// Prepare is called once before the machine starts running as a node.

@@ -12,12 +12,13 @@ import (
 	"muster.internal/internal/host/logstream"
 )
 
-// maxConcurrentWarnings is the number of warnings commands that run at once. It is low because such a command
-// often starts an interpreter.
+// maxConcurrentWarnings is how many of the modules' "warnings" commands may run at once. It is low because such
+// a command often starts an interpreter, which is expensive.
 const maxConcurrentWarnings = 4
 
-// A warningRunner runs the warnings commands of modules in the background. It is separate from the health
-// probes, which must not wait for these commands. It sets no timer while the declaration has no such command.
+// A warningRunner periodically runs each placement's "warnings" command, with which a module reports problems.
+// It is separate from the health probes, which must not wait for these commands. It sets no timer while the
+// declaration has no such command.
 type warningRunner struct {
 	monitor *monitor
 	wake    chan struct{}
@@ -26,7 +27,8 @@ type warningRunner struct {
 	tracker agent.WarningTracker
 }
 
-// start runs the commands until stop is called. logs masks the secrets in their output.
+// start runs the "warnings" commands periodically, until the returned function is called. The log server is
+// used to mask secrets in the commands' output.
 func (r *warningRunner) start(ctx context.Context, logs *logstream.Server) (stop func()) {
 	return runInBackground(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {
@@ -79,7 +81,7 @@ func (r *warningRunner) setDeclaration(d *resource.Declaration) {
 	}
 }
 
-// annotate adds the warnings to the health of their placements.
+// annotate adds each placement's active warnings to its entry in the given health report.
 func (r *warningRunner) annotate(all []api.PlacementHealth) []api.PlacementHealth {
 	r.mu.Lock()
 	defer r.mu.Unlock()

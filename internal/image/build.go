@@ -33,7 +33,7 @@ type Options struct {
 	// Modules names kernel modules to add to the initrd and to load at every boot.
 	Modules []string
 	// Firmware names Debian packages, and paths (with a slash) of files or directories,
-	// whose firmware is added to the initrd and the root.
+	// whose firmware is added to the initrd and the root file system.
 	Firmware []string
 	// ZFS is "openzfs", "none" (the default) or, for tests, "fuse". OpenZFS is compiled
 	// once per kernel. With "fuse", an architecture for which Debian has no zfs-fuse gets no ZFS.
@@ -110,13 +110,13 @@ func defaultName(version string) string { return "linux-" + strings.ReplaceAll(v
 
 // variantInputs holds the inputs for building an image's variant for one architecture.
 type variantInputs struct {
-	Options  // with the variant's architecture and pool tools
+	Options  // a copy in which arch and ZFS are set for this variant
 	host     string
 	debs     []deb
 	root     string // directory of the unpacked packages
 	version  string // kernel version
 	drivers  drivers
-	loaders  tree   // the root's files for booting from disk; empty if there are none
+	loaders  tree   // boot loaders for booting from disk, to add to the root file system; may be empty
 	rootDebs []deb  // the packages in rootfs; they have only names and versions
 	rootfs   string // root file system archive; empty if there is none
 }
@@ -316,8 +316,8 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 	return nil
 }
 
-// write stores the files of an image's variant for one architecture in blobs. tmp is a
-// temporary path for the initrd.
+// write builds the initrd for one architecture at the temporary path tmp. It then adds the kernel, the
+// initrd and any root file system to the blob store, and returns their description for the manifest.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
 	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation(), LocalBoot: true,
 		Packages: g.packageVersions()}
@@ -351,8 +351,9 @@ func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any
 	return v, nil
 }
 
-// writeCompressed writes an initrd to file. It consists of the bytes in early, which are an uncompressed
-// cpio archive or empty, followed by the tree as a compressed cpio archive. The kernel unpacks both.
+// writeCompressed writes an initrd to the given file. The initrd begins with the argument early, which is
+// empty or an uncompressed cpio archive of CPU microcode. The tree t follows as a compressed cpio archive.
+// The kernel unpacks both archives.
 func (t tree) writeCompressed(file string, early []byte, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {

@@ -10,9 +10,11 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// valuesAreApplied is like ownDeclarationIsApplied, for a change of a node's values. The planner passes
-// new values to the node's modules in a later generation than the given one. The condition therefore
-// waits for the planner first, and then for the agent to apply the planned generation.
+// valuesAreApplied returns a Condition that is met once a change of the values that node n passes to
+// its modules has taken effect. The argument generation is the version of the node's declaration
+// that made the change. The modules get the new values only in a later generation, which the planner
+// creates. The condition therefore waits for the planner first, and then for the agent to apply the
+// planner's generation.
 func valuesAreApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	var applied cmdutil.Condition // nil until the planner has passed the values on
 	return func(ctx context.Context) (string, error) {
@@ -27,6 +29,7 @@ func valuesAreApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Conditi
 		if err != nil {
 			return "", err
 		}
+		// Next lists the steps that the planner has yet to take for the node.
 		if len(explanation.Next) > 0 || hasOldValues(planned) {
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, "the modules on "+n.Name()+" to get the values")
 		}
@@ -47,8 +50,9 @@ func findPlannedNode(ctx context.Context, f api.Fleet, nodeID string) (api.Bluep
 	return cmdutil.OrZero(blueprint.FindNode(&target.Blueprint, nodeID)), nil
 }
 
-// hasOldValues reports whether a placement on n still uses an old value. The placement must restart to
-// get the new value, and that restart waits for the disruption budget.
+// hasOldValues reports whether a placement on n still uses a value that differs from the node's current
+// value of the same name. Such a placement must restart to get the new value, and the restart waits
+// for the disruption budget.
 func hasOldValues(n api.BlueprintNode) bool {
 	for _, p := range n.Placements {
 		if !p.Declared() {

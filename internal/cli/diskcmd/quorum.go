@@ -85,9 +85,9 @@ and every disk has the newest key.`,
 	}
 }
 
-// quorumBacklog describes the first unfinished work in any quorum, or returns "" if there is none. exit
-// is the command that would end the wait for that work. It is zero for a quorum that is changing,
-// because the quorum's own text says what comes next.
+// quorumBacklog describes the first thing that "status --wait" must still wait for, or returns "" if
+// there is nothing. The result exit is a command with which an operator can end that wait. It is zero
+// for a quorum that is changing, because the description then includes Quorum.Next, the next step.
 func quorumBacklog(s api.QuorumStatus) (pending string, exit work.Exit) {
 	for _, q := range s.Quorums {
 		if q.Changing {
@@ -304,8 +304,9 @@ or a rotation. An epoch is also aborted by itself after two minutes.`,
 	return c
 }
 
-// epochIsCommitted returns a Condition that is met once the quorum has committed a newer epoch than *q
-// has now. It fails if no new epoch is being prepared. Each poll updates *q.
+// epochIsCommitted returns a Condition that is met once the quorum's committed epoch (the version of
+// its secret) is newer than q.Epoch was at this call. The condition fails if the quorum has neither
+// committed nor is preparing a new epoch. Each poll updates *q.
 func epochIsCommitted(f api.Fleet, q *api.Quorum) cmdutil.Condition {
 	old := q.Epoch
 	return func(ctx context.Context) (pending string, _ error) {

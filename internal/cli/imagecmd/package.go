@@ -103,9 +103,9 @@ func findPackageFiles(a *cmdutil.App, args []string) (files []localPackage, err 
 	return files, nil
 }
 
-// checkPackageConflicts returns an error if a file differs from an existing package, or from another of
-// the files, of the same version, architecture and format. The control plane would refuse such a file
-// too, but only after the earlier files had been added.
+// checkPackageConflicts returns an error if a file has the same version, architecture and format as an
+// existing package or as another of the files, but different content. The control plane would refuse
+// such a file too, but only after the earlier files had been added.
 func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) error {
 	digests := map[api.PackageRef]string{}
 	for _, p := range existing {

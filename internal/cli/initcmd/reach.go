@@ -13,7 +13,8 @@ import (
 const proxyGuide = `"Use a proxy" in the production guide`
 
 // checkReach warns if machines are told to use a host that this server reaches by means that machines lack:
-// loopback, a link-local address, /etc/hosts or another interface. role names the host's purpose in the warning.
+// loopback, a link-local address, /etc/hosts or another interface. The arguments role and remedy are text
+// for the warning: what the host is for, such as "Debian mirror", and what the operator can do.
 func (p *plan) checkReach(f facts, role, host, remedy string) {
 	address, _ := netip.ParseAddr(host) // for a hostname, this is the zero Addr, which is in no network
 	onOtherNetwork := !p.address.Contains(address) &&
@@ -72,7 +73,7 @@ func (f facts) isOwn(text string) bool {
 	return err == nil && slices.Contains(f.own, address)
 }
 
-// portRemedy says what to do about another program on one of muster's ports.
+// portRemedy returns advice for the operator when another program listens on a port that muster needs.
 func portRemedy(o options, port string) string {
 	program := "the program that ss -lntup 'sport = :" + port + "' shows"
 	switch {
@@ -87,8 +88,9 @@ func portRemedy(o options, port string) string {
 	return "stop " + program + ", or keep it to other interfaces"
 }
 
-// traffic returns a packet of each kind that this server's firewall must let through.
+// traffic returns a sample packet of each kind that this server's firewall must let through.
 func (p *plan) traffic(o options, f facts) (all []packet) {
+	// The first address of the boot network's range stands for any machine.
 	own, machine := p.address.Addr().String(), p.network.Start
 	add := func(protocol, port string) packet {
 		incoming := newPacket(port+"/"+protocol, "input", packet{
@@ -119,7 +121,8 @@ func (p *plan) traffic(o options, f facts) (all []packet) {
 	if f.isOwn(p.network.Gateway) {
 		all = append(all, newPacket("forwarding", "forward", packet{"iifname": f.device, "saddr": machine, "l4proto": "tcp", "dport": "80"}))
 	}
-	// TFTP sends each file from a new port, which connection tracking takes for a new connection.
+	// TFTP sends each file from a new port, which connection tracking takes for a new connection. The
+	// firewall must therefore allow outgoing UDP. Port 2070 stands for any port of the client.
 	return append(all, newPacket("outgoing UDP for TFTP", "output",
 		packet{"oifname": f.device, "saddr": own, "daddr": machine, "l4proto": "udp", "dport": "2070"}))
 }

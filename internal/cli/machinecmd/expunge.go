@@ -53,6 +53,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 					return err
 				}
 			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
+				// An earlier removal approved erasing the machine's disks, and that is not due yet.
 				change.Warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
 			}
 			d, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/cli/kubernetes"
 )
 
-// kubernetesInterval is how often muster's workload claims and the pods of draining
-// nodes are polled.
+// kubernetesInterval is how often the Kubernetes agent polls muster for its workload claims (the
+// records that Kubernetes uses a node), and Kubernetes for the pods of draining nodes.
 const kubernetesInterval = 5 * time.Second
 
 func runKubernetesAgent(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, o kubernetesOptions) error {

@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// maxPowerLookups is the most machines that fetchPower requests one by one. For more, it lists all.
+	// maxPowerLookups is the most machines that fetchPower requests one by one. If it needs more, it
+	// lists the power states of the whole fleet instead.
 	maxPowerLookups = 10
 	// maxPowerReadings is the most BMCs that "machine power status" reads; for more, it shows stored readings.
 	maxPowerReadings = 64
@@ -114,7 +115,7 @@ func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector
 	return fetchPower(ctx, f, ids)
 }
 
-// fetchPower returns the machines with the given IDs, in that order.
+// fetchPower returns the power states of the machines with the given IDs, in that order.
 func fetchPower(ctx context.Context, f api.Fleet, ids []string) ([]api.MachinePower, error) {
 	listed := map[string]api.MachinePower{}
 	if len(ids) > maxPowerLookups {
@@ -187,14 +188,14 @@ is more than 3 minutes old; unknown never means off.`,
 	return c
 }
 
-// readPower has the control plane read each machine's BMC now, and replaces the elements of all with the
-// results. It returns the first error.
-func readPower(ctx context.Context, a *cmdutil.App, f api.Fleet, all []api.MachinePower) error {
+// readPower has the control plane read each machine's BMC now, and overwrites the slice's elements with
+// the results. It returns the first error.
+func readPower(ctx context.Context, a *cmdutil.App, f api.Fleet, machines []api.MachinePower) error {
 	defer a.BeginStage("waiting for the BMCs")()
-	errs := make([]error, len(all))
-	callBMCs(len(all), func(i int) {
-		if all[i].BMC != nil {
-			all[i], errs[i] = f.ReadPower(ctx, all[i].ID)
+	errs := make([]error, len(machines))
+	callBMCs(len(machines), func(i int) {
+		if machines[i].BMC != nil {
+			machines[i], errs[i] = f.ReadPower(ctx, machines[i].ID)
 		}
 	})
 	return cmp.Or(errs...)
@@ -274,8 +275,8 @@ func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobr
 	return c
 }
 
-// selectControllable returns the matches of a selector whose power muster can control, and lists them for
-// the user to confirm. It warns about each of the other matches.
+// selectControllable takes the machines that a selector matched, and returns those whose power muster can
+// control. It lists them for the user to confirm, and warns about each machine that it leaves out.
 func selectControllable(a *cmdutil.App, matches []api.MachinePower) (selected []api.MachinePower, err error) {
 	var targets []cmdutil.Target
 	for _, m := range matches {
@@ -371,7 +372,8 @@ func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []st
 		if err != nil {
 			return "", err
 		}
-		// Keep using the ID in waiting, because m.ID changes when an imported machine boots and registers.
+		// Track each machine by waiting[i], the ID that the caller gave, and not by m.ID. A machine that
+		// was imported before its first boot gets a new ID when it registers.
 		var stillWaiting, names []string
 		for i, m := range machines {
 			if m.Operation.IsPending() && m.Operation.ID == operation {

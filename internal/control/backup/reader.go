@@ -37,7 +37,8 @@ func damaged(cause error) error {
 type Archive struct {
 	file io.ReaderAt
 	size int64
-	// key is this archive's file key. Keeping it spares each read the slow derivation from a passphrase.
+	// key is the symmetric key from the archive's age header. It is kept so that each Read need not
+	// decrypt the header again, which is slow with a passphrase.
 	key age.Identity
 }
 

@@ -1,6 +1,6 @@
 // Package blob stores the control plane's large, immutable files: those of boot images, and
 // audit archives. They are kept in the state directory, or in an S3 bucket that replicas
-// share. Both have the same layout.
+// share. The files have the same relative paths in either place.
 package blob
 
 import (
@@ -16,9 +16,9 @@ import (
 // A Store holds blobs by digest, which is "sha256:" and 64 hex digits. It is safe for
 // concurrent use. Errors for a missing blob wrap fs.ErrNotExist.
 type Store interface {
-	// Put durably stores the content of r. If that does not have the given digest and size,
-	// it returns an api.CodeInvalid problem and stores nothing. A directory returns a
-	// *diskspace.ReserveError if the content does not fit.
+	// Put durably stores the content of r. If the content does not have the given digest and size,
+	// Put returns an api.CodeInvalid problem and stores nothing. A store in a local directory
+	// returns a *diskspace.ReserveError if there is too little disk space.
 	Put(ctx context.Context, digest string, size int64, r io.Reader) error
 	// Open opens a blob. ctx must last until the blob is closed.
 	Open(ctx context.Context, digest string) (io.ReadSeekCloser, error)
@@ -41,7 +41,8 @@ type Info struct {
 var (
 	// ErrUnavailable is wrapped by every failure of the S3 server, except for a missing blob.
 	ErrUnavailable = errors.New("the S3 storage failed")
-	// ErrRefused is also wrapped if the bucket is missing or the credentials are refused.
+	// ErrRefused is wrapped, in addition to ErrUnavailable, if the bucket is missing or the
+	// credentials are refused.
 	ErrRefused = errors.New("check the bucket's name, AWS_ENDPOINT_URL, AWS_REGION and the credentials")
 )
 
@@ -63,8 +64,8 @@ type Storage struct {
 	dir string
 }
 
-// Open returns the storage at location, which is s3://BUCKET[/PREFIX], or empty for the state
-// directory dir. It does no I/O on the storage.
+// Open returns the storage in the bucket that location names, as s3://BUCKET[/PREFIX]. If location is
+// empty, the storage is in the state directory dir. Open does no I/O on the storage.
 func Open(dir, location string) (*Storage, error) {
 	if location == "" {
 		return openLocal(dir), nil
@@ -110,7 +111,8 @@ func copyMissing(ctx context.Context, from, to Store) (copied int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Unlike Stat, List tells a missing bucket from a missing blob.
+	// List the destination instead of calling Stat for each blob, because Stat cannot tell a missing
+	// bucket from a missing blob.
 	stored, err := Digests(ctx, to)
 	if err != nil {
 		return 0, err

@@ -57,6 +57,7 @@ func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error 
 			continue
 		}
 		err = d.change(ctx, request{method: http.MethodPost, path: target, body: map[string]string{"ResetType": kind}})
+		// Try the next reset type only if the BMC has permanently refused this one.
 		if isTemporary(err) || !isRefusal(err) {
 			break
 		}
@@ -64,8 +65,8 @@ func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error 
 	return err
 }
 
-// resetTypes returns the reset types that a system allows, or nil if it does not say.
-// Supermicro and NVIDIA list them only in a separate ActionInfo.
+// resetTypes returns the reset types that a Redfish ComputerSystem allows, or nil if the BMC does not
+// say. Supermicro and NVIDIA list them only in a separate ActionInfo resource.
 func (d *redfishDriver) resetTypes(ctx context.Context, system *resource) []string {
 	reset := system.Actions.Reset
 	if len(reset.Allowed) > 0 || reset.ActionInfo == "" {
@@ -81,7 +82,8 @@ func (d *redfishDriver) resetTypes(ctx context.Context, system *resource) []stri
 	return nil
 }
 
-// A patch is one way to ask for a change of a resource that was just read.
+// A patch is a PATCH request for a Redfish resource. The resource must have been read just before, so
+// that its ETag is current. BMCs differ in what they accept, so callers try several; see patchAny.
 type patch struct {
 	resource *resource
 	change   map[string]any
@@ -126,9 +128,10 @@ var redfishBootTargets = map[api.BootDevice]string{
 	api.BootDeviceNetwork: "Pxe", api.BootDeviceDisk: "Hdd", api.BootDeviceSetup: "BiosSetup",
 }
 
-// bootPlaces returns the resources on which to try a boot override, in order. If a system has a resource
-// for pending settings, some vendors take the override there (DGX) and others on the system (Lenovo).
-// The pending settings come first if they have a boot target.
+// bootPlaces returns the Redfish resources on which to try setting the next boot device, in order. If
+// the ComputerSystem has a separate resource for pending settings, some vendors accept the change there
+// (DGX) and others on the ComputerSystem itself (Lenovo). The pending settings come first if they have
+// the property BootSourceOverrideTarget.
 func (d *redfishDriver) bootPlaces(ctx context.Context, system *resource) ([]*resource, error) {
 	path := system.Settings.SettingsObject.Path
 	if path == "" {
@@ -146,13 +149,15 @@ func (d *redfishDriver) bootPlaces(ctx context.Context, system *resource) ([]*re
 	}
 }
 
-// bootMode returns the value of BootSourceOverrideMode for an override that is set on place.
+// bootMode returns the value of BootSourceOverrideMode, such as UEFI, to request for the next boot. The
+// argument place is the resource that will be patched, and system is the machine's ComputerSystem.
 func (d *redfishDriver) bootMode(place, system *resource) string {
 	want, current := "UEFI", cmp.Or(place.Boot.Mode, system.Boot.Mode)
 	if d.LegacyBoot {
 		want = "Legacy"
 	}
-	// On a Dell the property is the BIOS setting itself, and a change would outlast the next boot.
+	// Keep the current mode if the BMC does not allow the wanted one. Also keep it on a Dell, where
+	// BootSourceOverrideMode is the BIOS setting itself, so that a change would outlast the next boot.
 	if current != "" && (d.isDell() || !allows(place.Boot.AllowedModes, want)) {
 		return current
 	}
@@ -180,7 +185,7 @@ func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevi
 	}
 
 	// Some BMCs refuse a request that names the boot mode, and others require the mode. So both forms are
-	// tried, unless the mode has to change.
+	// tried. If the mode has to change, only the form that names it is of use.
 	plain := map[string]string{"BootSourceOverrideTarget": target, "BootSourceOverrideEnabled": "Once"}
 	mode := d.bootMode(first, system)
 	withMode := maps.Clone(plain)
@@ -217,7 +222,8 @@ func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevi
 	}, err
 }
 
-// requestIdentify switches the identify light of the system, or of its chassis if the system has none.
+// requestIdentify switches the identify light of the Redfish ComputerSystem or, if that has no light, of
+// its chassis. It returns a function that checks whether the light has changed.
 // It tries the property LocationIndicatorActive, and then the older IndicatorLED. The latter has two values
 // that mean on, and a vendor may accept only one of them.
 func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack, error) {

@@ -85,7 +85,7 @@ func usualValue(p api.ComparedProperty) value {
 }
 
 // addComparison adds a table that compares a machine with the others of its model. A machine has
-// hundreds of BIOS settings, so the table shows only those that differ, unless the operator asks for all.
+// hundreds of BIOS settings, so the table shows only those that differ, unless the URL has settings=all.
 func addComparison(r *request, p *page, m api.MachineDetail) error {
 	c, err := r.api.CompareMachine(r.ctx, m.ServerUUID)
 	if isNotFound(err) {

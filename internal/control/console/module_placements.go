@@ -56,7 +56,7 @@ func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done 
 }
 
 func moduleExplanationTab(r *request, p *page, v api.ModuleVersion) error {
-	// The page does not reload by itself, because the API plans the whole fleet for an explanation.
+	// The page does not reload by itself, because each Explain call runs the planner on the whole fleet.
 	p.Static = true
 	x, err := r.api.Explain(r.ctx, api.SubjectModule, v.Name)
 	if err != nil {

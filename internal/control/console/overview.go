@@ -70,8 +70,8 @@ func attentionCard(r *request, s api.FleetStatus) card {
 		c.Body = []component{itemList{{Tone: display.Good, Text: "Nothing needs attention."}}}
 		return c
 	}
-	// Each kind of item is limited, so that the many items of one outage cannot push other problems
-	// off the screen.
+	// Only a few items of each kind are shown, followed by a link to the rest, so that the many items
+	// of one outage cannot push other problems off the screen.
 	const maxPerKind = 3
 	var list itemList
 	shown := map[api.AttentionKind]int{}
@@ -180,24 +180,24 @@ func objectHref(o api.ObjectRef) string {
 }
 
 func healthTiles(s api.FleetStatus) tiles {
-	// summary returns a tile with the number of objects, and how many of them are not in the state
-	// normal. counts has the number in each state, problem describes the abnormal states, and about
-	// selects the attention items that color the tile.
-	summary := func(label, href string, counts map[string]int, normal, problem string, about ...api.RefKind) tile {
+	// summary returns a tile that shows how many objects there are, and how many of them are not in
+	// normalState. The map counts has the number of objects in each state, and abnormalText describes
+	// the other states. The attention items about objectKinds determine the tile's color.
+	summary := func(label, href string, counts map[string]int, normalState, abnormalText string, objectKinds ...api.RefKind) tile {
 		total := display.Total(counts)
 		t := tile{
 			Label:  label,
 			Href:   href,
 			Figure: strconv.Itoa(total),
-			Detail: "All " + strings.ReplaceAll(normal, "_", " "),
+			Detail: "All " + strings.ReplaceAll(normalState, "_", " "),
 			Tone:   display.Good,
 		}
-		problems, tone := countProblems(s, about)
-		switch others := total - counts[normal]; {
+		problems, tone := countProblems(s, objectKinds)
+		switch others := total - counts[normalState]; {
 		case total == 0:
 			t.Detail, t.Tone = "None yet", display.Neutral
 		case others > 0:
-			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), tone
+			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, abnormalText), tone
 		case problems > 0:
 			// An object in the normal state can still have a problem, such as a failing disk in service.
 			t.Detail, t.Tone = api.Count(problems, "problem"), tone
@@ -221,8 +221,9 @@ func healthTiles(s api.FleetStatus) tiles {
 // items, such as pending approvals. tone is Danger if any item is critical, and otherwise Warning.
 func countProblems(s api.FleetStatus, about []api.RefKind) (n int, tone display.Severity) {
 	tone = display.Warning
-	// The status lists only some items of each kind. The unlisted items of a kind are counted together
-	// with the first listed item of that kind that matches.
+	// s.Attention lists only some items of each AttentionKind, while s.AttentionTotals counts them all.
+	// The unlisted items are assumed to resemble the listed ones: they are added to n once, when the
+	// first listed item of their AttentionKind is counted.
 	unlisted := maps.Clone(s.AttentionTotals)
 	for _, a := range s.Attention {
 		unlisted[string(a.Kind)]--

@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// maxPlanLines is how many lines of each kind the console shows of a plan. A plan can have a line for
-// every node.
+// maxPlanLines is how many lines the console shows under each heading of a planner's report, such as
+// "Waiting". Without a limit, there could be a line for every node.
 const maxPlanLines = 12
 
 // planSentences returns the text of the first maxPlanLines lines, followed by a count of any others.
@@ -98,8 +98,8 @@ func planPage(r *request) (*page, error) {
 		return p, err
 	}
 	if plan.Last != nil && target.Planning {
-		// Add the refusals of the last real planning pass. A preview cannot foresee some of them, such
-		// as a blueprint that could not be stored.
+		// plan.Report is only a preview. Add the problems that needed an operator in the last real
+		// planning pass, because a preview cannot foresee some, such as a failure to store the blueprint.
 		unforeseen := explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)
 		plan.Report.Refused = append(plan.Report.Refused, unforeseen...)
 	}

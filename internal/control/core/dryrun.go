@@ -9,8 +9,8 @@ import (
 type assumeKey struct{}
 
 // Assume records what a request would change, so that a dry run can preview its impact on workloads.
-// Every operation that can stop, move or remove a workload calls Assume, if possible before its
-// transaction. It does nothing unless ctx comes from WithAssumptions.
+// Every operation that can stop, move or remove a workload calls Assume, if possible before the
+// operation begins its transaction. Assume does nothing unless ctx comes from WithAssumptions.
 func Assume(ctx context.Context, w planner.WhatIf) {
 	if collect, wanted := ctx.Value(assumeKey{}).(func(planner.WhatIf)); wanted {
 		collect(w)

@@ -22,6 +22,7 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 		return err
 	}
 	now, node := op.Now(), op.by.NodeID
+	// Changes of health are audited one by one only while the node does not report them too often.
 	emitEvents := op.flaps.mayEmit(now, node)
 	changes, err := op.SaveHealth(ctx, now, op.by, all, emitEvents)
 	if err != nil {
@@ -32,14 +33,15 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 }
 
 // SaveHealth stores the complete placement health report of the caller's agent, and
-// returns the number of changes to health and warnings. It audits the changes if
-// emitEvents is set. A placement that has never been healthy is still starting
-// and does not count as a change.
+// returns how many placements became healthy or unhealthy, plus how many warnings were raised or
+// cleared. It audits the changes if emitEvents is set. A new placement that is reported as unhealthy
+// is still starting, and does not count as a change.
 func (s *Service) SaveHealth(
 	ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool,
 ) (changes int, err error) {
 	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, stored mirror, next *mirror) error {
-		t.AllowOverAuditBudget() // the caller limits the rate of these audit entries through emitEvents
+		// Lift the usual limit on audit entries. The caller limits their rate through emitEvents.
+		t.AllowOverAuditBudget()
 		var prev []api.PlacementHealth
 		if err := json.Unmarshal([]byte(stored.document), &prev); err != nil {
 			return fmt.Errorf("health of node %s: %w", by.NodeID, err)
@@ -160,8 +162,8 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 	return h, nil
 }
 
-// LoadHealth returns the placement health that a node's agent last reported. If the report no longer shows
-// the current health, the field Unknown of each placement says why.
+// LoadHealth returns the placement health that a node's agent last reported. If the report cannot be
+// trusted to be current, the field Unknown of each placement says why.
 func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)

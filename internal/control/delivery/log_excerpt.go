@@ -18,7 +18,8 @@ var (
 INSERT INTO log_excerpts (node_id, kind, sealed) VALUES ($1, $2, $3) ON CONFLICT (node_id, kind) DO UPDATE SET sealed = excluded.sealed`)
 )
 
-// An ExcerptKind names the document that log excerpts arrived with.
+// An ExcerptKind says which of an agent's reports a set of log excerpts came from: the report on
+// applying its declaration, or the report on the health of its placements.
 type ExcerptKind string
 
 const (
@@ -73,9 +74,9 @@ func (s *Service) logExcerpts(ctx context.Context, nodeID string, kind ExcerptKi
 	return all, nil
 }
 
-// detachExcerpts stores the log excerpts of items separately, and returns the items
-// without them. Code that reads the stored reports and health therefore cannot disclose log lines.
-// field returns an item's key and a pointer to its log lines.
+// detachExcerpts saves the items' log lines, encrypted, in a table of their own, and returns a copy of
+// the items without those lines. Code that reads the stored items therefore cannot disclose log lines.
+// The callback field returns an item's key and a pointer to its log lines.
 func detachExcerpts[T any](
 	ctx context.Context, op Operations, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string),
 ) ([]T, error) {
@@ -90,8 +91,8 @@ func detachExcerpts[T any](
 	return items, op.SaveLogExcerpts(ctx, op.Now(), op.by.NodeID, kind, all)
 }
 
-// attachExcerpts restores the log excerpts of items, if the caller may read logs.
-// field returns an item's key and a pointer to its log lines.
+// attachExcerpts puts the log lines that detachExcerpts removed back into the items, if the caller may
+// read logs. The callback field returns an item's key and a pointer to its log lines.
 func attachExcerpts[T any](
 	ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T,
 	field func(*T) (key string, log *[]string),

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// subjectTypes lists the types of all audit subjects: those that webhooks can receive, and the type of
-// refused requests.
+// subjectTypes lists the types of object that an audit entry can be about, such as "node" in the subject
+// "node/ID". These are the types whose events webhooks can receive, plus the type for refused requests.
 var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffix(api.RefusalSubjectPrefix, "/"))
 
 // resolveAuditFilter replaces the names in a filter with the subjects and actor that the log uses
@@ -54,8 +54,8 @@ func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q 
 	return q, nil
 }
 
-// checkUntil returns a problem if all entries before until have been archived, because a search of the
-// database would then misleadingly find nothing.
+// checkUntil returns a problem if all audit entries before the given time have been archived, because a
+// search of the database would then misleadingly find nothing.
 func (s *Service) checkUntil(ctx context.Context, until time.Time) error {
 	oldest, err := s.AuditAfter(ctx, 0, "", 1)
 	if err != nil {
@@ -69,8 +69,8 @@ func (s *Service) checkUntil(ctx context.Context, until time.Time) error {
 		oldest[0].At.UTC().Format(time.DateTime))
 }
 
-// resolveSubjects returns the subjects that a filter selects. A machine's name without a type stands
-// for everything that belongs to the machine.
+// resolveSubjects returns the audit subjects that a filter selects. A machine's name without a prefix
+// such as "node/" stands for every subject that belongs to the machine.
 func (s *Service) resolveSubjects(ctx context.Context, f api.AuditFilter) ([]string, error) {
 	subject, err := s.resolveSubject(ctx, f.Subject, f.Wait > 0, f.Archived)
 	if err != nil {
@@ -103,8 +103,8 @@ func checkKindPrefix(prefix string) error {
 // ref gives an empty subject.
 //
 // An unknown ref is an error, with two exceptions for the form TYPE/NAME. If the caller waits for new
-// entries, ref may name a machine or a refused request that has no entry yet. If the caller searches
-// the archives, ref may be a subject that occurs only there.
+// entries (waits is set), ref may name a machine or a refused request that has no entry yet. If the
+// caller searches the archives (archived is set), ref may be a subject that occurs only there.
 func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archived bool) (string, error) {
 	subject, err := s.findSubject(ctx, ref)
 	if err != nil {
@@ -192,8 +192,8 @@ func mayAppear(subjectType, name string) bool {
 }
 
 // subjectIDs returns the IDs of the objects of one type that have the given name, even if they no
-// longer exist. typeGiven says that the user named the type, instead of leaving all types to be tried.
-// Only then does it accept an abbreviated ID.
+// longer exist. typeGiven is set if the user wrote TYPE/NAME, and unset if the caller is trying every
+// type in turn. The name may be an abbreviated ID only if typeGiven is set.
 func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, typeGiven bool) (ids []string, err error) {
 	if subjectType == "boot-record" {
 		if mac, err := api.ParseMAC(name); err == nil {
@@ -248,8 +248,9 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, type
 // read only the index entries of one subject type.
 var shortIDQuery = db.Define("audit/short-id", `SELECT DISTINCT subject FROM audit WHERE subject > $1 AND subject < $2 AND subject LIKE $3`)
 
-// expandShortID returns the full IDs of the subjects of one type that end in short, which is how a
-// listing of audit entries abbreviates an ID. It leaves out the subjects that the caller may not see.
+// expandShortID returns the full IDs of the audit subjects of one type that end in the given short ID.
+// Listings of audit entries abbreviate an ID to its last digits. Subjects that the caller may not see
+// are left out.
 func (s *Service) expandShortID(ctx context.Context, subjectType, short string) (ids []string, _ error) {
 	if len(short) != api.ShortIDLength || strings.Trim(short, "0123456789abcdef") != "" {
 		return nil, nil
@@ -336,7 +337,7 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 	}
 	types, name := []string{"operator", "key", "node"}, ref
 	actorType, rest, _ := strings.Cut(ref, ":")
-	hasType := slices.Contains(types, actorType) && rest != "" // the name of an SSO operator has a colon too
+	hasType := slices.Contains(types, actorType) && rest != "" // a colon alone does not mark a type: SSO operators' names have one
 	if hasType {
 		types, name = []string{actorType}, rest
 	}
@@ -396,7 +397,8 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 
 // actorIDs returns the IDs of the operators, keys or nodes that have the given name.
 func (s *Service) actorIDs(ctx context.Context, actorType, name string) ([]string, error) {
-	// Even an actor that has done nothing is the subject of the entry that created it.
+	// Search the audit subjects first. That also finds an actor that has done nothing yet, because it is
+	// the subject of the entry that recorded its creation.
 	ids, err := s.subjectIDs(ctx, actorType, name, true)
 	if err != nil {
 		return nil, err

@@ -34,8 +34,8 @@ func (op Operations) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDi
 		if err != nil {
 			return err
 		}
-		// A disk that is already in service may be adopted again although it holds data, because muster
-		// put the data there.
+		// Ignore the reason for a disk that is already in service. Such a disk holds data, which would
+		// block an adoption, but muster put the data there.
 		if reason != "" && !d.InService() {
 			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Disk.Name(), m.Node.Title(), reason)
 		}
@@ -104,8 +104,9 @@ func FindAttachedDisk(n api.Node, attached []disklayout.Attached, name string) (
 		name, len(names), n.Title(), strings.Join(names, " or "))
 }
 
-// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". It checks
-// for another owner first, because the other reasons advise erasing the disk.
+// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". It first checks
+// whether the disk is in service on another node. The other reasons advise erasing the disk, which
+// would destroy that node's data.
 func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (string, error) {
 	fleet, err := store.FindDisksInService(t, d.Disk)
 	if err != nil {

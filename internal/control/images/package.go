@@ -41,7 +41,7 @@ func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing packages", q, db.Row[api.AgentPackage])
 }
 
-// findPackage is Package for a reference from an agent, which it validates first.
+// findPackage validates a package reference that an agent has sent, and returns that package.
 func (s *Service) findPackage(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
 	if err := cmp.Or(
 		core.CheckText("version", ref.Version),
@@ -169,7 +169,8 @@ func (op Operations) deletePackages(ctx context.Context, version string) error {
 }
 
 // checkPackageUnused returns a conflict if a node may still be told to install a version of the agent,
-// by a desired module, by a module in the target blueprint, or by the node's own declaration.
+// by the version of a module that operators want deployed, by a version that the target blueprint
+// still uses, or by the resources declared directly on the node.
 func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 	inUse := func(user, next string) error {
 		return api.Problemf(api.CodeConflict, "cannot remove the packages of muster-host %s: they are used by %s; %s", version, user, next)
@@ -248,7 +249,7 @@ func (s *Service) missingPackageAdvice() string {
 	return "upload it with muster image agent add"
 }
 
-// LinkPackage returns the signed description of a package to an agent. It signs on each request
+// LinkPackage gives an agent a package's name, size and digest, with a signature. It signs on each request
 // instead of storing the signature, so that signatures stay valid after a rotation of the CA.
 func (op Operations) LinkPackage(ctx context.Context, ref api.PackageRef) (api.SignedPackage, error) {
 	if err := op.LimitReports(op.by); err != nil {

@@ -16,7 +16,7 @@ type Config struct {
 	TLSDir      string // holds the server certificate and a copy of the CA certificate
 	KeyFile     string // holds the master keys
 	OwnsKeyFile bool   // musterd may write KeyFile
-	Listen      string // names this replica in messages
+	Listen      string // this replica's listen address, which identifies it in messages
 }
 
 // A Service manages the CA and the master key on one replica. It is safe for concurrent use.
@@ -27,7 +27,7 @@ type Service struct {
 	auth     *auth.Service
 
 	masterKey    keyState
-	refreshingCA sync.Mutex // see RefreshAuthority
+	refreshingCA sync.Mutex // serializes calls of RefreshAuthority
 }
 
 // New returns the service, and adds its tasks to c.
@@ -36,13 +36,13 @@ func New(c *core.Core, cfg Config, replicas *replicas.Service, auth *auth.Servic
 	s.Collect(s.collectCA)
 	s.Tasks.Add(task.Task{
 		Name: "keys", Interval: task.Tick, Run: s.watchKeys,
-		DuringRecovery: true, // another replica may have rotated the keys
+		DuringRecovery: true, // needed in recovery mode too, because another replica may have rotated the keys
 		Failure:        "cannot refresh the master key and the CA; will retry",
 	})
 	if s.Shared() {
 		s.Tasks.Add(task.Task{
 			Name: "master-key-offer", Interval: task.Tick, Run: s.acceptMasterKey, AtStart: true,
-			DuringRecovery: true, // the task changes only this replica's key file
+			DuringRecovery: true, // safe in recovery mode, because the task changes only this replica's key file
 			Failure:        "cannot save an offered master key; will retry",
 		})
 	}

@@ -17,23 +17,27 @@ type Review struct {
 	Obstacles []planner.Obstacle // reasons why the change must be refused
 	Impacts   []api.Impact       // effects that the operator must confirm
 
-	abandoned []blueprint.Abandonment // the data that the change gives up
+	abandoned []blueprint.Abandonment // the modules' data that is no longer kept after the change
 }
 
-// ReviewChange runs change and judges its effect on placements. Every change that an operator makes to
-// the desired modules, or to labels that modules may select by, must go through ReviewChange. The
-// caller must fail the transaction if the review is not acceptable; see Accept.
+// ReviewChange calls the function change, which writes to t, and judges the effect on placements by
+// comparing the state before and after.
+//
+// Every change that an operator makes to the desired modules, or to labels that modules may select by,
+// must go through ReviewChange. The caller must fail the transaction if the review is not acceptable;
+// see Accept.
 func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	before, err := loadPlacementRules(t)
 	if err != nil {
 		return Review{}, err
 	}
-	// The target is read only before the change. change may replace the target, and reading it
-	// afterwards would put an uncommitted blueprint into the cache.
+	// Read the target blueprint now, and not after calling change. That function may replace the target,
+	// and reading the new one would put an uncommitted blueprint into the store's cache.
 	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return Review{}, err
 	}
-	joiners, err := findPatchJoiners(t, change) // this runs change
+	// Make the change, and find the nodes that it adds to the recurring patching of nodes.
+	joiners, err := findPatchJoiners(t, change)
 	if err != nil {
 		return Review{}, err
 	}
@@ -54,8 +58,8 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 }
 
 // GuardAddedLabels is GuardChange for a change that only adds labels. New labels cannot harm a module,
-// so the review, which reads the whole fleet, is skipped. They can still add nodes to the recurring
-// patch, which must be confirmed.
+// so ReviewChange, which reads the whole fleet, is skipped. New labels can still add nodes to those that
+// are patched on a recurring schedule, and the operator must confirm that.
 func GuardAddedLabels(t *store.Tx, confirm []string, change func() error) error {
 	joiners, err := findPatchJoiners(t, change)
 	if err != nil {
@@ -64,8 +68,8 @@ func GuardAddedLabels(t *store.Tx, confirm []string, change func() error) error 
 	return Review{Impacts: joiners}.Check(confirm)
 }
 
-// GuardChange runs change, and returns an error if it cannot take effect or has an
-// impact on a module that is not in confirm.
+// GuardChange calls the function change, which writes to t. It returns an error if the planner could not
+// carry the change out, or if the change harms a module that is not named in the list confirm.
 func GuardChange(t *store.Tx, confirm []string, change func() error) error {
 	r, err := ReviewChange(t, change)
 	if err != nil {
@@ -74,8 +78,8 @@ func GuardChange(t *store.Tx, confirm []string, change func() error) error {
 	return Accept(t, r, confirm)
 }
 
-// Accept checks that a reviewed change has no obstacles and that confirm names every module that it
-// harms. It then records the data that the change gives up.
+// Accept checks that a reviewed change has no obstacles, and that the list confirm names every module
+// that the change harms. It then records which of the modules' data is abandoned by the change.
 func Accept(t *store.Tx, r Review, confirm []string) error {
 	if err := r.Check(confirm); err != nil {
 		return err
@@ -83,8 +87,8 @@ func Accept(t *store.Tx, r Review, confirm []string) error {
 	return abandonData(t, r.abandoned)
 }
 
-// Check returns a problem if the review has an obstacle, or an impact on a module that confirm does
-// not name.
+// Check returns a problem if the review has an obstacle, or an impact on a module that is not named in
+// the list confirm.
 func (r Review) Check(confirm []string) error {
 	if len(r.Obstacles) > 0 {
 		o := r.Obstacles[0]

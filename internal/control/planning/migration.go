@@ -10,8 +10,9 @@ import (
 
 var (
 	updateMigrationQuery = db.Define("moves/migration", `UPDATE moves SET migration = $2 WHERE move_id = $1`)
-	// This overwrites the outcome that syncPlacements has derived from the state of the destination's
-	// placement. That state cannot tell a failed migration from a canceled one.
+	// endMigrationQuery records how a live migration ended. It overwrites the outcome that syncPlacements
+	// has derived from the state of the placement on the destination node, because that state is the same
+	// for a failed migration and a canceled one.
 	endMigrationQuery = db.Define("moves/end-migration", `UPDATE moves SET outcome = $2, ended_at = $3 WHERE move_id = $1`)
 )
 
@@ -51,7 +52,8 @@ func syncMigrations(t *store.Tx, prev, next *api.Blueprint) error {
 	return nil
 }
 
-// saveMigration stores a guest's live migration in its move, and audits it if its state has changed.
+// saveMigration stores the live migration of a virtual machine in the migration's row of the table moves.
+// If stateChanged is set, it also audits the new state.
 func saveMigration(t *store.Tx, g *api.Guest, stateChanged bool) error {
 	m, id := g.Migration, g.Migration.Destination.Placement
 	document, err := json.Marshal(m)

@@ -50,7 +50,8 @@ func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
 }
 
 // PublishDeclaration stores d, a blueprint's declaration for a node, where the node's agent will fetch it.
-// d is merged with the node's own declaration, and keeps its generation. The call is idempotent.
+// It merges d with the resources declared directly on the node, and stores the result under the version
+// number d.Generation. The call is idempotent.
 //
 // It returns a conflict if the blueprint is no longer the target, if the node has left the fleet, or if
 // the node already has a newer generation, or the same generation with different content.
@@ -120,7 +121,8 @@ func (s *Service) PublishDeclaration(
 
 // RetryDue reports whether the failed delivery of a declaration should be retried now.
 func RetryDue(e api.DeliveryFailure, now time.Time) bool {
-	// A retry time beyond the longest pause was stored by a clock that was ahead.
+	// A retry time that is further away than the longest backoff must come from a clock that was ahead.
+	// Retry now instead of waiting for it.
 	isImplausible := clock.IsFuture(e.RetryAt, now.Add(DeliverySlowRetryInterval))
 	return !e.RetryAt.After(now) || isImplausible
 }
@@ -154,6 +156,8 @@ func (s *Service) RecordDeliveryFailure(
 		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, e.RetryAt, e.Error); err != nil {
 			return err
 		}
+		// The failed declaration may have carried a change to the resources declared directly on the
+		// node. Publish that change separately, so that it does not wait for the retry.
 		if err := t.PublishWaitingOwnDeclaration(nodeID); err != nil {
 			return err
 		}
@@ -177,7 +181,7 @@ func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Ca
 			return err
 		}
 		if target.ID != blueprintID {
-			return nil // the pass that executes the current target decides
+			return nil // a later pass decides from the new target whether to decommission the disk
 		}
 		d, m, diskIndex, err := t.LoadDisk(diskID)
 		if err != nil {
@@ -224,8 +228,8 @@ func sortNodes(all []FleetNode) {
 	slices.SortFunc(all, func(a, b FleetNode) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// maxConcurrentDeliveries is the number of declarations that are published in parallel. Their writes share
-// commits, and a declaration whose publication hangs does not block the others.
+// maxConcurrentDeliveries is the number of declarations that are published in parallel. Parallel writes can
+// share one database commit, and a declaration whose publication hangs does not block the others.
 const maxConcurrentDeliveries = 32
 
 // A pendingDelivery is a declaration to be published to a node.
@@ -284,7 +288,8 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 		}
 		busy = true
 		if p.replaced.Load() {
-			// Another replica has taken over. Two publishers would only compete for the write lock.
+			// Another replica has taken over planning, and publishes the remaining declarations. Continuing
+			// here would only compete with it for the database's write lock.
 			break
 		}
 		pending := pendingDelivery{node: n}
@@ -330,7 +335,7 @@ func (f *ErrorList) Joined() error {
 }
 
 // syncPools updates the declarations of the nodes that must stop using a disk: one that has to leave the
-// storage pool, or an expunged disk that the node's own resources mount.
+// storage pool, or an expunged disk that is mounted by a resource declared directly on the node.
 func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
@@ -348,16 +353,17 @@ func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 }
 
 // needsDelivery reports whether a node's declaration from the target blueprint should be published now.
-// share is the node's part of that blueprint. Decommissioned and expunged nodes get no declaration.
-func (p *planLoop) needsDelivery(n *FleetNode, share *api.BlueprintNode) bool {
+// The argument planned is the node's entry in that blueprint. Decommissioned and expunged nodes get no
+// declaration.
+func (p *planLoop) needsDelivery(n *FleetNode, planned *api.BlueprintNode) bool {
 	switch {
-	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
+	case planned.Generation <= n.DeclaredGeneration, planned.State == api.NodeDecommissioned:
 		return false
 	case hasLeftFleet(&n.Node):
 		return false
 	}
 	e := n.DeliveryFailure
-	return e == nil || e.Generation != share.Generation || RetryDue(*e, p.service.Now())
+	return e == nil || e.Generation != planned.Generation || RetryDue(*e, p.service.Now())
 }
 
 // deliver publishes a node's declaration. If that fails for a reason that concerns only this node, it
@@ -403,8 +409,8 @@ func checkRendered(d resource.Declaration) (resource.Declaration, error) {
 	return CheckDeclaration(d)
 }
 
-// releaseDisks decommissions the disks that b marks as no longer used by their agents. tried reports
-// whether there were any.
+// releaseDisks decommissions the disks that the blueprint b marks as Ready, which means that their agents
+// no longer use them. The result tried reports whether there were any such disks.
 func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*FleetNode) (tried bool, err error) {
 	var failed ErrorList
 	for i := range b.Nodes {
@@ -437,7 +443,8 @@ func inService(n *FleetNode, disk string) bool {
 }
 
 // SyncPoolMembership updates the disks that the given nodes' declarations add to or
-// remove from their storage pools, including disks whose workload claims have ended.
+// remove from their storage pools. That includes disks that another scheduler had claimed for its
+// workloads and no longer does.
 func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
 		// A read checks first whether the declaration would change, so that most passes need no write.
@@ -471,8 +478,9 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 	return nil
 }
 
-// revokeOverlayPeers removes disabled and expunged nodes from the WireGuard overlay. It is for a pass that
-// sets no planned blueprint, because a stolen machine must not keep its access until planning resumes.
+// revokeOverlayPeers sets a target blueprint that removes disabled and expunged nodes from the WireGuard
+// overlay. The planning loop calls it when planning is stopped, has not started yet, or has produced an
+// invalid plan, because a stolen machine must not keep its access until planning resumes.
 func (p *planLoop) revokeOverlayPeers(ctx context.Context, state *FleetState) error {
 	if state.Blueprint == nil {
 		return nil

@@ -16,8 +16,9 @@ var (
 	openQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)
 )
 
-// loadDeclarations fills in the generations that were published for each node, and the node's own
-// declaration. It decrypts only the own declarations that have changed.
+// loadDeclarations fills in, for each node, the generations of the declarations that were published for
+// it, and its "own declaration": the resources declared directly on the node, not by a module. Own
+// declarations are cached, so only those that have changed are decrypted.
 func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	if err := f.loadGenerations(r, all, indexByID); err != nil {
 		return err
@@ -81,9 +82,9 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, indexByID 
 	return nil
 }
 
-// loadGenerations fills in each node's DeclaredGeneration and PlannedGeneration. The first comes from a
-// database index. The second is in the declaration's row, which is large, so it is read only for nodes
-// that have a new declaration.
+// loadGenerations fills in each node's DeclaredGeneration and PlannedGeneration. DeclaredGeneration is
+// cheap to read from a database index. PlannedGeneration is in the declaration's row, which is large, so
+// it is cached, and read again only if the node has a new declaration.
 func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	var id string
 	var generation int64

@@ -41,17 +41,17 @@ WHERE n.node_id IN %s AND EXISTS (`+store.SelectSetupImages+` AND b.server_uuid 
 // RebootState is what a reboot rollout needs to know about a node. It is read only while the target has such
 // a rollout.
 type RebootState struct {
-	Assigned          api.ImageRef // the image in its boot records; zero if it boots an installed system
+	Assigned          api.ImageRef // the image in the node's boot records; zero if the node boots an installed system
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Networks          []string     // the networks of its boot records
-	Queued, Delivered bool         // the state of its drained reboot command
-	Completed         int64        // number of drained reboots that it has completed
+	Queued, Delivered bool         // whether a command to drain and reboot it is queued, and whether its agent has received it
+	Completed         int64        // how many such commands the node has completed
 	RestartedAt       time.Time    // see planner.Boot
 	Patch             planner.PatchCommand
 	Services          planner.Services
 }
 
-// hasReboots reports whether planning from b may reboot nodes. b may be nil.
+// hasReboots reports whether the blueprint has a reboot rollout that has not completed. b may be nil.
 func hasReboots(b *api.Blueprint) bool {
 	return b != nil && slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool {
 		return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted
@@ -103,8 +103,8 @@ func loadReboots(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api
 }
 
 // StartReboots starts a reboot rollout. It returns a conflict if one of the nodes is still part of another
-// rollout. The exception is a request that names an image, which supersedes the other rollout if that is
-// not progressing or is a rollback.
+// reboot rollout. The exception is a request that names an image: it replaces the other rollout, provided
+// that the other rollout is not progressing or is a rollback.
 func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (api.Rollout, error) {
 	return s.startNodeRollout(ctx, now, by, req, nil)
 }
@@ -168,7 +168,8 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		return r, err
 	}
 
-	// Nodes that are already drained go last, because a node that runs nothing is a poor canary.
+	// Nodes that are already drained go last. The first nodes of a rollout should reveal problems, and a
+	// node that runs nothing cannot show whether workloads come back.
 	var drained []api.RolloutNode
 	listed := map[string]bool{}
 	for _, nodeID := range req.NodeIDs {
@@ -314,7 +315,8 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 	}
 	onlyChangesImage := r.Image.Digest != "" && r.Patch == nil
 	for _, old := range all {
-		// shared is the index of the first of r's nodes that old has not finished with, or -1.
+		// shared is the index in old.Nodes of the first unfinished node that is also in r, or -1.
+		// In the switch, "continue" drops the rollout old, and reaching the end keeps it.
 		shared := slices.IndexFunc(old.Nodes, func(n api.RolloutNode) bool {
 			_, isShared := indexByID[n.ID]
 			return isShared && !n.Step.Finished()
@@ -328,7 +330,8 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 				continue
 			}
 		case old.State.Ended():
-			// An upgrade can be undone until the next upgrade starts.
+			// A rollout that changed images is kept, so that it can be undone, until the next such
+			// rollout starts.
 			canBeUndone := old.ChangedImages() && r.Image.Digest == ""
 			if r.Patch != nil {
 				old.Nodes = withoutDifferences(old.Nodes, indexByID)
@@ -338,8 +341,8 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 			}
 		case shared < 0: // the rollouts run side by side
 		case onlyChangesImage && (old.State != api.RolloutProgressing || isRollback):
-			// r supersedes old. A node that failed may be running old's bad image, so the image to fall
-			// back to is taken over from old.
+			// r replaces the rollout old. A node that failed there may still be running that rollout's
+			// bad image, which r must not fall back to. So r inherits the node's earlier image (Previous).
 			for _, n := range old.Nodes {
 				if i, ok := indexByID[n.ID]; ok && !n.Step.Finished() {
 					r.Nodes[i].Previous = n.Previous
@@ -362,8 +365,8 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 	return kept, nil
 }
 
-// PendingReboot returns the reboot for which a node is waiting in an active rollout, in the form of a
-// command, or nil if there is none.
+// PendingReboot returns the reboot command that a node will get when its turn comes in an active rollout.
+// It returns nil if the node is not waiting for its turn in any rollout.
 func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCommand, error) {
 	_, b, err := s.LoadTarget(ctx)
 	if err != nil {
@@ -440,11 +443,12 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// applyRebootStep changes one node's boot image and reboot command to match its progress in a rollout. old
-// and r are the rollout in the previous and the new target, and was and n are the node's entries in them.
-func applyRebootStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) error {
-	wasAssigned, isAssigned := assignsImage(old, was), assignsImage(r, n)
-	wasDraining := was.Step == api.RebootDraining && !old.State.Ended()
+// applyRebootStep changes one node's boot image and reboot command to match its progress in a rollout.
+// r is the rollout in the new target blueprint, and n is the node's entry in r. oldRollout and oldNode
+// are their counterparts in the previous target.
+func applyRebootStep(t *store.Tx, oldRollout, r api.Rollout, oldNode, n api.RolloutNode) error {
+	wasAssigned, isAssigned := assignsImage(oldRollout, oldNode), assignsImage(r, n)
+	wasDraining := oldNode.Step == api.RebootDraining && !oldRollout.State.Ended()
 	isDraining := n.Step == api.RebootDraining && !r.State.Ended()
 	if wasAssigned == isAssigned && wasDraining == isDraining {
 		return nil
@@ -482,8 +486,8 @@ func applyRebootStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) er
 }
 
 // loadActiveMachine returns a node's machine, or nil if the node has left the fleet since the plan was made.
-// That is not an error, because refusing the blueprint could stop planning for all nodes. The next plan
-// skips the node.
+// A missing node is not an error, because an error would reject the whole new blueprint, and could stop
+// planning for all nodes. The next plan skips the node.
 func loadActiveMachine(t *store.Tx, nodeID string) (*store.Machine, error) {
 	ignoreIfLeft := func(err error) error {
 		if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound) {

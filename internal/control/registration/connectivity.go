@@ -22,9 +22,9 @@ LEFT JOIN booters b ON b.name = r.session_booter
 WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup', 'setting_up')
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 
-// EndSilentSessions ends the boot bus sessions of booters that have not reported for
-// api.BooterSilence, and returns their number. After startup, the caller must give booters time to
-// report first.
+// EndSilentSessions marks the connections of new machines to their booter (boot bus sessions) as ended
+// if that booter has not reported for api.BooterSilence. It returns the number of sessions that it
+// ended. After the control plane starts, the caller must first give booters time to report.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
 	since := now.Add(-api.BooterSilence)
 	silent, err := db.QueryRows[netboot.OpenSession](ctx, s.DB, "finding silent booters", silentSessionsQuery, since)
@@ -53,9 +53,9 @@ func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost in
 	return lost, err
 }
 
-// recordImpostor notes a conflict for a connection that claimed to be the machine m during its setup, but
-// that the booter refused or that came from another NIC than the approved one. Such a connection receives
-// nothing, so the setup can continue.
+// recordImpostor records a boot conflict, because some host connected to a booter and claimed to be the
+// machine m during m's setup. It is for a connection that the booter refused, or that came from another
+// NIC than the approved one. Such a connection receives nothing, so the setup can continue.
 func recordImpostor(t *store.Tx, m *store.Machine, c api.SessionChange) error {
 	r, err := store.FindBootRecord(t, m.Registration.AnnouncedMAC)
 	if err != nil {
@@ -65,10 +65,11 @@ func recordImpostor(t *store.Tx, m *store.Machine, c api.SessionChange) error {
 	return t.RecordBootConflict(m.UUID, r, api.BootConflict{Reason: reason})
 }
 
-// voidOnOtherConnection handles a new boot bus connection c in the name of a machine that is being set
-// up. An approval is valid only for the boot that the operator reviewed, so it cancels the approval unless
-// the lifecycle rules accept c as a reconnection from that boot. endReason says why the approved connection
-// ended, and is "" if that connection may still be open.
+// voidOnOtherConnection handles a new connection c to a booter from a host that claims to be the machine
+// m, while m is being set up. The approval of a setup is valid only for the boot that the operator
+// reviewed. The function therefore cancels the approval, unless c is plainly another host's or the
+// lifecycle rules accept c as a reconnection from the reviewed boot. endReason says why the approved
+// connection ended, and is "" if that connection may still be open.
 func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, endReason string) error {
 	r := m.Registration
 	if m.StoredState != api.SettingUp {

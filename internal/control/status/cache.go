@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// smallFleet is the number of machines up to which a request waits for a current snapshot.
+	// smallFleet is the largest number of machines for which a request waits until a current snapshot of
+	// the fleet is built. In a larger fleet, requests get the cached snapshot.
 	smallFleet = 1000
 	// CurrentFor is how long a snapshot counts as current if no change is noticed. It is limited
 	// because some changes leave no entry in the change feed: connections time out, and agents report
@@ -32,8 +33,8 @@ const (
 	maxStatusPause    = 30 * time.Second
 	statusPauseFactor = 10
 
-	// maxOperatorChanges limits how many of the operators' changes one request applies to a large
-	// fleet's snapshot. Further changes appear with the next build.
+	// maxOperatorChanges limits how many changes one request patches into a large fleet's cached
+	// snapshot, so that operators see their changes at once. Further changes appear with the next build.
 	maxOperatorChanges = 200
 )
 
@@ -56,9 +57,10 @@ type statusCache struct {
 
 	latest atomic.Pointer[cachedSnapshot] // nil until the first request
 
-	updating sync.Mutex // keeps concurrent requests from applying the same changes of operators
+	updating sync.Mutex // keeps concurrent requests from patching the same changes into the snapshot
 
-	// parts caches the views of the snapshot partsOf for operators with a selector; see Within.
+	// For operators who are limited to some nodes, the map parts caches the subset of the snapshot that
+	// each limit allows. partsOf is the snapshot that the subsets were taken from. See Within.
 	partsMu sync.Mutex
 	partsOf *status.Snapshot
 	parts   map[*db.Limit]*status.Snapshot
@@ -71,10 +73,10 @@ type statusCache struct {
 // A cachedSnapshot is a snapshot with what the cache needs to judge its age. It is immutable.
 type cachedSnapshot struct {
 	*status.Snapshot
-	version   statusVersion // as of just before the snapshot was read
+	version   statusVersion // the change counters just before the snapshot was built
 	updatedTo int64         // change feed position up to which operators' changes are applied
 	took      time.Duration // how long the snapshot took to build
-	slow      bool          // the last two builds took too long for requests to wait for the next
+	slow      bool          // the last two builds took so long that requests should not wait for a build
 }
 
 // maxAge returns the age up to which the snapshot may be served. If builds are slow, it allows for two of
@@ -102,7 +104,8 @@ type statusVersion struct {
 	plans   uint64    // plans made
 }
 
-// covers reports whether a snapshot read at version v is current for a request made at version request.
+// covers reports whether a snapshot that was built at version v is recent enough to answer a request.
+// The argument holds the counters at the time of that request.
 func (v statusVersion) covers(request statusVersion) bool {
 	hasAllWrites := v.head >= request.head && v.commits >= request.commits
 	hasAllEvents := v.links >= request.links && v.plans >= request.plans
@@ -186,7 +189,7 @@ func (s *statusCache) GetCurrent(ctx context.Context) (*status.Snapshot, error) 
 	return cached.Snapshot, nil
 }
 
-// getWithAudited returns a snapshot that includes every audited change. Unlike GetCurrent, it does not
+// getWithAudited returns a snapshot that includes every change in the audit log. Unlike GetCurrent, it does not
 // rebuild the snapshot merely for agents' reports, which arrive constantly in a large fleet. A snapshot
 // must already exist, so call Get first.
 func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
@@ -208,7 +211,8 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 		return nil, err
 	}
 	current := func() *cachedSnapshot {
-		// A snapshot from the future was read before the clock was set back.
+		// A snapshot with a time in the future was built before the clock was set back. Its age is
+		// unknown, so it does not count as current.
 		if cached := s.latest.Load(); cached != nil && cached.version.covers(want) && !cached.version.at.After(s.service.Now()) {
 			return cached
 		}
@@ -238,8 +242,8 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 		return nil, err
 	}
 	next.updatedTo, next.took = next.version.head, time.Since(began)
-	// Builds count as slow only after two in a row. A single slow build may be a passing stall, which must
-	// not make a small fleet's requests get an old snapshot.
+	// Set slow only after two slow builds in a row. Once it is set, even a small fleet's requests get the
+	// cached snapshot instead of a current one, and a single passing stall must not cause that.
 	if previous := s.latest.Load(); previous != nil && !s.service.Clock.Simulated() {
 		next.slow = min(previous.took, next.took) >= presence.MinDelay
 	}
@@ -275,12 +279,14 @@ func (s *statusCache) applyOperatorChanges(ctx context.Context, head int64) (*st
 		done[keys.ID] = true
 	}
 	next.updatedTo = head
-	// If a build has finished meanwhile, its snapshot stays, and the next request applies the changes to it.
+	// The swap fails if a full build has stored a newer snapshot since this function loaded cached. That
+	// snapshot then stays, and the next request applies the operators' changes to it.
 	s.latest.CompareAndSwap(cached, &next)
 	return next.Snapshot, nil
 }
 
-// keepWarm records a request and makes sure that the background refresh is running.
+// keepWarm notes that a request has just used the cache, and starts the background refresh if it is not
+// running.
 func (s *statusCache) keepWarm() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

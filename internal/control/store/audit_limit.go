@@ -14,7 +14,7 @@ import (
 type auditLimit struct {
 	counted  bool             // the entries count against the caller's budget
 	enforced bool             // the transaction fails if the budget is spent
-	omitted  []api.AuditEntry // the notices that were left out; see AuditNotice
+	omitted  []api.AuditEntry // the entries that AuditNotice left out because the budget was spent
 }
 
 // LimitAudit subjects the transaction to the caller's audit budget. Call it for an anonymous caller;
@@ -25,13 +25,13 @@ func (t *Tx) LimitAudit() {
 }
 
 // AllowOverAuditBudget lets the transaction succeed although the caller's audit budget is
-// spent. Each of its entries must be bounded in another way, such as by AuditNotice or by
-// answering an operator's command.
+// spent. The rate of the transaction's audit entries must then be limited in another way: for example,
+// they are written with AuditNotice, or each one is the result of an operator's command.
 func (t *Tx) AllowOverAuditBudget() { t.auditLimit.enforced = false }
 
-// AuditNotice appends an audit entry that only draws attention to reported state. If the caller's
-// budget is spent, the entry is left out, and the next notice with this subject and action says how
-// many were omitted.
+// AuditNotice appends an audit entry that may be dropped, because it only draws attention to something
+// that the caller has reported. If the caller's audit budget is spent, the entry is left out, and the
+// next entry with this subject and action says how many were omitted.
 func (t *Tx) AuditNotice(action, subject string, d db.Detail) error {
 	if t.auditLimit.counted {
 		wait, omitted := t.Store.auditLimiter.Wait(t.Now, t.Caller, subject, action)
@@ -47,8 +47,9 @@ func (t *Tx) AuditNotice(action, subject string, d db.Detail) error {
 	return err
 }
 
-// checkAuditBudget refuses a transaction in which every entry is over its budget. One entry
-// within its budget is enough to pass, so that one machine cannot block a booter's batch.
+// checkAuditBudget refuses the transaction if every one of its audit entries exceeds the caller's rate
+// limit. One entry within the limit is enough to pass, because a booter reports on many machines in one
+// transaction, and one noisy machine must not block the reports on the others.
 func (t *Tx) checkAuditBudget() error {
 	entries := t.Audited()
 	if !t.auditLimit.enforced || len(entries) == 0 {
@@ -69,7 +70,7 @@ func (t *Tx) checkAuditBudget() error {
 	return p
 }
 
-// spendAuditBudget counts the entries of a transaction that has committed.
+// spendAuditBudget charges the audit entries of a committed transaction to the caller's audit budget.
 func (t *Tx) spendAuditBudget() {
 	if !t.auditLimit.counted {
 		return

@@ -26,10 +26,12 @@ func FindOwnDisks(from db.Querier, nodeID string, own blueprint.Own) ([]blueprin
 	return own.Disks(records), nil
 }
 
-// withoutExpungedDisks returns all without the node's expunged disks and the paths on them, and with
-// the workloads that depend on them stopped. That applies whether a module or an operator declared
-// them. It leaves in a disk that a placement still has: the planner first ends that placement, and
-// then declares the node again.
+// withoutExpungedDisks returns the given resources, except for the node's expunged disks and the paths on
+// those disks. It marks the workloads that depend on such a disk as stopped. It makes no difference
+// whether a module or an operator declared a resource.
+//
+// An expunged disk that a placement still uses is kept for now. The planner first ends that placement,
+// and then publishes a new declaration for the node.
 func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resource) ([]resource.Resource, error) {
 	disks, err := FindOwnDisks(from, nodeID, all)
 	if err != nil {
@@ -54,7 +56,9 @@ func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resourc
 	return all, nil
 }
 
-// FindOwnInEffect returns the own resources that a node receives.
+// FindOwnInEffect returns the resources that are declared directly on a node, not by a module, as the
+// node receives them. If the agent has reverted the newest such declaration, the last one that it
+// applied is used. Expunged disks are left out.
 func (s *Store) FindOwnInEffect(from db.Querier, nodeID string) (blueprint.Own, error) {
 	row, err := FindOwnDeclaration(from, nodeID)
 	if err != nil {
@@ -67,8 +71,8 @@ func (s *Store) FindOwnInEffect(from db.Querier, nodeID string) (blueprint.Own, 
 	return withoutExpungedDisks(from, nodeID, d.Resources)
 }
 
-// CheckNoOwnData returns a conflict if the resources of a node's own declaration keep data. verb names
-// the refused operation in the error, such as "remove".
+// CheckNoOwnData returns a conflict if any resource that is declared directly on a node holds data that
+// is not marked as disposable. The argument verb names the refused operation in the error, such as "remove".
 func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
 	own, err := t.Store.FindOwnInEffect(t, n.ID)
 	if err != nil {
@@ -81,8 +85,8 @@ func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
 	return nil
 }
 
-// DescribeOwnUse returns a message, with a remedy, if a node's own declaration uses the attached disk
-// d. Otherwise it returns "".
+// DescribeOwnUse returns a message, with a remedy, if a resource that is declared directly on the node
+// uses the disk d. Otherwise it returns "".
 func (t *Tx) DescribeOwnUse(nodeID string, d api.Disk) (string, error) {
 	own, err := t.Store.FindOwnInEffect(t, nodeID)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 // A key holder is a node that has the master key or may fetch it, because it runs a musterd replica.
-// Only package selfhost makes a node eligible, and the node stops being eligible whenever it leaves
-// the fleet.
+// Only package selfhost allows a node to fetch the key. The node loses that permission whenever it
+// leaves the fleet.
 
 // SelectKeyHolders begins a query for QueryKeyHolders. The query must continue with the node's name as
 // the last column, and select from key_holders h.
@@ -30,7 +30,7 @@ type KeyHolder struct {
 	ReplicaID string
 }
 
-// Holds reports whether the node is trusted with the key.
+// Holds reports whether the node is still trusted with the master key.
 func (h *KeyHolder) Holds() bool {
 	return h.State != api.HolderRevoking && h.State != api.HolderReleased
 }
@@ -40,7 +40,7 @@ func FindKeyHolders(from db.Querier) ([]KeyHolder, error) {
 	return QueryKeyHolders(from, allKeyHoldersQuery)
 }
 
-// QueryKeyHolders returns the key holders that q, which extends SelectKeyHolders, selects.
+// QueryKeyHolders runs q, which must begin with SelectKeyHolders, and returns the key holders that it finds.
 func QueryKeyHolders(from db.Querier, q *db.Query, args ...any) ([]KeyHolder, error) {
 	return db.Collect(from, q, args, func(scan db.Scan) (h KeyHolder, err error) {
 		err = scan(&h.NodeID, &h.State, &h.ChangedAt, &h.ChangedBy, &h.ReplicaID, &h.Login, &h.Exposed, &h.Node)
@@ -56,8 +56,8 @@ func (s *Store) KeyHolders(ctx context.Context) ([]KeyHolder, error) {
 	})
 }
 
-// SharesLogin reports whether any of the key holders in all that is still trusted uses h's database
-// login.
+// SharesLogin reports whether the list has a key holder that is still trusted and that uses the same
+// database login as h.
 func SharesLogin(all []KeyHolder, h KeyHolder) bool {
 	return slices.ContainsFunc(all, func(o KeyHolder) bool { return o.Holds() && o.Login == h.Login })
 }

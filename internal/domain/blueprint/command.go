@@ -10,7 +10,7 @@ import (
 )
 
 // A gonePlacement is a placement that has ended, and for which its module's forget command has yet
-// to succeed. That command tells the application that the member is gone.
+// to succeed. The forget command tells a clustered application that this member of its cluster is gone.
 type gonePlacement struct {
 	nodeID string
 	*api.BlueprintPlacement
@@ -30,7 +30,7 @@ func indexUnforgotten(nodes []api.BlueprintNode) map[string][]gonePlacement {
 	return all
 }
 
-// EvacuationTask returns the ID of the task that runs the evacuate command, or the cancel command if
+// EvacuationTask returns the ID of the task that runs a module's evacuate command, or its cancel command if
 // the evacuation is canceled.
 func EvacuationTask(e *api.Evacuation) resource.TaskID {
 	if e.Canceled {
@@ -39,7 +39,8 @@ func EvacuationTask(e *api.Evacuation) resource.TaskID {
 	return resource.TaskID{Kind: resource.TaskEvacuate, Request: e.Request}
 }
 
-// StopTask returns the ID of the task that runs the ok_to_stop command for check c.
+// StopTask returns the ID of the task that runs a module's ok_to_stop command for check c. That command
+// asks the application whether a placement may stop.
 func StopTask(c *api.StopCheck) resource.TaskID {
 	return resource.TaskID{Kind: resource.TaskOKToStop, Request: c.Request}
 }
@@ -66,6 +67,7 @@ func (r *Renderer) appendCommands(
 	if out.Warnings, err = commands.Warnings.Fill(values); err != nil {
 		return err
 	}
+	// request adds a task, if the module defines the command and the planner has asked for a run of it.
 	request := func(id resource.TaskID, c module.Command, environment []string) {
 		if c != nil && id.Request != 0 {
 			out.Tasks = append(out.Tasks, resource.Task{TaskID: id, Command: c, Environment: environment})
@@ -138,8 +140,8 @@ func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
 	return r.modules[key{p.Module, p.Version}].Commands().Health != nil
 }
 
-// MustAskBeforeRemoval reports whether a node has protected data, or a placement with an evacuate or
-// ok_to_stop command.
+// MustAskBeforeRemoval reports whether a node has a placement that holds protected data, or a placement
+// that has not ended and whose module has an evacuate or ok_to_stop command.
 func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
 	n := FindNode(b, nodeID)
 	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
@@ -149,7 +151,8 @@ func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
 	})
 }
 
-// describeHandOver summarizes a placement's tasks for a diff.
+// describeHandOver says which of its module's commands (forget, evacuate, cancel, ok_to_stop) are requested
+// for a placement. The text is for a diff of two blueprints.
 func describeHandOver(p *api.BlueprintPlacement) string {
 	var steps []string
 	switch {

@@ -15,7 +15,8 @@ import (
 // unknownArch matches a client whose architecture is missing or has no known meaning.
 const unknownArch = -1
 
-// A quirk is an api.FirmwareQuirk, parsed so that applying it does not allocate.
+// A quirk is a workaround for faulty boot firmware: an api.FirmwareQuirk, parsed so that applying it
+// does not allocate.
 type quirk struct {
 	api.FirmwareQuirk
 
@@ -102,8 +103,8 @@ type quirkTable struct{ rows []quirk }
 
 var builtinTable = (&quirkTable{}).with(builtinQuirks)
 
-// with returns t extended by list. A quirk whose name is already in t replaces that row. An
-// invalid quirk is skipped, although the control plane never stores one.
+// with returns a table that has the quirks of t followed by the given quirks. A quirk whose name is
+// already in t replaces that row. An invalid quirk is skipped, although the control plane never stores one.
 func (t *quirkTable) with(list []api.FirmwareQuirk) *quirkTable {
 	if len(list) == 0 {
 		return t
@@ -120,15 +121,17 @@ func (t *quirkTable) with(list []api.FirmwareQuirk) *quirkTable {
 			rows = append(rows, k)
 		}
 	}
-	// A quirk without an effect only turns off the built-in one of its name.
+	// Drop the quirks that have no effect. Such a quirk exists only to turn off the built-in quirk of the
+	// same name, which it has replaced above.
 	return &quirkTable{slices.DeleteFunc(rows, func(k quirk) bool { return !k.hasEffect() })}
 }
 
-// apply corrects a request and returns the quirks that matched. Each quirk sees the
-// corrections of those before it.
+// apply returns the quirks that match a request. For a DHCP request, a matching quirk may also overwrite
+// the client's architecture or kind in q, and later quirks are matched against the new values.
 func (t *quirkTable) apply(q *Request) Quirks {
 	if q.Via != DHCP && q.Quirks.table == t {
-		return q.Quirks // the policy has not changed since the machine's DHCP request
+		// Reuse the quirks that matched the machine's DHCP request, because the table is still the same.
+		return q.Quirks
 	}
 	set := Quirks{table: t}
 	requestTraits := q.traits()
@@ -203,7 +206,7 @@ func (k *quirk) matchesFileRequest(q *Request) bool {
 	return false
 }
 
-// correct applies the effects that change how a client is recognized.
+// correct overwrites the client's architecture and kind in q, if k says to treat the client as another.
 func (k *quirk) correct(q *Request) {
 	if a := k.Effect.TreatAsArch; a != nil {
 		q.Arch, q.HasArch = uint16(*a), true
@@ -251,7 +254,7 @@ func (s Quirks) all() iter.Seq[*quirk] {
 	}
 }
 
-// loader returns the loader that the quirks choose, or "".
+// loader returns the name of the boot loader that the quirks choose, or "". The last choice wins.
 func (s Quirks) loader() (name string) {
 	for k := range s.all() {
 		if k.Effect.Loader != "" {
@@ -262,7 +265,7 @@ func (s Quirks) loader() (name string) {
 }
 
 // TFTPLimits returns the largest block size and window that the quirks allow. Zero means
-// no limit.
+// no limit. If several quirks set the same limit, the last one wins.
 func (s Quirks) TFTPLimits() (blksize, window int) {
 	for k := range s.all() {
 		if n := k.Effect.TFTPMaxBlkSize; n != 0 {
@@ -285,7 +288,8 @@ func (s Quirks) wantsBroadcast() bool {
 	return false
 }
 
-// maxQuirkText keeps names and effects within the limit for a field of a boot trace.
+// maxQuirkText limits the length in bytes of a list of quirks' names or effects, so that the list fits
+// in one field of a boot trace.
 const maxQuirkText = 250
 
 // String returns the comma-separated quirk names.

@@ -77,9 +77,9 @@ func layoutForWidth(w int) string {
 	return "raidz3"
 }
 
-// layoutForMany picks the layout for many disks, or for large ones that are slow to
-// resilver.
-// If the number of spares was given, the remaining disks must divide evenly into vdevs.
+// layoutForMany picks the layout for many disks, or for large ones that are slow to resilver. It
+// prefers raidz2. If the request fixes the number of spares, no leftover disk can become a spare, so
+// raidz2 is chosen only if the disks divide evenly into its vdevs.
 func layoutForMany(disks int, sparesGiven bool) string {
 	if !sparesGiven {
 		return "raidz2"
@@ -121,8 +121,8 @@ func buildVDevs(r *Result, storage []Device, q Request) error {
 	return refuse("layout", "unknown layout %s", r.Layout)
 }
 
-// widthRange returns the smallest and largest vdev width for a machine with this many disks. If raidz2
-// or raidz3 lacks one or two disks for its smallest usual width, one vdev of all disks is allowed.
+// widthRange returns the smallest and largest vdev width for a machine with this many disks. For raidz2
+// and raidz3, a machine that is one or two disks short of z.minWidth gets a single vdev of all its disks.
 func (z raidzRules) widthRange(disks int) (minWidth, maxWidth int) {
 	missing := z.minWidth - disks
 	if z.parity > 1 && (missing == 1 || missing == 2) {
@@ -221,15 +221,15 @@ func buildRaidz(r *Result, storage []Device, q Request, z raidzRules) error {
 	return nil
 }
 
-// addVDevs takes the spares from the end of storage and groups the rest into vdevs of
-// the given width. data is how many disks' worth of data a vdev holds, so each vdev adds data
-// times the size of its smallest disk to the capacity.
-func (r *Result) addVDevs(kind string, storage []Device, spares, width, data int) {
+// addVDevs takes the spares from the end of the slice storage, and groups the other disks into vdevs of
+// the given width. dataDisks is the width less the disks that provide redundancy. Each vdev adds
+// dataDisks times the size of its smallest disk to the capacity.
+func (r *Result) addVDevs(kind string, storage []Device, spares, width, dataDisks int) {
 	usable := len(storage) - spares
 	at := 0
 	for ; at+width <= usable; at += width {
 		r.VDevs = append(r.VDevs, VDev{kind, storage[at : at+width]})
-		r.Capacity += int64(data) * storage[at].Size
+		r.Capacity += int64(dataDisks) * storage[at].Size
 	}
 	markLeftOver(r, storage[at:usable])
 	r.Spares = append([]Device(nil), storage[usable:]...)

@@ -21,12 +21,12 @@ func UpdateBlocks(causes ...api.UpdateBlock) string {
 	return strings.Join(words, ", ")
 }
 
-// BlockedUpdates decides what a patch does about the updates that a node's package manager cannot install.
-// manager is the name of that program, such as "dnf", and selects the commands to suggest.
+// BlockedUpdates returns notes, or an error, about the updates that a node's package manager cannot install
+// while the node is patched. The argument manager, such as "dnf", selects the commands to suggest.
 //
 // A package on hold stops the patch with an error, because a hold is usually temporary and has been
-// forgotten. Each other cause only produces a note. A pin is a lasting decision, and often only the
-// repository's publisher can supply a missing dependency, so neither may delay the remaining fixes.
+// forgotten. Every other cause only produces a note, so that it does not delay the remaining updates: an
+// apt pin is a lasting decision, and often only the repository's publisher can supply a missing dependency.
 func BlockedUpdates(manager string, updates []api.PackageUpdate) (notes []string, err error) {
 	release, simulate := "apt-mark unhold", "apt-get -s install"
 	if manager == "dnf" {

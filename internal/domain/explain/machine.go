@@ -15,12 +15,12 @@ import (
 // A MachineInput is the input for explaining a machine. A nil field means that the
 // machine has no such record.
 type MachineInput struct {
-	ID           string // server UUID, or the ID of a conflicting or expected machine
+	ID           string // server UUID, or the ID of a machine that has an identity conflict or has not appeared yet
 	State        lifecycle.State
 	Registration *api.Registration
 	Tombstone    *api.Expunged
 	History      []api.Period
-	Evidence     *api.Machine
+	Evidence     *api.Machine         // the hardware identifiers by which muster recognizes the machine
 	Expected     *api.ExpectedMachine // set if the machine is expected and has not appeared
 	Fitness      Fitness
 	Power        api.MachinePower
@@ -55,12 +55,13 @@ func Machine(in MachineInput) api.Explanation {
 	return s.result
 }
 
-// JoinNode merges the explanation of a machine into that of its node n, leaving out what would be repeated.
+// JoinNode merges the explanation of a machine into the explanation of its node n. It leaves out the
+// lines and suggestions that the node's explanation already covers.
 func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
 	status, actions := ofMachine.Status, ofMachine.SuggestedActions
 	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
-		// For an ordinary node, the first line only says that the machine is approved, and disabling the
-		// machine is not a useful suggestion. Both are dropped.
+		// The node is an active member of the fleet. Drop the machine's first status line, which only says
+		// that it is approved, and the suggestion to disable the machine, which is of no use here.
 		status = status[min(1, len(status)):]
 		disable := "muster machine disable " + ofMachine.ID
 		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Command == disable })

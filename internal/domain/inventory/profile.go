@@ -6,8 +6,8 @@ import (
 )
 
 // A Profile describes a machine's operating system and capabilities. Its schema is
-// fixed, and module requirements are checked only against it. An empty string means
-// that the machine lacks the feature.
+// fixed, and a module can require of a machine only what its profile describes. An empty string in a
+// field means that the machine lacks the feature.
 type Profile struct {
 	Arch             string `json:"arch"` // GOARCH value
 	OS               string `json:"os"`   // ID from os-release
@@ -24,13 +24,15 @@ type Profile struct {
 	OSCodename string `json:"-"`
 	// Hypervisor is nil unless libvirt answers and can run QEMU.
 	Hypervisor *resource.Hypervisor `json:"hypervisor,omitempty"`
-	// OverlayKey is the node's WireGuard public key. See package overlaykey for OverlayProof.
+	// OverlayKey is the node's WireGuard public key. OverlayProof shows that the node has the private
+	// key; see package overlaykey.
 	OverlayKey   string `json:"overlay_key,omitempty"`
 	OverlayProof string `json:"overlay_proof,omitempty"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
-	// DiskScrubs holds the scrubs of the btrfs data disks, by mount point.
+	// DiskScrubs holds the scrub status of each btrfs data disk, by mount point.
 	DiskScrubs map[string]api.Scrub `json:"disk_scrubs,omitempty"`
-	// LocalBoot is nil unless the pool has EFI partitions.
+	// LocalBoot is the state of the EFI partitions from which the machine can boot without the network.
+	// It is nil if the disks of the storage pool have no such partitions.
 	LocalBoot *api.LocalBoot `json:"local_boot,omitempty"`
 }

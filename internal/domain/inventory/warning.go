@@ -12,11 +12,11 @@ import (
 	"muster.internal/api/strictjson"
 )
 
-// MaxWarnings is the most warnings that are kept about one report.
+// MaxWarnings is the most warnings that are kept about bad values in one inventory report.
 const MaxWarnings = 16
 
-// maxValueLen is the longest text that is kept, in bytes. A disk's identity joins three
-// values and must fit in a PostgreSQL index entry of about 2,700 bytes.
+// maxValueLen is the longest value that is kept from a machine's report, in bytes. A disk's identity
+// joins three such values, and must fit in a PostgreSQL index entry of about 2,700 bytes.
 const maxValueLen = 512
 
 const (
@@ -64,7 +64,8 @@ func cleanText(s string) (clean, problem string) {
 		problem = notText
 	}
 	if len(clean) > maxValueLen {
-		// The digest keeps different identifiers different.
+		// Append a hash of the whole text, so that two long identifiers with the same beginning still
+		// differ after they are shortened.
 		sum := sha256.Sum256([]byte(s))
 		clean = fmt.Sprintf("%s...%x", strings.ToValidUTF8(clean[:maxValueLen/2], ""), sum[:6])
 		problem = fmt.Sprintf("is longer than %d bytes; it was shortened", maxValueLen)

@@ -10,18 +10,20 @@ import (
 
 // This file decides when a node's turn in a reboot rollout begins.
 
-// maxRebootProbes limits how many waiting nodes a rollout probes in one plan.
+// maxRebootProbes limits how many nodes a rollout asks, in one plan, to confirm that they are alive.
 const maxRebootProbes = 8
 
 // booterRecheck is how soon a rollout that waits for a booter is planned again. The planner has to
 // poll, because a booter may report to another replica of the control plane.
 const booterRecheck = 5 * time.Second
 
-// startNodes begins the turn of each pending node that the canary and the budget allow.
+// startNodes begins to reboot or patch each pending node, as far as the disruption budget allows. Unless
+// the rollout is forced, a first node (the canary) goes alone, and the others wait until it has succeeded.
 func (rr *rebootRollout) startNodes() {
 	r := rr.rollout
 	preparing := rr.prepareNodes()
-	// Nodes with the same package sources share a canary. canaryPassed is keyed by the sources.
+	// In a patch rollout, each group of nodes with the same package repositories needs its own canary.
+	// canaryPassed holds the groups in which a node has already succeeded, keyed by Patch.Sources.
 	canaryPassed := map[string]bool{}
 	for i := range r.Nodes {
 		if r.Nodes[i].Step == api.RebootDone {
@@ -48,10 +50,13 @@ func (rr *rebootRollout) startNodes() {
 		switch boot := &n.input.Boot; {
 		case entry.Deferral != "", rr.turnOf(entry).unprepared:
 		case preparing && len(canaryPassed) == 0:
-			// Let all downloads finish first, so that a fault on any node halts the rollout before it disrupts one.
+			// Wait until all nodes have downloaded their updates, so that a failure on any of them halts
+			// the rollout before a node has been drained.
 		case n.rebooting || boot.Queued:
 			rr.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
-		case boot.OtherWork != "" && entry.Patch.Stage == "": // in a retry, that work is the node's own failed installation
+		case boot.OtherWork != "" && entry.Patch.Stage == "":
+			// Wait for other work, such as an erasure. If Patch.Stage is set, this is a retry, and the
+			// "other work" is this rollout's own failed installation of updates, which is not waited for.
 			rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, boot.OtherWork)
 		case alreadyRunsImage(entry, boot):
 			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
@@ -89,8 +94,8 @@ func (rr *rebootRollout) deferral(n *node) api.Deferral {
 	return ""
 }
 
-// reserveNode takes the disruption budget for the turn of a reachable node. It returns what the turn
-// waits for, or zero if it can begin.
+// reserveNode asks the disruption budget for permission to take a reachable node down. It returns what
+// the node must still wait for, or the zero value if its drain can begin.
 func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 	// Even a forced rollout waits for the booters, because the node would not come back without them. A
 	// node that has the image on its own disk does not need them.
@@ -101,8 +106,9 @@ func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 		return stopWait{reason: reason}
 	}
 	n.forcedReboot = rr.rollout.Forced
-	// Check the placements that may stop with the node. Guests, and replicas whose minimum forces them
-	// to move first, are checked when they move.
+	// Select the placements that would stop with the node, to check them against the budget. Leave out
+	// those that move to another node first, because they are checked when they move: virtual machines,
+	// and replicas of a movable module that must keep all its replicas running.
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 		mod := rr.moduleState(pl.Module)
 		if !pl.Declared() || mod.desired == nil || pl.Guest != "" {
@@ -119,18 +125,21 @@ func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 		if wait := rr.responseWait(n); wait != "" {
 			return wait
 		}
-		return rr.lossBlocker(entry, n) // the fresh probe has brought the node's current services
+		// Check that the reboot stops no workload that nothing would start again. This comes after
+		// responseWait, because the agent's answer includes the node's current services.
+		return rr.lossBlocker(entry, n)
 	}
 	return rr.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: rr.rollout.ID, ready: ready})
 }
 
-// responseWait returns "" if a node has just answered a probe, or the rollout is forced. Otherwise it
-// requests a probe, and returns the wait.
+// responseWait returns "" if a node's agent has just confirmed that it is alive, or the rollout is forced.
+// Otherwise it asks the agent for such a confirmation (a probe), and returns a text that says what the
+// rollout is waiting for.
 func (rr *rebootRollout) responseWait(n *node) string {
 	if rr.rollout.Forced || n.hasFreshProbe() {
 		return ""
 	}
-	// A node that died a moment ago still counts as connected.
+	// Being connected is not proof enough, because a node that died a moment ago still counts as connected.
 	rr.probes++
 	if rr.probes <= maxRebootProbes {
 		rr.requestProbe(n)
@@ -172,8 +181,8 @@ func (b Booter) mayServe(boot *Boot) bool {
 	return b.Running && !api.IsElsewhere(b.Networks, boot.Networks...)
 }
 
-// startNode begins a node's turn with its drain. It records the node's state before the turn, for
-// the verification and for a rollback.
+// startNode begins to reboot or patch a node, starting with its drain. It first records the node's present
+// state in entry, so that the rollout can later tell whether it broke something, and can roll back.
 func (rr *rebootRollout) startNode(entry *api.RolloutNode, n *node) {
 	boot := &n.input.Boot
 	if entry.Image.Digest == "" && !rr.rollout.KeepsImages && boot.changesImage() {
@@ -184,9 +193,9 @@ func (rr *rebootRollout) startNode(entry *api.RolloutNode, n *node) {
 	if entry.Image.Digest != "" && rr.rollout.RollbackOf == "" {
 		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
 	}
-	// Record what was already broken. A retry after a failure keeps the first record, so that it does
-	// not excuse what the failed attempt broke. After a canceled drain, the record may be days old and
-	// is made again.
+	// Record what is already broken, so that the rollout is not blamed for it. A retry after a failure
+	// (entry.Repair) keeps the first attempt's record, because a new record would excuse what that
+	// attempt broke. After a canceled drain, the record may be days old, so it is made again.
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
 		for at := range n.planned.Placements {

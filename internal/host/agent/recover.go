@@ -6,23 +6,27 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Confirm decides whether an agent that has lost its ledger of owned resources may restore the entry o
-// from the control plane's copy (the mirror). It returns the entry to restore, or the reason not to.
-// The resource's current state must match what the entry records; otherwise the resource may belong to
-// someone else by now. hasBackup tells whether the backup of an adopted file still exists. Without the
-// backup the agent goes on managing the file, but cannot restore the original.
+// Confirm decides whether an agent that has lost its ledger (its record of the resources that it manages)
+// may restore the entry o from the control plane's copy of that ledger. It returns the entry to restore,
+// or the reason not to. The resource's current state must match what the entry records; otherwise the
+// resource may belong to someone else by now.
+//
+// When the agent takes over an existing file, it backs up the original. hasBackup tells whether that
+// backup still exists. Without it, the agent goes on managing the file, but cannot restore the original.
 func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource.Owned, error) {
 	expected := o.Applied
-	if o.Conflict { // the resource was adopted but never changed
+	if o.Conflict { // the agent took over an existing resource, but has not changed it yet
 		expected = withoutRunDetails(o.Found)
 	}
 	if expected[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No {
-		// A container without a restart policy is down after every reboot.
+		// A container without a restart policy is down after every reboot, so being down does not show
+		// that someone else has changed it.
 		expected = withoutFields(expected, resource.FieldRunning)
 		o.Halted = true
 	}
 	if o.Halted || o.Stopped {
-		// The entry describes the workload as it was before the agent stopped it.
+		// The entry describes the workload as it was before the agent stopped it, so ignore the
+		// differences that stopping causes.
 		expected = allowingStop(expected, current)
 	}
 	switch {
@@ -68,11 +72,12 @@ func Recover(
 		if reason == nil {
 			o, reason = Confirm(o, current, o.Original != "" && hasBackup(o.Original))
 		} else if o.Exclusive {
-			// Without a ledger entry, this unreadable exclusive workload would count as stopped. If the
-			// agent created it, it is restored as an intent, which a later apply verifies.
+			// The workload must not run twice in the fleet, and its state cannot be read. Restore its entry
+			// anyway, because without one it would count as stopped although it may be running. If the
+			// agent created the workload, mark the entry as pending, so that a later apply verifies it.
 			reason = nil
 			o.Pending = o.Origin == resource.OriginCreated
-			// The workload may have started since the mirror was uploaded.
+			// The workload may have started since the control plane got its copy of the ledger.
 			o.NotCreated, o.Stopped, o.GivenUp = false, false, false
 		}
 		if reason != nil {

@@ -13,8 +13,9 @@ import (
 	"unicode/utf16"
 )
 
-// This file writes FAT16 with long names, as in Microsoft's FAT specification. The libraries for that would
-// add more to the agent than its size allows. A cluster is one sector, and each file is contiguous.
+// This file writes a cloud-init seed as a FAT16 file system with long names, following Microsoft's FAT
+// specification. It uses no library, because that would make the agent's binary too large. A cluster is
+// one sector, and each file is contiguous.
 const (
 	fatSector = 4096
 	// Readers infer the FAT variant from the number of clusters. Within these limits it is FAT16.
@@ -27,13 +28,14 @@ const (
 	attributeFile      = 0x20
 )
 
-// A fatVolume holds the files of a seed in memory.
+// A fatVolume is a FAT16 file system that is being built in memory.
 type fatVolume struct {
 	table []byte   // the allocation table, with two bytes for each cluster in use
 	data  [][]byte // the contents of the files and directories, in the order of their clusters
 }
 
 func newFATSeed(files map[string]io.Reader) (*Seed, error) {
+	// The first two entries of the allocation table are reserved. The root directory begins with the label.
 	v := &fatVolume{table: []byte{0xf8, 0xff, 0xff, 0xff}}
 	root, err := v.addEntries(fatEntry(fmt.Sprintf("%-11s", SeedLabel), attributeLabel, 0, 0), files, 0)
 	if err != nil {
@@ -97,8 +99,9 @@ func (v *fatVolume) store(content []byte) int {
 	return first
 }
 
-// addEntries stores files, creating the subdirectories in their names, and returns the directory listing
-// entries with their entries appended. cluster is the directory's own cluster, or 0 for the root.
+// addEntries stores the given files in one directory, and creates a subdirectory for each name that has a
+// slash. The argument entries is the directory's listing so far, and the result is that listing with the
+// new files and subdirectories appended. cluster is where the directory is stored, or 0 for the root.
 func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, cluster int) ([]byte, error) {
 	subdirs := map[string]map[string]io.Reader{}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
@@ -116,6 +119,8 @@ func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, clust
 		entries = appendNamed(entries, name, attributeFile, v.store(content), len(content))
 	}
 	for _, name := range slices.Sorted(maps.Keys(subdirs)) {
+		// Allocate the subdirectory's cluster first, because its listing must refer to that cluster. The
+		// volume keeps the slice, so copying the listing into it below fills the cluster.
 		content := make([]byte, fatSector)
 		own := v.store(content)
 		dots := append(fatEntry(".          ", attributeDirectory, own, 0),
@@ -144,7 +149,7 @@ func fatEntry(shortName string, attribute byte, cluster, size int) []byte {
 	return e
 }
 
-// appendNamed appends a file with a long name to the directory listing entries. FAT stores the name in
+// appendNamed appends a file with a long name to a directory's listing. FAT stores the name in
 // pieces, in reverse order, followed by the file's own entry, which gets a generated short name.
 func appendNamed(entries []byte, name string, attribute byte, cluster, size int) []byte {
 	shortName := fmt.Sprintf("SEED%04d   ", len(entries)/32)
@@ -166,6 +171,7 @@ func appendNamed(entries []byte, name string, attribute byte, cluster, size int)
 		}
 		e[11] = attributeLongName
 		e[13] = checksum
+		// These are the offsets of the 13 code units within the entry.
 		for i, at := range []int{1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30} {
 			le.PutUint16(e[at:], units[(n-1)*unitsPerEntry+i])
 		}

@@ -15,8 +15,9 @@ import (
 
 var le = binary.LittleEndian
 
-// A Layout is an image's partition table, fitted to a disk. The seed is a new partition at the end
-// of the disk, and the image's last partition extends up to it.
+// A Layout is an image's partition table, adjusted to the size of a disk. It has a new partition for the
+// cloud-init seed at the end of the disk. The image's last partition grows up to the seed, if its type
+// allows.
 type Layout struct {
 	SeedOffset int64
 	// ESP is the EFI system partition. Its Number is 0 if the image has none.
@@ -66,7 +67,8 @@ var fixedSize = []gpt.GUID{
 var errNoFreeEntry = errors.New("the image's partition table has no free entry for the cloud-init seed; " +
 	"use an image with a GPT, or with at most three primary partitions")
 
-// fit computes the layout from the head of an image, which it treats as untrusted.
+// fit computes the layout of an image on a disk. The argument head is the beginning of the image, which
+// holds its partition table and is untrusted.
 func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 	imageSize, sector := i.RawSize, i.SectorSize
 	// The last MiB is left for the backup GPT.
@@ -99,16 +101,17 @@ func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 	return f.Layout, err
 }
 
-// A fitting edits the partition table in the head of an image, so that it fits a disk.
+// A fitting adjusts an image's partition table to the size of a disk. It edits the table in head, a copy
+// of the image's first bytes.
 type fitting struct {
 	Layout
 	head              []byte
 	sector            int64  // the sector size in bytes
-	image, disk, seed uint64 // their sizes in sectors
+	image, disk, seed uint64 // the sizes of the image, the disk and the cloud-init seed, in sectors
 }
 
 // placeSeed sets SeedOffset and returns the seed's first sector. The seed is aligned to a MiB and ends
-// at least a MiB before sector limit, which leaves room for a backup GPT.
+// at least a MiB before the sector with the given number, which leaves room for a backup GPT.
 func (f *fitting) placeSeed(limit uint64) uint64 {
 	align := uint64(mib / f.sector)
 	start := (limit/align-1)*align - f.seed

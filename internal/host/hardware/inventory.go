@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Inventory returns the machine's hardware and, as foreign workloads, its virtual machines.
+// Inventory returns the machine's hardware. It also lists the machine's virtual machines, in the field Foreign.
 // Anything unreadable is omitted.
 func (m *System) Inventory(cache ContentCache) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
@@ -30,7 +30,7 @@ func (m *System) Inventory(cache ContentCache) (api.Hardware, error) {
 		return h, err
 	}
 	for _, d := range disks {
-		d = disklayout.AtRest(d)
+		d = disklayout.AtRest(d) // leave out what is transient, such as the disk's mounts
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d, Firmware: diskFirmware(m.Sys, path.Base(d.Path)), Slot: slotOf(m.Sys, path.Base(d.Path))})
 	}
 	h.Foreign = listGuests(m.Proc, os.DirFS(m.Root))

@@ -14,9 +14,9 @@ import (
 	"muster.internal/api"
 )
 
-// physicalNICs returns the names of the NICs that are backed by a device, which bridges,
-// bonds, VLANs, tunnels and veth pairs are not. It omits SR-IOV virtual functions, which
-// come and go with the machine's guests.
+// physicalNICs returns the names of the network interfaces that are backed by a device. That excludes
+// bridges, bonds, VLANs, tunnels and veth pairs. It also omits SR-IOV virtual functions, which come and
+// go with virtual machines, and which it recognizes by their link "physfn".
 func physicalNICs(sys fs.FS) []string {
 	var all []string
 	for _, n := range InterfaceNames(sys) {
@@ -32,7 +32,8 @@ func physicalNICs(sys fs.FS) []string {
 }
 
 // bmcAdapters lists the USB vendor IDs, or vendor and product IDs, with which BMCs present a
-// network adapter to their host. Its address is often the same on every board.
+// network adapter to their host. Such an adapter often has the same MAC address on every board, so it
+// cannot identify a machine.
 var bmcAdapters = []string{
 	"46b/",       // AMI
 	"557/",       // ATEN, on Supermicro boards
@@ -48,8 +49,8 @@ var bmcAdapters = []string{
 // alone. A locally administered address can qualify, because hypervisors assign such addresses.
 func identifiesMachine(sys fs.FS, nic string) bool {
 	attribute := func(name string) string { return ReadAttribute(sys, path.Join("class/net", nic, name)) }
-	// Unless its type is 0 (NET_ADDR_PERM), the current address was generated, copied from another interface
-	// or set by a program. The NIC then counts only if its driver also knows a factory address.
+	// Unless addr_assign_type is 0 (NET_ADDR_PERM), the current address was generated, copied from another
+	// interface or set by a program. The NIC then qualifies only if its driver also knows a factory address.
 	if kind := attribute("addr_assign_type"); kind != "" && kind != "0" && factoryMAC(nic) == "" {
 		return false
 	}

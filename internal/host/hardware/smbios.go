@@ -55,8 +55,8 @@ func parseSMBIOS(data []byte) api.Hardware {
 	return h
 }
 
-// parseNameplate returns the vendor, product and serial number in an SMBIOS system or baseboard structure,
-// which have them at the same offsets. For a chassis structure, only the vendor is meaningful.
+// parseNameplate returns the vendor, product and serial number in an SMBIOS system or baseboard structure.
+// Both kinds use the same offsets. For a chassis structure, only the vendor is meaningful.
 func parseNameplate(t *smbios.Table) inventory.Nameplate {
 	text := func(offset int) string {
 		s, _ := t.GetStringAt(offset) // a bad index gives a placeholder, which cleanSMBIOSString removes
@@ -65,7 +65,8 @@ func parseNameplate(t *smbios.Table) inventory.Nameplate {
 	return inventory.Nameplate{Vendor: text(4), Product: text(5), Serial: text(7)}
 }
 
-// nonSystemArrays returns the handles of the arrays of video, flash, non-volatile and cache memory.
+// nonSystemArrays returns the SMBIOS handles of the memory arrays that are not main memory: those for
+// video, flash, non-volatile and cache memory.
 func nonSystemArrays(tables []*smbios.Table) map[uint16]bool {
 	const memoryArray, useOffset, video, cache = 16, 5, 4, 7
 	handles := map[uint16]bool{}
@@ -141,7 +142,7 @@ func parseCPU(t *smbios.Table) (api.CPU, bool) {
 // size, and anything but main memory. otherArrays is the result of nonSystemArrays.
 func parseDIMM(t *smbios.Table, otherArrays map[uint16]bool) (api.DIMM, bool) {
 	const unknownSize = 0xffff
-	const rom, eprom = 0x08, 0x0c // with flash, EEPROM and FEPROM between them
+	const rom, eprom = 0x08, 0x0c // memory types; the types between these two are flash, EEPROM and FEPROM
 	m, err := smbios.NewMemoryDevice(t)
 	if err != nil {
 		return api.DIMM{}, false
@@ -174,7 +175,7 @@ func configuredSpeed(t *smbios.Table) int64 {
 }
 
 // cleanSMBIOSString reduces s to one short line of printable ASCII. It returns "" for
-// the placeholders of firmware and of the smbios package.
+// the placeholder texts that firmware and the smbios package put in place of a missing value.
 func cleanSMBIOSString(s string) string {
 	words := strings.FieldsFunc(s[:min(len(s), maxSMBIOSString)], func(r rune) bool { return r <= ' ' || r > '~' })
 	return inventory.RealName(strings.Join(words, " "))

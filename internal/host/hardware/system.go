@@ -18,7 +18,8 @@ type System struct {
 	// Sys and Proc are /sys and /proc; Dev is the path of /dev.
 	Sys, Proc fs.FS
 	Dev       string
-	// Root is the directory under which the pool is mounted, as in Root/zones/var.
+	// Root is the directory under which the storage pool is mounted, as in Root/zones/var. It is
+	// normally "/".
 	Root string
 	// Run is the directory for files that last until the next boot.
 	Run string
@@ -28,7 +29,7 @@ type System struct {
 	// may answer only when it has finished.
 	IsErasing func(api.Disk) bool
 
-	settings atomic.Pointer[map[string]string] // see biosSettings
+	settings atomic.Pointer[map[string]string] // the cached result of biosSettings
 }
 
 // Local returns the system that this program runs on.

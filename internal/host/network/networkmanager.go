@@ -10,7 +10,7 @@ import (
 )
 
 // networkManager configures NetworkManager, which Red Hat's distributions use. muster's profiles
-// have the highest priority, so those of cloud-init can stay.
+// have the highest priority, so cloud-init's profiles need not be removed.
 var networkManager = manager{
 	unit:     "NetworkManager.service",
 	prefix:   "/etc/NetworkManager/system-connections/muster-",
@@ -58,7 +58,7 @@ func checkProfiles(n *resource.Network) error {
 }
 
 // activateProfiles makes NetworkManager reload its profiles, and activates muster's profile on each interface.
-// Their higher priority alone would take effect only at the next boot. Failures to activate are ignored,
+// Otherwise the active profiles would stay in use until the next boot. Failures to activate are ignored,
 // because a profile that cannot start yet, for example without a carrier, starts by itself later.
 func activateProfiles(h *Host, r *record) error {
 	if err := h.do("nmcli", "connection", "reload"); err != nil {
@@ -235,7 +235,7 @@ func ipMethod(l resource.Link, ipv6 bool) string {
 }
 
 // writeIP writes the section for one IP version. It spells out systemd-networkd's defaults, so that
-// a network means the same with both managers.
+// a declared network behaves the same under NetworkManager as under systemd-networkd.
 func writeIP(f *iniFile, n *resource.Network, l resource.Link, ipv6 bool) {
 	method := ipMethod(l, ipv6)
 	section, usesDHCP := "ipv4", bool(l.DHCP4)

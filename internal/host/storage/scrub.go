@@ -18,15 +18,16 @@ import (
 )
 
 const (
-	// firstScrubCheck delays the first check, so that a scrub does not slow the workloads that start after a boot.
+	// firstScrubCheck is how long the agent waits before it first checks whether a scrub is due, so that a
+	// scrub does not slow the workloads that start after a boot.
 	firstScrubCheck    = 10 * time.Minute
 	scrubCheckInterval = time.Hour
 	// scrubRecordRetention is how long the scrub record of a data disk is kept after it was last written.
 	scrubRecordRetention = 365 * 24 * time.Hour
 )
 
-// A scrubRecord is what the agent remembers about the scrubs of one file system. The pool's record is
-// on the pool, so it survives a change of image.
+// A scrubRecord is what the agent remembers about the scrubs of one file system. The record for the storage
+// pool is saved on the pool itself, so it survives when the machine boots another image.
 type scrubRecord struct {
 	GUID      string    `json:"guid"`
 	FirstSeen time.Time `json:"first_seen"`
@@ -39,10 +40,10 @@ type scrubRecord struct {
 type scrubRun struct {
 	// Previous is when the previous scrub ended. Once ZFS reports a different end time, this scrub has ended.
 	Previous time.Time `json:"previous,omitzero"`
-	// Errors holds the nonzero counters at the start, by disk.
+	// Errors holds the disks' error counters from when the scrub started. Disks without errors are left out.
 	Errors map[string]inventory.PoolErrors `json:"errors,omitempty"`
-	// The remaining fields are for btrfs. All devices with an ID below Device are checked, and so is that device
-	// up to Offset. Found is the result so far.
+	// The remaining fields record the progress of a btrfs scrub. It has finished all devices with an ID below
+	// Device, and has reached Offset on the device with that ID. Found is the result so far.
 	Device uint64    `json:"device,omitempty"`
 	Offset uint64    `json:"offset,omitempty"`
 	Found  api.Scrub `json:"found,omitzero"`
@@ -105,8 +106,8 @@ func (r *scrubRecord) addTo(p *inventory.Pool) {
 type scrubTarget interface {
 	// status returns the file system's state, merged with its scrub record, or nil if the file system is gone.
 	status() (*inventory.Pool, error)
-	// scrub starts or continues the scrub run. It returns the result if the scrub has ended, and nil if the scrub
-	// continues in the background. It calls save whenever it has changed run.
+	// scrub starts or continues the scrub that the argument run describes. It returns the result if the scrub has
+	// ended, and nil if the scrub continues in the background. It calls save whenever it has modified *run.
 	scrub(ctx context.Context, run *scrubRun, save func() error) (*api.Scrub, error)
 	// clearErrors resets the error counters of the disks that are online.
 	clearErrors() error
@@ -133,8 +134,8 @@ func (s *Scrubber) Run(ctx context.Context) {
 	}
 }
 
-// ScrubIfDue starts or continues the scrubs that are due. It returns only when the scrubs on btrfs have ended,
-// whereas ZFS scrubs in the background. It also deletes the records of data disks that are long gone.
+// ScrubIfDue starts or continues the scrubs that are due. It waits for btrfs scrubs to end, but not for a ZFS
+// scrub, which runs in the background. It also deletes the scrub records of data disks that are long gone.
 func (s *Scrubber) ScrubIfDue(ctx context.Context) error {
 	pool, p, err := s.Pools.openPool()
 	if p != nil {
@@ -167,7 +168,7 @@ func (s *Scrubber) DataDiskStatus() map[string]*inventory.Pool {
 }
 
 // advance starts a scrub of one file system if that is due, or continues an unfinished scrub. It keeps the
-// progress and the result in the record at the path file.
+// progress and the result as a scrubRecord in the given file.
 func (s *Scrubber) advance(ctx context.Context, t scrubTarget, file string) error {
 	p, err := t.status()
 	if err != nil {
@@ -262,8 +263,9 @@ func countedErrors(p *inventory.Pool) map[string]inventory.PoolErrors {
 	return all
 }
 
-// scrub starts a scrub, unless one is running or the scrub that run stands for has ended. ZFS does the work in
-// the background and continues it after a reboot. It cancels a scrub for a resilver, and a later call starts anew.
+// scrub starts a ZFS scrub, unless one is running or one has ended since run.Previous. In the latter case it
+// returns that scrub's result. ZFS scrubs in the background, and continues after a reboot. If ZFS cancels the
+// scrub in order to resilver, a later call of this method starts a new one.
 func (z *zfs) scrub(_ context.Context, run *scrubRun, _ func() error) (*api.Scrub, error) {
 	p, err := z.readStatus()
 	if err != nil {
@@ -284,7 +286,7 @@ func (z *zfs) scrub(_ context.Context, run *scrubRun, _ func() error) (*api.Scru
 // put a faulted disk back into service.
 func (z *zfs) clearErrors() error {
 	p, err := z.readStatus()
-	for name := range countedErrors(&p) { // readStatus identifies no disk, so the keys are names
+	for name := range countedErrors(&p) { // readStatus leaves Identity empty, so the keys are ZFS's device names
 		_, clearErr := z.m.run("zpool", "clear", api.PoolName, name)
 		err = errors.Join(err, clearErr)
 	}

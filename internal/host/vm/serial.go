@@ -18,8 +18,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Console connects in and out to a guest's serial port, as a logstream.ConsoleFunc. It disconnects any other
-// client of that port, such as virsh.
+// Console connects the given reader and writer to the serial port of the named virtual machine. It
+// disconnects any other client of that port, such as virsh. Console is a logstream.ConsoleFunc.
 func Console(ctx context.Context, name string, in io.Reader, out io.Writer) error {
 	c, err := connect(ctx, math.MaxInt64)
 	if err != nil {
@@ -36,7 +36,8 @@ func Console(ctx context.Context, name string, in io.Reader, out io.Writer) erro
 		return errors.New("the guest is not running")
 	}
 	err = c.DomainOpenConsoleBidirectional(d.handle, nil, in, out, uint32(libvirt.DomainConsoleForce))
-	// libvirt reports the end of QEMU as an error of the stream. If the domain has ended, that is a normal end.
+	// libvirt reports QEMU's exit as an error of the stream. A changed domain ID shows that the guest has
+	// stopped or restarted, which is a normal end of the session and not an error.
 	if now, e := c.lookup(name); e == nil && now.handle.ID != d.handle.ID {
 		return nil
 	}
@@ -55,7 +56,7 @@ const (
 // the file. The lines have no timestamps, so each gets the file's modification time.
 type serialLog struct {
 	name, path string
-	file       fs.FileInfo // as last read; nil before that
+	file       fs.FileInfo // the file's metadata at the last read; nil before the first read
 	offset     int64
 }
 

@@ -1,8 +1,9 @@
 // Package overlaykey derives a node's WireGuard key pair, and a proof that the node holds it.
 //
-// Peers know each other's public keys, so without a proof one node could report another's.
-// X25519 keys cannot sign. The pair is therefore the Montgomery form of an Ed25519 pair
-// (RFC 7748, section 4.1), whose Edwards form signs the node's ID.
+// Nodes know each other's public keys, so without a proof one node could report another's key as its own.
+// WireGuard's X25519 keys cannot make signatures. The WireGuard pair is therefore converted from an
+// Ed25519 pair (RFC 7748, section 4.1). The proof is the Ed25519 public key and its signature of the
+// node's ID.
 package overlaykey
 
 import (
@@ -23,7 +24,8 @@ const (
 // A Seed is the secret from which a key pair is derived.
 type Seed [ed25519.SeedSize]byte
 
-// A Key holds base64 values. Private and Public are in the form that wg(8) reads.
+// A Key is a WireGuard key pair with the proof that a node holds it, all in base64. Private and Public
+// are in the form that wg(8) reads.
 type Key struct{ Private, Public, Proof string }
 
 var encoding = base64.StdEncoding
@@ -43,7 +45,7 @@ func Derive(seed Seed, nodeID string) Key {
 	}
 }
 
-// Verify returns an error unless proof shows that the node holds the private half of public.
+// Verify returns an error unless the proof shows that the node holds the private key for the given public key.
 func Verify(public, proof, nodeID string) error {
 	errMalformed := errors.New("the proof of possession is missing or malformed")
 	b, err := encoding.DecodeString(proof)
@@ -68,8 +70,8 @@ func IsPublicKey(s string) bool {
 	return err == nil && len(b) == keySize && encoding.EncodeToString(b) == s
 }
 
-// montgomery returns u = (1+y)/(1-y) for an encoded Edwards point. The point is public, so the
-// time that this takes may vary.
+// montgomery converts an Ed25519 public key to the matching X25519 public key, by u = (1+y)/(1-y). The
+// key is public, so the conversion need not run in constant time.
 func montgomery(edwards []byte) []byte {
 	b := slices.Clone(edwards)
 	b[keySize-1] &= 127 // clear the sign of x, which leaves y

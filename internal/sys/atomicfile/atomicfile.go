@@ -38,7 +38,8 @@ func replace(path string, content io.Reader, mode fs.FileMode) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	// The temporary file has mode 0600 until it is complete. Its name contains the process ID for Sweep.
+	// The temporary file has mode 0600 until it is complete. Its name contains the process ID, so
+	// that Sweep can tell whether the process that is writing it still runs.
 	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid()))
 	if err != nil {
 		return stripPath(err)

@@ -79,7 +79,7 @@ func (c *Driver) TakeRemarks(name string) []string {
 	return c.cached.remarks.Take(name)
 }
 
-// Read returns the state of a container in the fields of a declaration. It returns nil if the
+// Read returns a container's state, in a form that can be compared with a declaration. It returns nil if the
 // container does not exist, or if the machine has no container runtime.
 func (c *Driver) Read(name string) (resource.State, error) {
 	e, err := c.findRuntime()
@@ -96,6 +96,8 @@ func (c *Driver) Read(name string) (resource.State, error) {
 	if i == nil {
 		return nil, nil
 	}
+	// A container that the agent did not create has no label that lists its declared settings. The
+	// image's defaults are needed instead, to tell them from the container's own settings.
 	var config imageConfig
 	if !i.isManaged() {
 		if config, _, err = e.inspectImage(i.Image); err != nil {
@@ -116,7 +118,7 @@ func (c *Driver) Read(name string) (resource.State, error) {
 
 // Put makes a container match its declaration. A container that differs is replaced: the new
 // container is created first, and the old container is restarted if the new one fails to run.
-// previous is the state that the caller read before, or nil if the container did not exist then.
+// The argument previous is the state that the caller last read, or nil if the container did not exist then.
 func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 	e, err := c.findRuntime()
 	if err != nil {
@@ -141,8 +143,8 @@ func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 		if len(diffs) == 0 {
 			return e.start(current)
 		}
-		// Pause stops a container and clears its restart policy. If that is the only difference, set
-		// the policy again. If the runtime cannot do that, the container is replaced below.
+		// Driver.Pause stops a container and clears its restart policy. If the missing policy is the only
+		// difference, set it again. If the runtime cannot change the policy, the container is replaced below.
 		onlyLacksPolicy := len(diffs) == 1 && diffs[0].Field == resource.FieldRestart && diffs[0].Is == "no"
 		if onlyLacksPolicy && !current.isRunning() {
 			if err := e.setRestart(current, container.RestartPolicyMode(diffs[0].Want)); err == nil {
@@ -346,7 +348,7 @@ func (e *engine) start(i *containerInfo) (err error) {
 // watchStart verifies that a container keeps running after its start.
 func (e *engine) watchStart(i *containerInfo) error {
 	name := i.name()
-	restarts := -1 // the runtime's count at the first poll
+	restarts := -1 // the container's restart count at the first poll, or -1 before that
 	for until := time.Now().Add(startWatchTime); ; time.Sleep(startWatchTime / 10) {
 		latest, err := e.lookUp(context.Background(), i.ID)
 		if err != nil {

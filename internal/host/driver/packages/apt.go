@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// apt-get may take an argument for a virtual package or a pattern instead of an exact name, and it
+// apt-get may interpret an argument as a virtual package or a pattern instead of an exact name, and it
 // resolves a conflict by removing or replacing whatever is in the way. So every change is simulated
 // first, and runs only if the simulation does what the declaration says.
 
@@ -60,7 +60,8 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 	plan := s.solve()
 	if plan.err != nil {
 		// Unlike a real run, a simulation does not notice that dpkg was interrupted. If dpkg has left
-		// its journal, return the output of a real run, which makes the caller repair dpkg.
+		// its journal behind, return the message that a real run would print ("dpkg was interrupted").
+		// The caller recognizes that message and repairs dpkg.
 		if journal, _ := os.ReadDir(filepath.Join(p.root, "var/lib/dpkg/updates")); len(journal) > 0 {
 			return string(m.broken), plan.err
 		}
@@ -77,6 +78,7 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 // and for the native architecture, which is the architecture of dpkg itself.
 func (s *aptSolver) canonicalName(name string) string {
 	bare, arch, _ := strings.Cut(name, ":")
+	// The package dpkg is installed only for the native architecture, so the lookup tests whether arch is native.
 	if arch == "all" || s.installed["dpkg:"+arch] != "" {
 		return bare
 	}
@@ -103,8 +105,9 @@ func (s *aptSolver) solve() aptPlan {
 		return plan
 	}
 
-	// Where a dependency has alternatives, apt may have chosen one alternative although another is
-	// declared later. To find such needless packages, simulate all pending packages together.
+	// Where a dependency has alternatives (A | B), apt may have chosen A although B is declared and is
+	// just not installed yet. A would then be needless. To find such packages, simulate the request
+	// together with all pending packages: the declared ones that the agent has yet to install or remove.
 	later := slices.DeleteFunc(s.candidates(plan), func(r packageRule) bool { return r.isMet(s.installed) })
 	if len(later) == 0 {
 		return plan
@@ -148,8 +151,8 @@ func (s *aptSolver) solve() aptPlan {
 }
 
 // resolve simulates a request. As long as the result involves other declared packages, it adds those
-// packages to the request and simulates again. It returns the last plan that may run. If no plan may
-// run, it prefers a plan for which apt found a solution, because that has the more precise error.
+// packages to the request and simulates again. It returns the last plan that has no error. If all have
+// one, it prefers a plan for which apt found a solution, because that plan's error is more precise.
 func (s *aptSolver) resolve(request []packageRule) aptPlan {
 	best := s.simulate(request)
 	plan := best
@@ -167,7 +170,7 @@ func (s *aptSolver) resolve(request []packageRule) aptPlan {
 }
 
 // involves reports whether a plan installs or removes the declared package r, or fails on one of its
-// dependencies. An upgrade of an installed package whose version is not pinned does not count.
+// dependencies. An upgrade of an installed package does not count, unless r declares an exact version.
 func (s *aptSolver) involves(plan aptPlan, r packageRule) bool {
 	upgradeIsFine := r.version == "" && r.isMet(s.installed) && !r.absent
 	if plan.installs[r.name] != "" && !upgradeIsFine {
@@ -220,6 +223,7 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 			plan.installs[f[1]], _, _ = strings.Cut(rest, " ")
 		}
 	}
+	// Note which of the other requested packages apt does not offer, to simulate again without them.
 	available := slices.DeleteFunc(slices.Clone(request), func(r packageRule) bool {
 		if r.name == s.target.name || s.isOffered(plan, r) {
 			return false
@@ -242,7 +246,7 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	return plan
 }
 
-// isOffered reports whether, in the simulation plan, apt found a package with exactly the name and
+// isOffered reports whether, in the given simulation, apt found a package with exactly the name and
 // version of r. That is false for a virtual package, for which apt installs a provider instead.
 func (s *aptSolver) isOffered(plan aptPlan, r packageRule) bool {
 	if plan.failed {
@@ -295,7 +299,8 @@ func (s *aptSolver) checkInstalls(plan aptPlan) error {
 		version := plan.installs[r.name]
 		switch {
 		case version == "" || !r.isMet(s.installed) || r.isMet(plan.installs):
-			// The plan does not break a rule that is met now.
+			// No harm: the plan does not install this package, or its declaration is already unmet, or
+			// the new version meets the declaration too.
 		case r.absent:
 			return fmt.Errorf("it needs %s, which is declared absent", r.name)
 		default:

@@ -22,43 +22,46 @@ import (
 type manager struct {
 	// list returns the installed versions, keyed by name and by name:architecture.
 	list func(root string) (map[string]string, error)
-	// collect, if set, fills in the packages and their updates.
+	// collect, if set, fills in the installed packages and their available updates, for the software inventory.
 	collect func(*Driver, *manager, *api.Software) error
 	// listAutomatic, if set, returns the packages that are marked as automatically installed, with
 	// the same keys as list.
 	listAutomatic func(*Driver, *manager) (map[string]bool, error)
-	// markAutomatic and markManual hold commands that set and clear that mark. The commands are
-	// alternatives for different versions of the package manager, and are tried until one works.
+	// markAutomatic and markManual hold commands that mark a package as automatically or manually
+	// installed. The commands in each list are alternatives for different versions of the package
+	// manager, and are tried until one works.
 	markAutomatic, markManual [][]string
 	// state holds glob patterns for the files from which collect gets its result. Collecting is
 	// repeated when one of those files changes.
 	state []string
-	// refresh updates the package lists, and sources are the paths that configure it.
+	// refresh is the command that updates the package lists. sources holds the paths of the files that
+	// configure the repositories.
 	refresh, sources []string
 	// install and remove are commands without their packages. remove is nil for apt, which removes
 	// packages through its install command; see aptSolver.
 	install, remove []string
 	// argument formats a package for the install command. An empty version means any version.
 	argument func(name, version string) string
-	// upgrade, if set, replaces install for a package that is installed and too old.
+	// upgrade, if set, is the command to use instead of install for a package that is installed and too old.
 	upgrade []string
 	// providers, if set, returns a command that prints the packages which a name selects,
 	// each on a line that begins with providerMark.
 	providers func(name string) []string
 	// protect, if set, returns an argument for the install command that stops it from changing a
-	// pinned package, or from installing a package that is declared absent.
+	// package that is declared with an exact version, or from installing one that is declared absent.
 	protect func(packageRule) string
 	// kept matches the output of a remove command that keeps the package but exits with status 0.
 	kept pattern
-	// fetchFailed matches a line in which refresh reports a repository that it could
-	// not read, whatever its exit status.
+	// fetchFailed matches a line in which the refresh command reports a repository that it could not
+	// read. The command may exit with status 0 even so.
 	fetchFailed pattern
-	// unknown matches the output for a package that is not in the lists.
+	// unknown matches the output for a package that is missing from the package lists or the repository.
 	unknown pattern
 	// locked matches the output when another process holds one of the files in locks.
 	locked pattern
 	locks  []string
-	// broken matches the output after an interrupted run, which repair completes.
+	// broken matches the output which says that an earlier run was interrupted. repair is the command
+	// that completes the interrupted run.
 	broken pattern
 	repair []string
 	// format is the file format of the agent's package, or "" if none is built for this manager.
@@ -68,7 +71,8 @@ type manager struct {
 	describeFile, installFile []string
 	// environment is set for all commands.
 	environment []string
-	// skipRecommended holds options for install. It is nil if the manager never adds optional packages.
+	// skipRecommended holds the options that stop the install command from adding recommended packages.
+	// It is nil if the manager never adds any.
 	skipRecommended []string
 }
 
@@ -98,7 +102,7 @@ var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-conf
 
 var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 
-// managers holds the supported package managers, keyed by their name in a profile.
+// managers holds the supported package managers, keyed by their name in inventory.Profile.PackageManager.
 var managers = map[string]*manager{
 	"apt": {
 		list:         readDpkg,
