@@ -22,8 +22,9 @@ type BootRecordService interface {
 	SetBootRecord(ctx context.Context, mac string, c BootChange) (BootRecord, error)
 	// TransitionBootRecord applies the event enroll, decommission or reactivate.
 	TransitionBootRecord(ctx context.Context, mac string, e Event) (BootRecord, error)
-	// ExplainBoot explains why a NIC boots or does not, from the booters' traces, its boot record,
-	// the boot policy and its machine. It also works for a NIC that was never seen.
+	// ExplainBoot explains why a NIC boots or does not, from the requests and responses that booters
+	// have recorded, the NIC's boot record, the boot policy and the state of the NIC's machine. It also
+	// works for a NIC that was never seen.
 	ExplainBoot(ctx context.Context, mac string) (BootExplanation, error)
 }
 
@@ -94,7 +95,8 @@ const (
 	NoteNoFreeAddress  NoteCause = "network_full"
 )
 
-// A BootRecord is the netboot identity of one admin NIC.
+// A BootRecord holds what is known about one admin NIC, the NIC through which a machine boots from
+// the network, and determines what booters serve to that NIC.
 type BootRecord struct {
 	MAC           string      `json:"mac"` // canonical form: lowercase, with colons
 	State         BootState   `json:"state"`
@@ -107,25 +109,25 @@ type BootRecord struct {
 	AssignedImage *ImageRef   `json:"assigned_pi,omitempty"`
 	KernelArgs    []string    `json:"kernel_args,omitempty"`
 	// Probe is set while the NIC is served only the first-stage iPXE script, which
-	// reports the service tag that the allowlist needs.
+	// reports the machine's service tag, so that the tag can be checked against the boot policy's allowlist.
 	Probe      bool   `json:"probe,omitempty"`
 	ServiceTag string `json:"service_tag,omitempty"`
 	SeenUUID   string `json:"seen_uuid,omitempty"` // unverified UUID from DHCP option 97 or iPXE
-	// AssignedUUID replaces the firmware's UUID when other machines report the same
-	// one.
+	// AssignedUUID replaces the firmware's UUID when the firmware of other machines reports the
+	// same UUID.
 	AssignedUUID string `json:"own_uuid,omitempty"`
 	// AwaitsUUID is set while the NIC is served only the first-stage iPXE script, which
 	// reports the values that AssignedUUID is derived from.
 	AwaitsUUID bool       `json:"awaits_uuid,omitempty"`
-	Arch       int        `json:"arch"` // DHCP option 93
-	Provenance string     `json:"provenance,omitempty"`
+	Arch       int        `json:"arch"`                 // DHCP option 93
+	Provenance string     `json:"provenance,omitempty"` // where the NIC was seen, or who created the record
 	FirstSeen  *time.Time `json:"first_seen,omitempty"`
 	LastSeen   *time.Time `json:"last_seen,omitempty"`
 	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
 	// NoteCause is set if Note says why the boot policy has not admitted the NIC.
 	NoteCause NoteCause `json:"note_cause,omitempty"`
-	// Conflict is the latest boot request in this NIC's name that disagreed with what is known
-	// about its admitted machine, or nil. The conflict may have expired; see
+	// Conflict is the latest boot request that had this NIC's MAC address but disagreed with what is
+	// known about the NIC's admitted machine, or nil. The conflict may have expired; see
 	// BootConflict.IsCurrent.
 	Conflict *BootConflict `json:"conflict,omitempty"`
 	// Erase is set while the NIC is served the enrollment image so that its machine can be erased.
@@ -174,13 +176,13 @@ type BootFilter struct {
 // A BootChange updates a boot record. Nil fields are left unchanged.
 type BootChange struct {
 	Mode          *BootMode   `json:"mode,omitempty"`
-	RescueFor     *int        `json:"rescue_seconds,omitempty"` // default 4 h, at most 24 h
+	RescueFor     *int        `json:"rescue_seconds,omitempty"` // seconds in rescue mode; default 4 h, at most 24 h
 	AssignedImage *string     `json:"assigned_pi,omitempty"`    // image name; "" clears
 	KernelArgs    *[]string   `json:"kernel_args,omitempty"`
 	Networking    *Networking `json:"networking,omitempty"`
 	AssignedUUID  *string     `json:"own_uuid,omitempty"` // "" clears
 	// Seq, unless it is 0, makes the change fail if the record has changed since it had that Seq;
-	// see ExpectSeq. Networking is replaced as a whole, so set Seq when reading it and changing a
-	// part.
+	// see ExpectSeq. Networking is replaced as a whole, so a caller that edits one of its fields should
+	// set Seq, or it may overwrite a concurrent change to another field.
 	Seq int64 `json:"seq,omitempty"`
 }

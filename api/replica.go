@@ -7,7 +7,7 @@ import (
 
 // ReplicaService describes the musterd processes that share a database.
 type ReplicaService interface {
-	// Replicas returns the replicas that have reported within ReplicaTTL, sorted by host.
+	// Replicas returns the replicas that have reported to the database within ReplicaTTL, sorted by host.
 	// With SQLite there is exactly one.
 	Replicas(ctx context.Context) ([]Replica, error)
 }
@@ -27,7 +27,7 @@ type Replica struct {
 	Status    ReplicaStatus `json:"status" enum:"running,silent,stopped"`
 	Answering bool          `json:"answering,omitempty"` // this replica answered the request
 	Version   string        `json:"version"`
-	// StartedAt and LastSeen are by the answering replica's clock.
+	// StartedAt and LastSeen are given according to the clock of the replica that answered the request.
 	StartedAt time.Time `json:"started_at"`
 	LastSeen  time.Time `json:"last_seen"`
 	// ClockOffsetMillis is how far the replica's clock was ahead of the database server's at
@@ -65,14 +65,14 @@ const (
 	KeepaliveHeader   = "Muster-Keepalive"
 	KeepaliveInterval = 4 * time.Second
 	// SlowKeepalives is the value of KeepaliveHeader that asks for SlowKeepaliveInterval instead.
-	// It is for an agent that knows only one address, and so cannot fail over. One interim response
-	// per long poll is enough for it to notice a dropped connection.
+	// It is for an agent that knows only one address of the control plane, and so cannot fail over. One
+	// interim response per long poll is enough for such an agent to notice a dropped connection.
 	SlowKeepalives        = "slow"
 	SlowKeepaliveInterval = 30 * time.Second
 )
 
 // TypeNotStarted is the Problem.Type of a CodeUnavailable error that occurred before the
-// operation began. Any request can be repeated after it.
+// operation began. The request had no effect, so it is safe to repeat even if it is not idempotent.
 const TypeNotStarted = "urn:muster:problem:not-started"
 
 // TypeBusy is the Problem.Type of a CodeUnavailable error from a limit on concurrent requests. It shows

@@ -11,7 +11,7 @@ import (
 // Most of a large heap belongs to agents' connections, so Go's default of 100 would double the
 // memory that each connection costs. A small heap keeps the default, because a lower value would
 // make the collector run constantly. A heap of medium size may grow by a fixed headroom between
-// collections, so a flood of requests raises its peak by that much.
+// collections, so garbage from a flood of requests adds only that headroom to the heap's peak size.
 func gcPercent(live uint64) int {
 	const (
 		headroom   = 32 << 20
@@ -22,8 +22,9 @@ func gcPercent(live uint64) int {
 	return int(min(max(percent, minPercent), maxPercent))
 }
 
-// tuneGC applies gcPercent now and after every collection. A timer would be too late, because a few
-// large requests multiply the live heap within milliseconds. current is the percentage in effect.
+// tuneGC sets GOGC to the result of gcPercent, now and after every collection. A timer would be too
+// late, because a few large requests multiply the live heap within milliseconds. The argument current
+// is the GOGC value in effect.
 func tuneGC(current int) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)

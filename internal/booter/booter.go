@@ -34,22 +34,23 @@ type Ports struct{ DHCP, TFTP, HTTP, Bus, PXE int }
 type Config struct {
 	// Name is this booter's name in the control plane.
 	Name string
-	// Control authenticates with the API key of scope booter. Enroll uses the key of
-	// scope ur_enroll, which relays machines' announcements from the boot bus.
+	// Control and Enroll are clients of the control plane. Control authenticates with the API key of
+	// scope "booter". Enroll uses the key of scope "ur_enroll", and relays the announcements that new
+	// machines send over the boot bus, which is their connection to the booter.
 	Control, Enroll api.BooterService
-	// SavedCA returns the confirmation of the CA that the booter would trust after a restart, which
-	// is reported in api.BooterStatus.CA. It may be nil.
+	// SavedCA returns the value to report in api.BooterStatus.CA, which tells the control plane which
+	// CA the booter would trust after a restart. It may be nil.
 	SavedCA func() string
-	// Dir holds the cache, staged images and the install journal.
+	// Dir holds the cached boot records and policy, the downloaded images and the install journal.
 	Dir string
 	// IPXE is the directory of boot loaders, laid out as in Debian's ipxe package.
 	IPXE string
 	// Interface is the network interface that machines boot on. Empty means any. It need
 	// not exist yet.
 	Interface string
-	// Address is the address for machines that reach the booter through a gateway. It
+	// Address is the booter's address as given to machines that reach it through a gateway. It
 	// defaults to an address of Interface. A machine whose network contains one of the
-	// booter's addresses is given the address in its network instead.
+	// booter's addresses is told to use that address instead.
 	Address netip.Addr
 	Ports   Ports
 	// MetricsListen is the HOST:PORT at which Prometheus metrics are served, without
@@ -61,8 +62,8 @@ type Config struct {
 	// TFTPMaxBlkSize limits the TFTP block size, in bytes, for a network with a small MTU.
 	// Zero means tftp.MaxBlkSize.
 	TFTPMaxBlkSize int
-	// BusUser and BusPassword are the boot bus credentials that all machines share.
-	// They are passed in the boot script.
+	// BusUser and BusPassword are the credentials with which new machines connect to the booter. All
+	// machines share them, and receive them in the boot script.
 	BusUser, BusPassword string
 	Log                  *slog.Logger
 	// Now returns the current time. It defaults to time.Now.
@@ -76,12 +77,12 @@ type Config struct {
 
 // A Booter is a boot server.
 type Booter struct {
-	checkpoint *credential.Checkpoint // the control plane's latest signed checkpoint; nil until Run
+	checkpoint *credential.Checkpoint // the latest signed position in the control plane's audit log; nil until Run
 
 	cfg       Config
 	log       *slog.Logger
 	now       func() time.Time
-	site      boot.Site // the services at the main address; Site.At gives them at another address
+	site      boot.Site // the HTTP and boot bus endpoints at the booter's main address; Site.At gives them at another address
 	dir       *Directory
 	stage     *imageStager
 	grub      grubConns
@@ -89,8 +90,8 @@ type Booter struct {
 	sightings *sightings
 	secrets   secretNonces
 	denials   *denialLog // logs the valid requests of machines that are not served
-	// faults logs invalid requests, failed transfers and requests from other hosts than the machine.
-	// It has its own rate limit, so that such lines cannot crowd out the lines of denials.
+	// faults logs invalid requests, failed transfers and requests for a machine's files that come from
+	// another address. It has its own rate limit, so that such lines cannot crowd out those of b.denials.
 	faults        *denialLog
 	sharedAddress bool // the booter is on loopback, where machines have no addresses of their own
 	traces        *traces
@@ -265,8 +266,9 @@ func (p Ports) withPXE(proxy bool) Ports {
 	return p
 }
 
-// openPacketSocket opens the packet socket. The booter works without one, so a failure is
-// only logged.
+// openPacketSocket opens the raw socket with which the booter unicasts replies to machines that have
+// no address yet, and sees the replies of other DHCP servers. The booter works without that socket,
+// so a failure is only logged.
 func (b *Booter) openPacketSocket() {
 	if b.ports.PXE < 0 || b.cfg.Address.IsLoopback() {
 		return
@@ -327,8 +329,8 @@ func (b *Booter) Run(ctx context.Context) error {
 		})
 	}
 
-	// Wait briefly for the change feed, so that changes made while the booter was down
-	// override the cache. The sockets are already bound and queue requests meanwhile.
+	// Wait briefly for the control plane's change feed, so that changes made while the booter was down
+	// override the cached boot records. The sockets are already bound, and queue requests during the wait.
 	polled := make(chan struct{})
 	spawn("change feed", func(ctx context.Context) error { return b.followFeed(ctx, sync.OnceFunc(func() { close(polled) })) })
 	select {

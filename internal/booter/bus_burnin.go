@@ -13,17 +13,18 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// burnInTimeout limits one exchange of a burn-in: the reply of a machine under full load, and
-// passing that reply to the control plane.
+// burnInTimeout limits one call of exchangeBurnIn. It covers the wait for the reply of a machine that
+// its hardware test (burn-in) keeps under full load, and passing that reply to the control plane.
 const burnInTimeout = 2 * time.Minute
 
 // firstBurnInPause is the pause after a burn-in's first report. It is short, so that an operator
-// soon sees whether the tests have started. Later pauses double, up to the order's report interval.
+// soon sees whether the tests have started. Later pauses double, up to BurnInOrder.ReportInterval.
 const firstBurnInPause = 500 * time.Millisecond
 
-// followBurnIns starts relayBurnIn for each connection whose machine has an open burn-in.
+// followBurnIns starts relayBurnIn for each connected machine for which the control plane currently
+// orders a hardware test (burn-in). It keeps doing so until ctx is canceled.
 func (b *Bus) followBurnIns(ctx context.Context) {
-	var relayed sync.Map // the IDs of the sessions for which relayBurnIn is running
+	var relayed sync.Map // the IDs of the connections for which relayBurnIn is running
 	ended := make(chan struct{}, 1)
 	for {
 		changed := b.o.Machines.Changed()
@@ -41,7 +42,7 @@ func (b *Bus) followBurnIns(ctx context.Context) {
 				})
 			}
 		}
-		ctxtime.Sleep(ctx, passPause(len(open)))
+		ctxtime.Sleep(ctx, passPause(len(open))) // limits CPU use when changes come in quick succession
 		select {
 		case <-changed:
 		case <-ended:
@@ -59,7 +60,7 @@ func (c *busConn) relayBurnIn(ctx context.Context) {
 	for n := 0; ; n++ {
 		order := c.bus.o.Machines.openBurnIns()[c.session]
 		if order != last {
-			last, n = order, 0
+			last, n = order, 0 // a new order starts again with the shortest pause
 		}
 		err := c.exchangeBurnIn(ctx, order)
 		if order.ID == "" || ctx.Err() != nil {
@@ -74,8 +75,8 @@ func (c *busConn) relayBurnIn(ctx context.Context) {
 	}
 }
 
-// awaitOtherOrder waits until the machine's order changes, or at most for pause. It returns false if the
-// connection or ctx has ended.
+// awaitOtherOrder waits until the machine's burn-in order differs from the given one, or until the
+// given pause has elapsed. It returns false if the connection or ctx has ended.
 func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BurnInOrder, pause time.Duration) bool {
 	for due := time.After(pause); ; {
 		changed := c.bus.o.Machines.Changed()
@@ -95,7 +96,7 @@ func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BurnInOrder, pa
 }
 
 // exchangeBurnIn sends a burn-in order to the machine, and passes its report to the control plane.
-// A reply without a valid report ends the burn-in with a problem.
+// If the machine's reply has no valid report, the burn-in is reported as done, with the reason in Problem.
 func (c *busConn) exchangeBurnIn(ctx context.Context, order api.BurnInOrder) error {
 	ctx, cancel := context.WithTimeout(ctx, burnInTimeout)
 	defer cancel()

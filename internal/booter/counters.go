@@ -102,7 +102,7 @@ type denialKey struct {
 	subject uint64 // hash of whatever else distinguishes a line
 }
 
-// denialLog logs why machines are not served, at most once a minute per machine and
+// A denialLog logs why machines are not served, at most once a minute per machine and
 // reason.
 type denialLog struct {
 	log      *slog.Logger
@@ -153,7 +153,7 @@ func (s *denialLog) record(via boot.Via, d *boot.Decision, now time.Time) {
 
 var subjectSeed = maphash.MakeSeed()
 
-// hashSubject returns the subject of a denialKey. A hash keeps the key small, whatever a client sends.
+// hashSubject returns a value for denialKey.subject. A hash keeps the key small, whatever a client sends.
 func hashSubject(from netip.Addr, file, detail string) uint64 {
 	return maphash.Comparable(subjectSeed, struct {
 		from         netip.Addr
@@ -162,7 +162,8 @@ func hashSubject(from netip.Addr, file, detail string) uint64 {
 }
 
 // recordFrom is like record, for a request that is invalid or did not come from the
-// machine's address. Each source, file and cause has its own line.
+// machine's address. A request counts as a repetition, and is not logged again, only if its source
+// address, file and d.Detail are also the same.
 func (s *denialLog) recordFrom(via boot.Via, d *boot.Decision, from netip.Addr, file string, fromMachine bool, now time.Time) {
 	s.counters.silent[via][d.Reason].Add(1)
 	if !s.shouldLog(denialKey{d.MAC, d.Reason, via, hashSubject(from, file, d.Detail)}, now) {

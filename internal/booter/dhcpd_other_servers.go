@@ -23,8 +23,8 @@ const dhcpNAK dhcp.MessageType = 6
 const maxOtherServers = 64 // bounds the memory that forged server IDs can use
 
 // otherDHCPServers tracks the other DHCP servers on the segment. A server whose replies
-// match the boot records is assumed to be another booter. Any other server moves
-// machines off their reserved addresses, and is logged once.
+// match the boot records is assumed to be another booter. Any other server gives
+// machines addresses other than their reserved ones, and is logged once.
 type otherDHCPServers struct {
 	log      *slog.Logger
 	counters *counters
@@ -92,8 +92,9 @@ func (r *otherDHCPServers) list() []api.OtherDHCPServer {
 	return all
 }
 
-// observeClient records the server that a client's request selects and the address that
-// the client claims.
+// observeClient learns from a client's DHCPREQUEST or DHCPINFORM. In proxy mode, it records the address
+// that the client uses or asks for. If a machine with a reserved address has selected another DHCP
+// server, it also records that server.
 func (b *Booter) observeClient(x *boot.Exchange, now time.Time) {
 	q := &x.Request
 	if q.Type != dhcp.Request && q.Type != dhcp.Inform || !q.Claimed.IsValid() {

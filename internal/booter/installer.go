@@ -33,9 +33,9 @@ type installerOptions struct {
 	disk disk // defaults to osDisk
 }
 
-// An installer runs approved setups: it fetches the credential bundle, sends the setup
-// script once, and reports the outcome. decideAction chooses each step, and the
-// installer writes it to the journal before performing it.
+// An installer runs approved setups: it fetches the credential bundle (the setup script and its
+// environment) from the control plane, sends the script to the machine once, and reports the outcome.
+// decideAction chooses each step, and the installer writes it to the journal before performing it.
 type installer struct {
 	o       installerOptions
 	journal *journal
@@ -53,7 +53,7 @@ type installer struct {
 	progress *progressBuffer
 }
 
-// pendingReply is a script reply that has not arrived yet.
+// A pendingReply is a machine's reply to a setup script that has not arrived yet.
 type pendingReply struct {
 	attempt int64
 	answer  <-chan busReply
@@ -107,11 +107,11 @@ func newInstaller(o installerOptions) (*installer, error) {
 // booter restarts; the machine itself then refuses a concurrent second script.
 type runningScript struct {
 	boot string    // the bootID of the boot in which the script runs
-	end  time.Time // the entry is ignored after this time
+	end  time.Time // after this time, the script no longer counts as running
 }
 
-// bootID identifies one boot of a machine: by its per-boot public key, which survives
-// reconnects, or else by the boot bus session.
+// bootID identifies one boot of a machine. It prefers the machine's per-boot public key, which survives
+// reconnects. Without a key, it uses session, the ID of the machine's connection to the booter.
 func bootID(session, publicKey string) string { return cmp.Or(publicKey, session) }
 
 // finishedMAC reports whether the machine with this MAC has finished an install that
@@ -141,13 +141,13 @@ func (i *installer) Run(ctx context.Context) error {
 		}
 	}
 	for {
-		machines, sessions := i.o.Machines.Changed(), i.o.Bus.Changed()
+		machinesChanged, sessionsChanged := i.o.Machines.Changed(), i.o.Bus.Changed()
 		next, visited := i.reconcile(ctx)
 		due := time.After(next)
-		ctxtime.Sleep(ctx, passPause(visited))
+		ctxtime.Sleep(ctx, passPause(visited)) // limits CPU use when many machines boot at once
 		select {
-		case <-machines:
-		case <-sessions:
+		case <-machinesChanged:
+		case <-sessionsChanged:
 		case <-i.wakeup:
 		case <-due:
 		case <-ctx.Done():
@@ -175,7 +175,7 @@ func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited 
 		if a, _ := decideAction(s); a != actWait {
 			i.startAction(ctx, uuid)
 		} else if s.staging {
-			next = time.Second // poll, because the end of a download wakes nothing here
+			next = time.Second // poll, because Run is not notified when the cloud image has been downloaded
 		}
 	}
 	return next, len(machines)
@@ -195,9 +195,10 @@ func (i *installer) currentState(uuid string) installState {
 	} else if s.install != nil {
 		session = s.install.Session
 	}
-	holder, _, key, connected := i.o.Bus.Holder(session)
+	// Find out which machine, if any, is on the connection for which the install was approved.
+	connectedUUID, _, key, connected := i.o.Bus.Holder(session)
 	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && !i.o.IsInstallable(s.install.CloudImage.Digest)
-	s.alive = connected && api.SameUUID(holder, uuid)
+	s.alive = connected && api.SameUUID(connectedUUID, uuid)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	bundle, ok := i.bundles[uuid]
@@ -208,8 +209,8 @@ func (i *installer) currentState(uuid string) installState {
 }
 
 // startAction runs the next action for a machine, unless one is in progress. The action
-// is decided again after the machine is marked busy, so that no other action can
-// invalidate it.
+// is decided again after the machine is marked busy, because an action that finished
+// just before may have made the caller's decision out of date.
 func (i *installer) startAction(ctx context.Context, uuid string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -273,8 +274,8 @@ func (i *installer) writeStep(e *entry, s step) error {
 }
 
 // takeBundle fetches an install's credential bundle from the control plane, and keeps it in memory
-// for sendScript. A final rejection fails the install. After any other failure of the call, it waits
-// and returns nil, so that the next pass tries again.
+// for sendScript. If the control plane rejects the request for good, the install fails. After any other
+// failure of the request, takeBundle waits and returns nil, so that the next pass of Run tries again.
 func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	if e.Step != stepTaking {
 		if err := i.writeStep(&e, stepTaking); err != nil {
@@ -312,7 +313,7 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 }
 
 // fetchBundle makes one call for an install's credential bundle. An unusable bundle is reported as a
-// conflict, so that it counts as a final rejection.
+// CodeConflict error, so that takeBundle fails the install instead of retrying.
 func (i *installer) fetchBundle(ctx context.Context, e entry) (api.TakenBundle, error) {
 	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session})
 	if err != nil {
@@ -325,7 +326,8 @@ func (i *installer) fetchBundle(ctx context.Context, e entry) (api.TakenBundle, 
 	return b, nil
 }
 
-// sendScript is the only place that sends an install script.
+// sendScript sends the script of the fetched credential bundle to the machine, after recording that
+// step in the journal. It is the only place that sends an install script.
 func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Lock()
 	b := i.bundles[e.ServerUUID]
@@ -342,7 +344,9 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Unlock()
 	i.expectReply(e)
 	i.awaitReply(ctx, e)
-	i.addSentStep(e) // before Send, because the machine may report progress before Send returns
+	// Add the sending of the script to the install's progress before calling Send, because the machine
+	// may report later steps before Send returns.
+	i.addSentStep(e)
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
 		i.dropState(e)
 		i.mu.Lock()

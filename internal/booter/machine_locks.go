@@ -2,8 +2,8 @@ package booter
 
 import "sync"
 
-// machineLocks keeps the reports about one machine in order without delaying those about
-// others. The zero value is ready for use.
+// machineLocks holds one mutex per machine. It keeps the booter's reports about one machine in order
+// without delaying the reports about other machines. The zero value is ready for use.
 type machineLocks struct {
 	mu    sync.Mutex
 	locks map[string]*machineLock // by machine UUID, while in use

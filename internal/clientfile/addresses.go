@@ -6,8 +6,9 @@ import (
 	"muster.internal/client"
 )
 
-// OpenAddresses returns the configured addresses together with those saved at path, and keeps the
-// file up to date. Errors in writing it go to warn. With a nil warn, the file is only read.
+// OpenAddresses returns the control plane's addresses: those in the argument configured, and those saved
+// in the file at path. The result rewrites that file when it learns of other addresses, and passes any
+// write error to warn. If warn is nil, the file is only read.
 func OpenAddresses(path, configured string, warn func(error)) (*client.Addresses, error) {
 	saved := load(path, configured).Addresses
 	if warn == nil {

@@ -23,8 +23,8 @@ func Store(path string, c setup.Credential) error {
 	return atomicfile.Replace(path, append(b, '\n'), 0o600)
 }
 
-// Load reads a credential. An empty or truncated file is an error, not a reason to
-// register again. The error does not quote the file.
+// Load reads a credential. An empty or truncated file is an error, so that the caller does not
+// mistake it for a missing credential and register the machine again. The error does not quote the file.
 func Load(path string) (setup.Credential, error) {
 	var c setup.Credential
 	b, err := os.ReadFile(path)

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// record returns the options that a rebuild needs.
+// record returns the build options to store in the image's manifest, so that the image can be rebuilt.
 func (o *Options) record() *api.ImageBuild {
 	b := &api.ImageBuild{
 		Release:        o.Release,
@@ -38,9 +38,9 @@ func (o *Options) record() *api.ImageBuild {
 
 var namedAfterKernel = regexp.MustCompile(`^linux-\d+\.\d+`)
 
-// RebuildOptions returns the options with which an image was built. The caller must pass the paths of the
-// image's local firmware again in firmware. They are not taken from the manifest, because its author could
-// then copy any file of the rebuilding machine into the image.
+// RebuildOptions returns the options with which an image was built. If the build included firmware from
+// local files, the caller must pass their paths again. The paths are not taken from the manifest, because
+// the manifest's author could then have any file of the rebuilding machine copied into the image.
 func RebuildOptions(i api.Image, firmware []string) (Options, error) {
 	b := i.Build
 	switch {
@@ -86,7 +86,8 @@ func (g *variantInputs) packageVersions() map[string]string {
 	return versions
 }
 
-// parseInstallSet returns the names and versions in a result of installSet.
+// parseInstallSet returns the package names and versions in a result of installSet. Each line of that result
+// begins with a file name of the form NAME_VERSION_ARCH.deb, in which the version is percent-encoded.
 func parseInstallSet(files string) (debs []deb) {
 	for line := range strings.Lines(files) {
 		if part := strings.SplitN(line, "_", 3); len(part) == 3 {

@@ -49,11 +49,11 @@ func windowOpen(a *cmdutil.App) *cobra.Command {
 			if duration == 0 {
 				return cmdutil.Usagef("--for is required: a duration such as 2h (at most 24h)")
 			}
-			n := api.OpenWindowRequest{Duration: int(duration)}
+			request := api.OpenWindowRequest{Duration: int(duration)}
 			if c.Flags().Changed("limit") {
-				n.Count = &count
+				request.Count = &count
 			}
-			w, err := f.OpenWindow(c.Context(), k, n)
+			w, err := f.OpenWindow(c.Context(), k, request)
 			if err != nil {
 				return err
 			}

@@ -23,8 +23,8 @@ type Env struct {
 	Stdout, Stderr io.Writer
 	Getenv         func(string) string
 	Now            func() time.Time
-	// StageInterval is how often a slow command repeats its stage and elapsed time. If it is zero, no
-	// output depends on how long something takes.
+	// StageInterval is how often a slow command prints what it is doing and the elapsed time. If it is
+	// zero, no output depends on how long something takes.
 	StageInterval time.Duration
 	// Color is true if stdout is a terminal that supports color.
 	Color bool
@@ -35,7 +35,7 @@ type Env struct {
 	// ConfigDir holds the saved login. If it is empty, nothing is saved.
 	ConfigDir string
 	// ControlDir is the directory of the current user's local control plane, which
-	// holds the first-login file. It may be empty.
+	// holds the first-login file with the initial admin password. It may be empty.
 	ControlDir string
 	// Dial creates a client without sending a request.
 	Dial func(Connection) (Fleet, error)
@@ -97,7 +97,8 @@ type Fleet interface {
 
 // Connection holds the control plane's address and the credentials for it.
 type Connection struct {
-	// Context is the name of the selected context, and SavedURL its address, if any.
+	// Context is the name of the selected context, which is a saved login to one control plane. SavedURL
+	// is the address saved in that context, if any.
 	Context, SavedURL string
 
 	URL   string

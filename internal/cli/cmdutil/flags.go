@@ -47,7 +47,7 @@ func (n intFlag[T]) Type() string   { return "int" }
 
 // A listFlag is a repeatable flag that takes comma-separated values. pflag's StringSlice drops an
 // empty value, as in --flag a --flag "". A listFlag keeps that value, so that ValidateNonEmpty can
-// reject it.
+// reject it. Both embedded fields refer to the same StringSlice value.
 type listFlag struct {
 	pflag.Value
 	pflag.SliceValue
@@ -91,7 +91,7 @@ func (o choiceFlag[S]) choices() []string { return api.Strings(o.allowed) }
 
 // parseChoice returns s if it is one of the allowed values.
 func parseChoice[S ~string](s string, allowed []S) (S, error) {
-	// A type with its own check can explain the likely mistakes better than a list of values does.
+	// A type with a CheckChoice method can explain the likely mistakes better than a list of values does.
 	if checked, ok := any(S(s)).(interface{ CheckChoice() error }); ok {
 		return S(s), checked.CheckChoice()
 	}
@@ -203,7 +203,8 @@ func parseDuration(s string) (time.Duration, error) {
 // FlagError rewrites a flag parsing error so that it names the flag and the expected
 // value.
 func FlagError(c *cobra.Command, err error) error {
-	// After an unknown subcommand, report that instead. The flag may be valid for the intended command.
+	// If the flag follows an unknown subcommand, let c.Args report the subcommand instead. The flag may be
+	// valid for the command that the user meant.
 	if args := c.Flags().Args(); IsGroup(c) && len(args) > 0 {
 		return c.Args(c, args)
 	}
@@ -322,7 +323,7 @@ func validateFlagsAreUsed(c *cobra.Command, commandLine []string) (err error) {
 		_, isList := f.Value.(pflag.SliceValue)
 		isGlobal := c.Root().PersistentFlags().Lookup(f.Name) != nil
 		if isList || isGlobal {
-			return nil // A list takes many values, and a global flag may override a shell alias.
+			return nil // A list takes many values, and a global flag may be repeated to override its value in a shell alias.
 		}
 		if previous, given := seen[f.Name]; given && previous != value {
 			err = Usagef("--%s is given twice, with different values; give it once", f.Name)

@@ -28,7 +28,7 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 		if len(a.titles) == maxTitleLookups {
 			filter.Name = "" // Fetch all nodes at once.
 		}
-		a.titles[id] = id // This stays if the lookup fails or finds nothing.
+		a.titles[id] = id // The ID remains the title if the lookup fails or finds nothing.
 		ns, _ := api.All(ctx, f.Nodes, filter)
 		for _, n := range ns {
 			a.titles[n.ID] = n.Name()
@@ -42,5 +42,6 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 func ListedNodeTitle(id, name string) string { return display.Clean(cmp.Or(name, api.ShortID(id))) }
 
 // MachineRef returns how a message names a machine: by its serial number, which is printed on the
-// chassis, or else by its UUID. For a suggested command, use find.Argument.
+// chassis, or else by its UUID. To name a machine in a command that is suggested to the user, call
+// find.Argument instead.
 func MachineRef(r api.Registration) string { return status.CommandArgument(r.Serial, r.ServerUUID) }

@@ -119,7 +119,7 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o im
 		return err
 	}
 	if o.name != "" {
-		// The name is part of what the digest hashes, so the old digest is no longer valid.
+		// An image's digest covers its name, so renaming the image invalidates the digest in the manifest.
 		i.Name, i.Digest = o.name, ""
 	}
 	previous, _ := f.Image(ctx, i.Name) // an error only suppresses the warning below
@@ -158,8 +158,8 @@ func UploadFiles(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) (
 // uploadBlob uploads a file unless the control plane already has it. label is the file's name in messages.
 func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest string, size int64, open func(digest string) (*os.File, error)) error {
 	exists, err := f.HasBlob(ctx, digest)
-	// If the control plane is unavailable, try the upload anyway. The response to HasBlob has no body to
-	// give the cause, such as a full disk, but the response to the upload has.
+	// If the control plane is unavailable, try the upload anyway, to learn the cause, such as a full disk.
+	// The response to HasBlob has no body, whereas the response to an upload explains the error.
 	if err != nil && !api.IsCode(err, api.CodeUnavailable) {
 		return err
 	}

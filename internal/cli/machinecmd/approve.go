@@ -267,7 +267,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		}
 		return o.PrintResult(plan, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
-			serials := 0
+			serials := 0 // how many serial numbers the suggested command must pass in --serial
 			if hasData || plan.Hold != "" {
 				serials = 1
 			}
@@ -294,8 +294,8 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if err != nil {
 		return err
 	}
-	// With --yes but without --confirm, nobody has reviewed the plan, so it may erase only empty disks.
-	// The plan's digest covers the disks' contents, so the approval fails if data appears on them later.
+	// With --yes but without --confirm, nobody has reviewed the plan, so only empty disks may be erased.
+	// The plan's digest covers the disks' contents, so the approval fails if data appears on the disks later.
 	if o.Flags.Yes && o.confirm == "" && disklayout.DestroysData(plan) {
 		return cmdutil.WithHint(
 			cmdutil.Usagef("nothing was changed: this would destroy data, so --yes requires --confirm as well as --serial"),

@@ -85,7 +85,8 @@ func budgetPage(r *request) (*page, error) {
 	}, columns{newCard("Nodes out of service", nodes), newCard("Module availability", modules)}, faultyNodesCard(b)), nil
 }
 
-// warnOfUnlabeledNodes warns if any node lacks label, which the budget is to use as its failure domain.
+// warnOfUnlabeledNodes adds a warning to the dialog if any node lacks the given label, which the operator
+// has chosen as the failure domain of the disruption budget.
 func (d *dialog) warnOfUnlabeledNodes(label string) error {
 	nodes, err := api.All(d.request.ctx, d.request.api.Nodes, api.NodeFilter{})
 	if err != nil {
@@ -97,9 +98,10 @@ func (d *dialog) warnOfUnlabeledNodes(label string) error {
 	return nil
 }
 
-// confirmRecurringPatch reports whether a change of the budget would start recurring patching. If so,
-// it shows which nodes are affected and adds a confirmation field. Other errors of the dry run are
-// ignored here, because the real request reports them.
+// confirmRecurringPatch reports whether a change of the disruption budget would start recurring patching.
+// If so, it shows which nodes are affected and adds a confirmation field. It finds out with a dry run,
+// which fails with a special error in that case. Any other error is ignored here, because the real
+// request will report it.
 func (d *dialog) confirmRecurringPatch(change api.BudgetChange) bool {
 	_, err := d.request.api.SetBudget(api.WithDryRun(d.request.ctx), change)
 	patch := api.RecurringPatchOf(err)

@@ -47,7 +47,8 @@ func startActions(m api.MachineView) []string {
 	return []string{"power-on"}
 }
 
-// disconnectedCard shows the choices of "muster machine explain" for a disconnected node.
+// disconnectedCard lists what an operator can do about a disconnected node. "muster machine explain"
+// prints the same choices.
 func disconnectedCard(r *request, m api.MachineView) card {
 	// These are the buttons for each choice, in the order of explain.DisconnectedChoices.
 	buttons := [][]button{

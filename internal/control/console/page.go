@@ -24,7 +24,7 @@ type request struct {
 	w       http.ResponseWriter
 	console *Console
 	csrf    string
-	// selecting is set while a list is built only for the IDs of its rows.
+	// selecting is set while a list page is built not to be shown, but only to collect the IDs of its rows.
 	selecting bool
 }
 
@@ -37,8 +37,9 @@ func (r *request) may(a api.Action) bool {
 	return r.operator.Caller().May(a)
 }
 
-// changeQuery returns the page's URL with the given parameters set, or removed if their
-// value is empty. The new URL leads to the first page of a list, unless pairs sets the cursor.
+// changeQuery returns the page's URL with a changed query. The arguments alternate between a parameter's
+// name and its value; an empty value removes the parameter. The new URL leads to the first page of a
+// list, unless the arguments set the paging cursor.
 func (r *request) changeQuery(pairs ...string) string {
 	q := r.URL.Query()
 	q.Del(cursorParam)
@@ -51,7 +52,7 @@ func (r *request) changeQuery(pairs ...string) string {
 	return (&url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: q.Encode()}).String()
 }
 
-// isPartial reports whether the console's script sent r, to update a part of the page.
+// isPartial reports whether htmx in the browser sent r, to update a part of the page.
 func isPartial(r *http.Request) bool { return r.Header.Get("HX-Request") == "true" }
 
 // A page is the content of one URL.
@@ -85,7 +86,7 @@ type tab struct {
 	Current     bool
 }
 
-// tabsOf returns tabs for pairs of a label and a path.
+// tabsOf returns a tab for every two arguments, which are the tab's label and its path.
 func tabsOf(pairs ...string) (tabs []tab) {
 	for i := 0; i < len(pairs); i += 2 {
 		tabs = append(tabs, tab{Label: pairs[i], Href: pairs[i+1]})
@@ -93,10 +94,11 @@ func tabsOf(pairs ...string) (tabs []tab) {
 	return tabs
 }
 
-// tabs returns tabs for pairs of a label and a path, except for pages that the operator cannot use.
+// tabs returns a tab for every two arguments, which are the tab's label and its path. It omits the tabs
+// whose pages the operator cannot open.
 func (r *request) tabs(pairs ...string) []tab { return r.offeredTabs(tabsOf(pairs...)) }
 
-// offeredTabs omits the pages that the operator cannot use, and marks the current one.
+// offeredTabs returns the tabs whose pages the operator can open, and marks the tab of the current page.
 func (r *request) offeredTabs(all []tab) (offered []tab) {
 	for _, t := range all {
 		if r.canOpen(t.Href) {

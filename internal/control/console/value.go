@@ -36,7 +36,7 @@ func text[S ~string](s S) value { return value{Text: string(s)} }
 
 func textf(format string, args ...any) value { return value{Text: fmt.Sprintf(format, args...)} }
 
-// mono returns an identifier, such as a serial number or an address.
+// mono returns a value in a monospace font, for an identifier such as a serial number or an address.
 func mono[S ~string](s S) value { return value{Text: string(s), Mono: true} }
 
 func link(label, href string) value { return value{Text: label, Href: href} }

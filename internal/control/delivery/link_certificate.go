@@ -24,14 +24,15 @@ type IssuedCertificate struct {
 }
 
 // FindOldCertificates returns the nodes whose newest certificate was issued before the given
-// time, oldest first. It misses a node whose audit entries have been archived.
+// time, oldest first. Issue times come from the audit log, so a node whose audit entries have been
+// archived is not returned.
 func (s *Service) FindOldCertificates(ctx context.Context, before time.Time) ([]IssuedCertificate, error) {
 	return db.QueryRows[IssuedCertificate](ctx, s.DB, "finding old node certificates", oldCertificatesQuery, before)
 }
 
 // LinkCertificate issues a client certificate to a node's agent.
 func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
-	if op.by.Expired && op.by.NodeID == "" { // the agent authenticated with its pending key
+	if op.by.Expired && op.by.NodeID == "" { // the agent authenticated with a new API key that is not active yet
 		if err := op.ActivatePendingKey(ctx, op.Now(), op.by); err != nil {
 			return api.Certificate{}, err
 		}

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// findLink returns a node's stored connection state, updated with what this replica has seen since. It
-// returns nil if the node has never connected.
+// findLink returns a node's stored connection state, updated with the node's polls that this replica has
+// seen but not yet stored. It returns nil if the node has never connected.
 func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, error) {
 	stored, err := db.Load(ctx, s.Read, "reading a node's connection", func(r *db.ReadTx) (*api.NodeLink, error) {
 		return store.FindLink(r, nodeID)
@@ -29,9 +29,10 @@ func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, e
 	return n.Link, nil
 }
 
-// trackPoll records the start of a poll. It stores a node's first connection at once, because commands are
-// refused while a node has no stored link. It also stores a restart of the node at once. Other connections
-// are left to SaveLinks, so agents that return after a restart of musterd cause no write here.
+// trackPoll records the start of an agent's long poll. It writes a node's first connection to the database
+// at once, because commands are refused for a node without a stored connection state. It also writes a
+// restart of the node at once. SaveLinks writes all other connections later, so agents that return after
+// a restart of musterd cause no write here.
 func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, skew time.Duration) (*presence.Poll, error) {
 	if s.Presence.KnowsBoot(nodeID, p.BootID) {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
@@ -70,16 +71,18 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 	return handle, nil
 }
 
-// outdateHealth marks a node's health as unknown if it arrived before lastPoll, the last poll of the node's previous
-// boot. The mark changes the digest, so the agent's next results replace it even if they equal the old ones.
+// outdateHealth marks the stored health of a node's placements as unknown if that health was reported
+// before lastPoll, the last poll of the node's previous boot. It also stores a new digest of the health
+// report, so the agent's next report replaces the marked one even if the agent's results have not changed.
 func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll time.Time) error {
 	return s.Write(ctx, "recording a node's restart", s.Now(), api.SystemCaller, func(t *store.Tx) error {
-		var stored mirror
+		var stored mirror // the stored copy of the agent's latest health report
 		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, &stored.reportedAt, new([]byte), &stored.document)
 		if err != nil {
 			return err
 		}
-		// A poll in the future was dated by a clock that was ahead, and cannot be compared.
+		// If lastPoll is in the future, it came from a clock that was ahead, so comparing it with the
+		// time of the health report means nothing.
 		isOld := found && stored.reportedAt < db.Micros(lastPoll) && !clock.IsFuture(lastPoll, t.Now)
 		if !isOld {
 			return nil

@@ -40,7 +40,8 @@ func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 }
 
 // checkDatabaseModule warns if the control plane's own database runs on one of its nodes, but no module
-// declares that. Only a module that declares the database is protected from removal.
+// there has a "database" field. muster refuses to remove the module that runs the database only if the module
+// has that field.
 func (s *Service) checkDatabaseModule(ctx context.Context) (api.DoctorCheck, error) {
 	p, err := s.selfhost.DatabaseProtection(ctx, s.Now())
 	switch {
@@ -71,8 +72,8 @@ func (s *Service) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 }
 
 const (
-	criticalFreeBytes = 16e6  // with less free space, the check fails
-	typicalImageBytes = 250e6 // with less space above the reserve, the check warns
+	criticalFreeBytes = 16e6  // with less free space, checkDiskSpace fails
+	typicalImageBytes = 250e6 // with less free space beyond diskspace.Usage.Reserve, checkDiskSpace warns
 
 	makeRoomAdvice = "enlarge the file system, delete other programs' files, or remove unused images with muster image rm"
 )
@@ -99,7 +100,7 @@ func judgeFreeSpace(disk diskspace.Usage) api.DoctorCheck {
 	return okCheck("%s", free)
 }
 
-// recentAuditEntries is how many entries the check verifies.
+// recentAuditEntries is how many of the newest audit entries checkAuditLog verifies.
 const recentAuditEntries = 1000
 
 func (s *Service) checkAuditLog(ctx context.Context) (api.DoctorCheck, error) {

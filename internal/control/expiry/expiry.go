@@ -20,8 +20,8 @@ import (
 )
 
 // Tick expires overdue setups, approval codes, keys, rescue boots, service tag probes and
-// enrollment windows. It also ends the boot bus sessions of booters that have stopped
-// reporting.
+// enrollment windows. If a booter has stopped reporting, Tick also marks the new machines that were
+// connected to that booter as disconnected.
 func (s *Service) Tick(ctx context.Context) error {
 	s.ticking.Lock()
 	defer s.ticking.Unlock()
@@ -30,7 +30,8 @@ func (s *Service) Tick(ctx context.Context) error {
 	return errors.Join(err, s.delivery.EmitFlapSummaries(ctx))
 }
 
-// expireAndLog ends overdue state and the sessions of silent booters, and logs what it ended.
+// expireAndLog ends everything whose deadline has passed, marks new machines as disconnected if their
+// booter has stopped reporting, and logs what it did.
 func (s *Service) expireAndLog(ctx context.Context) error {
 	now := s.Now() // read once, so a clock jump cannot reorder expirations
 	done, err := s.Expire(ctx, now)
@@ -87,7 +88,7 @@ ORDER BY server_uuid`)
 // An expiryRule finds the overdue objects of one kind, and ends them.
 type expiryRule struct {
 	query *db.Query // selects the keys of the overdue objects
-	until time.Time // the argument of query
+	until time.Time // the cutoff time, which is passed to the query as $1
 	count *int      // counts the objects that were ended
 	// expire ends the object with the given key, and reports whether the object was still overdue.
 	expire func(t *store.Tx, key string) (bool, error)
@@ -99,8 +100,8 @@ type expiryRule struct {
 func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	var done Expired
 	mayDelete, firstErr := s.MayExpire(ctx)
-	// These rules end temporary states, and apply even while the clock is in doubt. The rules that delete
-	// records apply only while it is trusted.
+	// These rules end temporary states, and always apply. The rules that delete records apply only while
+	// the system clock is trusted, because a clock that jumped ahead would delete records too early.
 	rules := []expiryRule{
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},

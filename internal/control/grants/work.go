@@ -23,13 +23,15 @@ const (
 
 	grantRetryDelay    = time.Second
 	maxGrantRetryDelay = time.Minute
-	// recheckPeriod is how long a provider might still carry out a creation that got no response. That could
-	// create the account after it was revoked, so a revocation is repeated during this period.
+	// recheckPeriod is how long a provider might still carry out a request to create an account that got
+	// no response. Such a late request could create the account after it was revoked, so the revocation is
+	// repeated during this period.
 	recheckPeriod = time.Hour
 )
 
-// GrantWork is a due creation or revocation of an account, with the credentials to carry it
-// out. A revoked grant is due when its revocation is to be repeated.
+// GrantWork is a creation or revocation of a node's account at a provider that is due now, with the
+// credentials to carry it out. If the grant is already revoked, the work is to repeat the revocation;
+// see recheckPeriod.
 type GrantWork struct {
 	api.Grant
 	URL, Secret string
@@ -40,7 +42,7 @@ type GrantWork struct {
 	Err error
 }
 
-// GrantsDue returns the creations and revocations that are due.
+// GrantsDue returns the creations and revocations of accounts that are due at the given time.
 func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
 	err = s.Snapshot(ctx, "finding due grants", func(r *db.ReadTx) error {
 		due = nil
@@ -79,7 +81,8 @@ func (s *Service) Revocations(ctx context.Context) (all []status.Revocation, err
 }
 
 // findPendingGrant returns w's grant. It returns a problem if the grant is no longer pending,
-// another attempt has begun, or the provider no longer offers the role.
+// a later attempt to create the account has begun, or the provider no longer offers the role that the
+// account is to be a member of.
 func findPendingGrant(from db.Querier, w GrantWork) (*grantRow, error) {
 	all, err := findGrants(from, grantByNameQuery, w.Name)
 	if err != nil {
@@ -118,7 +121,8 @@ func (s *Service) BeginGrantCreation(ctx context.Context, now time.Time, w *Gran
 	return nil
 }
 
-// CheckGrantPending returns an error if the attempt w must not continue.
+// CheckGrantPending returns an error if w, an attempt to create an account, must not continue.
+// findPendingGrant lists the reasons.
 func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
 	return s.Snapshot(ctx, "reading a grant", func(r *db.ReadTx) error {
 		_, err := findPendingGrant(r, w)
@@ -217,7 +221,8 @@ func recordGrantFailure(t *store.Tx, g *grantRow, failure error) error {
 }
 
 // scheduleRecheck decides whether and when to repeat the revocation of g, which is already revoked. w is
-// the attempt that has just ended, and failure is its error. See recheckPeriod for the reason.
+// the attempt that has just ended, and failure is its error. A revocation is repeated because a delayed
+// request could still create the account; see recheckPeriod.
 func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error {
 	switch {
 	case w.State == api.GrantPending && w.Creations > 0:
@@ -227,7 +232,7 @@ func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error
 	case w.State != api.GrantRevoked || g.recheckUntil == nil:
 		return nil
 	case failure == nil && db.Micros(t.Now) > *g.recheckUntil:
-		g.recheckUntil = nil
+		g.recheckUntil = nil // the period is over and the last repetition succeeded, so stop repeating
 	default:
 		// The pause grows with the time since the revocation.
 		pause := min(max(t.Now.Sub(g.ChangedAt), grantRetryDelay), maxGrantRetryDelay)
@@ -236,8 +241,8 @@ func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error
 	return setGrant(t, g)
 }
 
-// grantBatchTime is how long a worker spends on one batch. The rest of the batch is then read again from
-// the database, because it may be outdated.
+// grantBatchTime is how long a worker spends on one batch of due grants. The grants that it has not reached
+// by then are read again from the database, because they may have changed.
 const grantBatchTime = 5 * time.Second
 
 // A grantQueue identifies the grants that one worker processes in sequence. There is a queue for each provider
@@ -247,7 +252,7 @@ type grantQueue struct {
 	state    api.GrantState
 }
 
-// findBatches returns the grants that are due, by queue. Several replicas may work on them at once.
+// findBatches returns the grants that are due, by queue. Several replicas may work on the same grants at once.
 func (s *Service) findBatches(ctx context.Context) (map[grantQueue][]GrantWork, error) {
 	due, err := s.GrantsDue(ctx, s.Now())
 	batches := map[grantQueue][]GrantWork{}

@@ -64,7 +64,7 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 		return nil, err
 	}
 	add := func(c healthChange) {
-		// A repeated verdict is saved at most once a minute.
+		// If only the time of the health check has changed, the row is saved at most once a minute.
 		if !c.repeatsVerdict() || c.after.CheckedAt.Sub(c.before.CheckedAt).Abs() >= time.Minute {
 			changes = append(changes, c)
 		}
@@ -101,7 +101,7 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 	return changes, nil
 }
 
-// saveDiskHealth stores the verdicts in an agent's report, and emits an event for each disk
+// saveDiskHealth stores the results of the disk health checks in an agent's report, and emits an event for each disk
 // whose fault has begun, changed or ended.
 func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 	changes, err := findHealthChanges(t, nodeID, h, t.Now)
@@ -165,8 +165,8 @@ func emitDiskHealthEvent(t *store.Tx, nodeID, action string, c healthChange) err
 	return t.AuditNotice(action, "disk/"+d.Record.ID, detail)
 }
 
-// ExpireDiskVerdicts changes a disk's health from healthy to unknown if its agent has not confirmed the
-// verdict within api.DiskVerdictTTL.
+// ExpireDiskVerdicts changes a disk's health from healthy to unknown if the node's agent has not found the
+// disk healthy again within api.DiskVerdictTTL.
 func (s *Service) ExpireDiskVerdicts(ctx context.Context, now time.Time) error {
 	cutoff := db.Micros(now.Add(-api.DiskVerdictTTL))
 	anyStale, err := db.Load(ctx, s.Read, "finding old verdicts on disks", func(r *db.ReadTx) (bool, error) {
@@ -184,7 +184,8 @@ func (s *Service) ExpireDiskVerdicts(ctx context.Context, now time.Time) error {
 	})
 }
 
-// CountDiskHealth counts the adopted disks by condition, without decommissioned and expunged ones.
+// CountDiskHealth counts the disks that muster manages by their health, such as "healthy" or "failing".
+// It leaves out decommissioned and expunged disks.
 func (s *Service) CountDiskHealth(ctx context.Context) (map[string]int, error) {
 	return db.Load(ctx, s.Read, "counting disks by health", func(r *db.ReadTx) (map[string]int, error) {
 		return db.Map[string, int](r, countDiskHealthQuery)
@@ -216,7 +217,8 @@ func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (map[stri
 	return all, nil
 }
 
-// readStorage returns a node's adopted and unadopted disks, with their health.
+// readStorage returns a node's disks with their health, both those that muster manages (adopted disks) and
+// those that are merely attached.
 func (s *Service) readStorage(ctx context.Context, nodeID string) (storage status.Storage, err error) {
 	var node api.Page[nodeInventory]
 	var known knownDisks

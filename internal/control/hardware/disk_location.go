@@ -8,15 +8,16 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// laterDiskLocationsQuery selects the machines that have reported a disk since the time $2 of its
-// adoption. Earlier locations are left out, because a machine that had stopped reporting by then still
-// seems to have the disk.
+// laterDiskLocationsQuery selects the machines that have the disk with identity $1, and began to report it
+// at or after $2, the time at which a node adopted the disk. Earlier locations are left out, because a
+// machine that stopped reporting before the disk was taken out of it would still seem to have the disk.
 var laterDiskLocationsQuery = db.Define("disk-locations/later", `
 SELECT server_uuid FROM disk_locations
 WHERE identity = $1 AND until IS NULL AND since >= $2
 ORDER BY since DESC, server_uuid LIMIT 20`)
 
-// findMissingDisk returns the other machine that reports a node's missing disk, or nil.
+// findMissingDisk looks for a disk that is missing from its node in the inventories of other machines. It
+// returns the machine and slot that have the disk now, or nil.
 func findMissingDisk(from db.Querier, missing api.NodeDisk) (*api.DiskLocation, error) {
 	// Locations are stored under the identity that machines report, not one that the control plane assigned.
 	reported := missing.Disk

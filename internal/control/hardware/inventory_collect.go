@@ -40,9 +40,9 @@ const (
 )
 
 // LinkHardware stores the hardware inventory reported by the caller's agent, the health of
-// its disks, and the conditions that follow, if they have changed.
+// the node's disks, and the node conditions derived from the report. It writes only what has changed.
 func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) error {
-	// The counts of memory errors become conditions, and are not part of the stored inventory.
+	// The counts of memory errors only determine node conditions, and are not part of the stored inventory.
 	memory := report.MemoryErrors
 	report.MemoryErrors = nil
 	if err := op.saveInventory(ctx, report); err != nil {
@@ -52,8 +52,8 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 }
 
 // saveInventory stores the hardware report of the caller's agent, and updates everything that follows
-// from the node's disks. Most reports repeat the last one, so it first finds out in a read how much has
-// to be written.
+// from the node's disks. Most reports repeat the last one, so it first uses a read-only transaction to
+// find out how much has to be written.
 func (op Operations) saveInventory(ctx context.Context, report api.Hardware) error {
 	now := op.Now()
 	h := report // the inventory as it is stored, which is without the disks' health
@@ -91,6 +91,7 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 		if err != nil {
 			return err
 		}
+		// SetWarnings is called only to learn whether the warnings differ; reg is not saved.
 		unchanged = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
 		return nil
 	})
@@ -142,7 +143,7 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 }
 
 // updateMissingDisks records which of the node's disks have gone missing or reappeared. It
-// changes neither policy nor state, because a pulled disk may be put back.
+// changes neither the policy nor the state of a disk, because a pulled disk may be put back.
 func updateMissingDisks(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	slots := map[string]string{}
 	for _, d := range attached {

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages machines' hardware on one replica of the control plane. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	planning *planning.Service
@@ -19,7 +19,7 @@ type Service struct {
 	comparisons comparisonCache
 }
 
-// New returns the service, and adds its tasks to c.
+// New returns a Service, and registers its periodic background tasks with c.
 func New(c *core.Core, planning *planning.Service) *Service {
 	s := &Service{Core: c, planning: planning, comparisons: comparisonCache{lock: make(chan struct{}, 1)}}
 	s.Tasks.Add(task.Task{

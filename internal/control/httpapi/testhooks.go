@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// All tests of this package are external. One in-package test would make Go compile the package a
-// second time, which takes half a minute because of its generic routes.
+// This file exports internals for the package's tests, which are all external. One in-package test would
+// make Go compile the package a second time, which takes half a minute because of its generic routes.
 
 // UnmarshalForTest decodes a request's body.
 func UnmarshalForTest(data []byte, v any) error { return unmarshalStrict(data, v) }
@@ -19,7 +19,7 @@ func UnmarshalForTest(data []byte, v any) error { return unmarshalStrict(data, v
 // SplitMarkForTest returns the field and the message in the text of an error of UnmarshalForTest.
 func SplitMarkForTest(text string) (field, message string, ok bool) { return splitMark(text) }
 
-// MeasureForTest returns the size of a JSON document that arrives in parts.
+// MeasureForTest returns the number of bytes and of values in a JSON document that arrives in parts.
 func MeasureForTest(parts ...string) (bytes, values int, problem *api.Problem) {
 	var s shapeScanner
 	for _, part := range parts {
@@ -30,7 +30,7 @@ func MeasureForTest(parts ...string) (bytes, values int, problem *api.Problem) {
 	return s.bytes, s.values, nil
 }
 
-// KeepAliveForTest sends keepalives on w until the result is written to or stopped.
+// KeepAliveForTest sends keepalives on w until the returned writer is written to, or stop is called.
 func KeepAliveForTest(w http.ResponseWriter, interval time.Duration) (_ http.ResponseWriter, stop func()) {
 	k := newKeepaliveWriter(w, interval)
 	return k, k.stop

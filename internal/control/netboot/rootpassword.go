@@ -28,8 +28,8 @@ SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE 
 
 const rootPasswordPurpose = "root-password"
 
-// SetRootPassword stores a hash from HashRootPassword within t, encrypted. The hash is
-// never displayed, and is released only to a boot of that machine.
+// SetRootPassword encrypts a hash from HashRootPassword, and stores it as the root password of the machine
+// with the given UUID. The hash is never displayed. Only a booter that is booting that machine receives it.
 func SetRootPassword(t *store.Tx, uuid, hash string) error {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -57,7 +57,7 @@ func SetRootPassword(t *store.Tx, uuid, hash string) error {
 	return recordPasswordChange(t, m, "set_root_password")
 }
 
-// HashRootPassword validates the given hash, or hashes the given password.
+// HashRootPassword returns p.Hash after validating it, or else the hash of p.Password.
 func (s *Service) HashRootPassword(p api.RootPassword) (string, error) {
 	switch {
 	case (p.Password == "") == (p.Hash == ""):
@@ -130,8 +130,8 @@ func markPasswords(from db.Querier, rs []api.BootRecord) error {
 	return err
 }
 
-// markPasswords sets RootPassword on boot records that are returned to a booter outside
-// the feed.
+// markPasswords sets RootPassword on boot records that are returned to a booter by a call other than
+// the change feed. It reads the database only if one of the records is enrolled.
 func (s *Service) markPasswords(ctx context.Context, rs []api.BootRecord) error {
 	for _, r := range rs {
 		if r.State == api.Enrolled {
@@ -141,8 +141,8 @@ func (s *Service) markPasswords(ctx context.Context, rs []api.BootRecord) error 
 	return nil
 }
 
-// TakeRootPassword gives a booter the root password hash for a machine that is booting from the NIC mac.
-// q.Nonce identifies the boot, and a second request with the same nonce is refused.
+// TakeRootPassword gives a booter the root password hash for a machine that is booting from the NIC with the
+// given MAC address. q.Nonce identifies the boot, and a second request with the same nonce is refused.
 func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
 	var secret api.BootSecret
 	mac, err := ParseMAC(mac)

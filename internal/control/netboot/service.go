@@ -11,17 +11,17 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service manages network boot on one replica of the control plane. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	images *images.Service
 
-	// feedReads limits the concurrent reads of the booter feed, in total and for each booter. One read
-	// can load every boot record.
+	// feedReads limits the concurrent reads of the change feed that booters follow, in total and for each
+	// booter, because one read can load every boot record.
 	feedReads *ratelimit.Queue
 }
 
-// New returns the service, and adds its tasks to c.
+// New returns a Service, and registers its periodic background tasks with c.
 func New(c *core.Core, images *images.Service) *Service {
 	s := &Service{Core: c, images: images, feedReads: ratelimit.NewQueue(2, 1)}
 	s.Tasks.Add(task.Task{

@@ -30,7 +30,7 @@ WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', '
 
 // AdvanceNodes moves each node's state toward its policy (the operator's intent) where possible, and
 // returns the number of nodes whose state changed. Nodes for which the target blueprint allows no
-// transition yet are filtered out in a read, so they cost no write transaction.
+// transition yet are filtered out in a read-only transaction, so they cost no write.
 func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (advanced int, err error) {
 	var due []api.Node
 	err = s.Snapshot(ctx, "finding nodes to advance", func(r *db.ReadTx) (err error) {
@@ -40,13 +40,13 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (advanced int
 		if len(due) == 0 {
 			return nil
 		}
-		shareOf, err := s.TargetShares(r)
+		targetEntryOf, err := s.TargetShares(r) // looks up a node in the target blueprint
 		if err != nil {
 			return err
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
-			share := shareOf(n.ID)
-			isPossible := func(e api.Event) bool { return eventApplies(n, e) && share.AllowsTransition(n, e) }
+			targetEntry := targetEntryOf(n.ID)
+			isPossible := func(e api.Event) bool { return eventApplies(n, e) && targetEntry.AllowsTransition(n, e) }
 			return !slices.ContainsFunc(automaticNodeEvents, isPossible)
 		})
 		return nil
@@ -116,9 +116,10 @@ func eventApplies(n api.Node, e api.Event) bool {
 
 var automaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
-// AdvanceNode applies the transitions that move the node of the machine uuid toward its policy, as far as
-// their preconditions allow, and reports whether its state changed. retired says that the node's agent has
-// completed a retire command; the node can then be decommissioned regardless of the target blueprint.
+// AdvanceNode moves the node of the machine with the given UUID toward the node's policy, as far as the
+// preconditions of the transitions allow, and reports whether the node's state changed. The argument retired
+// is true if the node's agent has completed a retire command; the node can then be decommissioned regardless
+// of the target blueprint.
 func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -128,14 +129,14 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 	if err != nil {
 		return false, err
 	}
-	shareOf, err := t.Store.TargetShares(t)
+	targetEntryOf, err := t.Store.TargetShares(t) // looks up a node in the target blueprint
 	if err != nil {
 		return false, err
 	}
-	share := shareOf(m.Node.ID)
+	targetEntry := targetEntryOf(m.Node.ID)
 	for _, e := range automaticNodeEvents {
 		endsRetirement := retired && e == lifecycle.DecommissionNode
-		if !share.AllowsTransition(m.Node, e) && !endsRetirement {
+		if !targetEntry.AllowsTransition(m.Node, e) && !endsRetirement {
 			continue
 		}
 		waits, err := store.MustWait(t, &m.Node, e)
@@ -173,9 +174,9 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 // awaitAgent reports whether a node's removal must wait for its agent, which may have to finish erasing
 // disks, or to retire. It queues the retire command when that is due.
 //
-// An agent has to retire if the node has its own resources: no blueprint removes those, and after the
-// removal the agent would enforce them forever. A delivered retire command cannot be canceled, so it is
-// queued only when nothing else blocks the removal.
+// An agent has to retire if resources are declared directly on the node, not by a module. No blueprint
+// removes such resources, so after the node's removal the agent would enforce them forever. A delivered
+// retire command cannot be canceled, so it is queued only when nothing else blocks the removal.
 func awaitAgent(t *store.Tx, m *store.Machine, f lifecycle.Facts) (waits bool, err error) {
 	id := m.Node.ID
 	erasing, err := store.AwaitsErasures(t, id)

@@ -15,7 +15,8 @@ import (
 
 var setDiskLabelsQuery = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
 
-// labelNodes applies c to the labels of all the targets' nodes, and checks their combined effect on placements.
+// labelNodes applies c to the labels of all the targets' nodes, and checks the combined effect of the
+// new labels on placements; see guardLabels.
 func labelNodes(t *store.Tx, targets []settingsTarget, c api.LabelChange) error {
 	if c.IsEmpty() {
 		return nil
@@ -31,15 +32,16 @@ func labelNodes(t *store.Tx, targets []settingsTarget, c api.LabelChange) error 
 	})
 }
 
-// takesLabelAway reports whether c removes or overwrites one of labels.
+// takesLabelAway reports whether c removes or overwrites one of the given labels.
 func takesLabelAway(c api.LabelChange, labels map[string]string) bool {
 	next, _, _ := c.Apply(labels) // an invalid change is reported later, when it is saved
+	// Used as a selector, the old labels match the new ones only if each old label still has its value.
 	return !module.Selects(labels, next)
 }
 
-// guardLabels calls change, which modifies labels, and fails if that has an impact on a module that
-// confirm does not name. takesAway says whether the change removes or overwrites any label. A change that
-// only adds labels gets a much cheaper check.
+// guardLabels calls the function change, which modifies labels. It fails if the new labels have an impact
+// on a module that the operator has not listed in the argument confirm. takesAway says whether the change
+// removes or overwrites any label. A change that only adds labels gets a much cheaper check.
 func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() error) error {
 	if !takesAway {
 		return planning.GuardAddedLabels(t, confirm, change)
@@ -49,6 +51,7 @@ func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() er
 
 // LabelDisks sets and removes labels on all the given disks, or on none.
 func (op Operations) LabelDisks(ctx context.Context, c api.BulkLabelChange) (all []api.NodeDisk, err error) {
+	// Describe the change, so that a dry run can preview its impact on workloads.
 	core.Assume(ctx, planner.WhatIf{Disks: c.IDs, Labels: c.ByID()})
 	err = op.Write(ctx, "labeling disks", op.Now(), op.by, func(t *store.Tx) error {
 		all = make([]api.NodeDisk, len(c.IDs))

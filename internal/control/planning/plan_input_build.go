@@ -90,8 +90,8 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 				n.Seen.ZoneVersion = node.Link.Shared.Zone
 			}
 			if planned, lagging := node.Lagging[n.Seen.Reconciled]; lagging {
-				// The declaration that the agent has applied lacks the blueprint's later changes, so it
-				// counts only as the older generation that it contains.
+				// The generation that the agent has applied was published without the target blueprint's latest
+				// changes to the node. Tell the planner the older blueprint generation that it really contains.
 				n.Seen.Reconciled = planned
 			}
 		}
@@ -100,8 +100,8 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 	if b := state.Blueprint; b != nil {
 		for i := range b.Nodes {
 			for k := range b.Nodes[i].Placements {
-				// The placement's cleanup was committed together with the blueprint
-				// that marks it as gone.
+				// A finished placement counts as cleaned up, because its cleanup was committed
+				// together with the blueprint that marks it as gone.
 				if p := &b.Nodes[i].Placements[k]; planner.IsFinished(p) {
 					in.Cleaned[p.ID] = true
 				}
@@ -169,7 +169,8 @@ func lastContact(node *FleetNode, now time.Time) (last time.Time) {
 	return last
 }
 
-// addClaims adds the schedulers that hold workload claims to the node and its disks.
+// addClaims records, on the node and on each of its disks, the external schedulers that have claimed the
+// node or disk for their workloads.
 func addClaims(n *planner.Node, claims []api.Claim) {
 	for _, c := range claims {
 		if c.DiskID == "" {
@@ -262,7 +263,8 @@ func observedState(node *FleetNode, now time.Time) planner.Observed {
 		if d.MissingSince == nil {
 			observed.Disks = append(observed.Disks, d.ID)
 		}
-		// A data disk that is leaving counts as mounted while one of the agent's resources names it.
+		// A data disk that is being taken out of service counts as mounted while a resource that the
+		// agent has applied still names the disk.
 		isMount := func(o planner.Owned) bool { return o.Applied.Identity != "" && d.Disk.IsNamedBy(o.Applied.Identity) }
 		if d.Policy != api.DiskPolicyInService && !d.Member && slices.ContainsFunc(node.Owned, isMount) {
 			observed.Mounted = append(observed.Mounted, d.ID)
@@ -286,7 +288,8 @@ func NodeCapacity(node *FleetNode) module.Capacity {
 	return module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
 }
 
-// NoEvidence is the age that EvidenceAge returns if an agent has never confirmed its health.
+// NoEvidence is the age that EvidenceAge returns if an agent has never confirmed the health of its
+// placements.
 const NoEvidence = 100 * 365 * 24 * time.Hour
 
 // EvidenceAge returns the time since an agent last confirmed the health of its
@@ -300,7 +303,7 @@ func EvidenceAge(l *api.NodeLink, now time.Time) time.Duration {
 }
 
 // PendingPoolChanges returns the resources that take disk d out of the node's storage pool and, if d has a
-// replacement, add that disk. It returns nil if d is not leaving the pool, or if the change is complete:
+// replacement, add the replacement. It returns nil if d is not leaving the pool, or if the change is complete:
 // the pool is known not to use d, and the replacement is in sync.
 func PendingPoolChanges(node *FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	if !d.Member || d.Policy == api.DiskPolicyInService {
@@ -319,9 +322,9 @@ func PendingPoolChanges(node *FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	return append(refs, former)
 }
 
-// reportedDone reports whether the agent has applied its latest declaration without failing on ref. The
-// pool state that the agent reports is not enough to tell. It arrives after the apply report, so the stored
-// pool state may be from before a disk was added.
+// reportedDone reports whether the agent has applied its latest declaration without failing on the resource
+// ref. The pool state that the agent reports cannot show by itself that a disk has left the pool. That state
+// arrives after the report of an apply, so the stored state may be from before the disk was even added.
 func reportedDone(node *FleetNode, ref resource.Ref) bool {
 	r := node.Report
 	if r == nil || r.Generation < node.DeclaredGeneration {

@@ -25,8 +25,9 @@ var (
 	lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET id = id WHERE id = 1`)
 )
 
-// AdvanceEpochs reviews the quorums that are marked as due, and proposes, commits or aborts their epochs. It
-// starts a write transaction only for a quorum that has changed.
+// AdvanceEpochs reviews the quorums that are marked as due, and proposes, commits or aborts their epochs
+// (the numbered versions of a quorum's membership). It starts a write transaction only for a quorum that the
+// review changes.
 func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	due, err := db.Load(ctx, s.Read, "finding quorums to review", func(r *db.ReadTx) ([]string, error) {
 		return db.Select[string](r, dueQuery)
@@ -37,8 +38,8 @@ func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	return err
 }
 
-// advance reviews one quorum. It does so in a snapshot first, and repeats the review in a write transaction
-// only if there is something to save.
+// advance proposes, commits or aborts an epoch of the named quorum, if one of these steps is due. It decides
+// in a read-only snapshot first, and decides again in a write transaction only if there is something to save.
 func (s *Service) advance(ctx context.Context, now time.Time, name string) error {
 	// step returns nil if the quorum does not exist or needs no change.
 	step := func(from db.Querier) (*edit, error) {
@@ -77,8 +78,9 @@ func (s *Service) advance(ctx context.Context, now time.Time, name string) error
 	})
 }
 
-// A destination says to which quorum a node is to be assigned. Only one field is set: claim names the quorum
-// whose certificate the node has presented, and labelValue selects a quorum for a node without a certificate.
+// A destination says to which quorum a node is to be assigned. Only one field is set. The field claim
+// names the quorum that the node says it already belongs to, and whose signed certificate it has presented.
+// For a node without a certificate, labelValue selects a quorum by the label that the quorum policy names.
 type destination struct{ claim, labelValue string }
 
 // AssignQuorums assigns the nodes that have announced a member key to quorums, and creates the
@@ -100,7 +102,7 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 			n := &all[i]
 			d := destination{claim: n.Report.Claim()}
 			if d.claim != "" && !n.Report.State.ProvesCommit(d.claim, s.verify) {
-				continue // the claim is unproven, so newAssignment asks the node for the certificate
+				continue // the node names a quorum without proof, so newAssignment asks it for that quorum's certificate
 			}
 			if d.claim == "" && n.IsCovered(p) {
 				d.labelValue = membership.LabelValue(p, n.Labels)
@@ -109,8 +111,8 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 				continue
 			}
 			if nodes[d] == nil && d.claim != "" {
-				// Claims come first. A quorum that the database lost is then recovered from its members, before
-				// another quorum could be created for the same label value.
+				// Nodes that present a certificate are assigned first. A quorum that the database has lost is thus
+				// recovered from its members before another quorum could be created for the same label value.
 				order = slices.Insert(order, 0, d)
 			} else if nodes[d] == nil {
 				order = append(order, d)
@@ -175,8 +177,8 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 	return t.UpdateOne(markDueQuery, name, q.Rev)
 }
 
-// UnassignedConflicts returns, by ID, for each node that has no quorum, a description of what the node has
-// reported about a quorum without proof. The description is empty if there is no such claim.
+// UnassignedConflicts returns an entry for each node that has no quorum, by node ID. If the node has made an
+// unproven statement about belonging to a quorum, the entry describes that statement. Otherwise it is empty.
 func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, error) {
 	return db.Load(ctx, s.Read, "finding unproven quorum claims", func(r *db.ReadTx) (map[string]string, error) {
 		all, err := findQuorumNodes(r, unassignedQuery)
@@ -188,7 +190,8 @@ func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, e
 	})
 }
 
-// findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
+// findOrGenerateName returns the name of a quorum for the label value that is not closed, or else a name
+// for a new quorum.
 func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
 	names, err := db.Select[string](t, byLabelQuery, labelValue)
 	if err != nil {
@@ -210,7 +213,7 @@ func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, er
 	return membership.NewName(labelValue, suffix), err
 }
 
-// assignInterval is how often nodes without a quorum are reviewed if nothing was audited.
+// assignInterval is how often nodes without a quorum are reviewed while the audit log does not grow.
 const assignInterval = 10 * time.Second
 
 // A quorumLoop remembers when a replica last reviewed the nodes without a quorum.

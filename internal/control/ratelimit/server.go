@@ -36,7 +36,8 @@ func (lim *ConnLimiter) NewServer(h http.Handler, config *tls.Config) *http.Serv
 	}
 }
 
-// serveLimited charges a request to its connection while h serves it.
+// serveLimited serves a request with h, under read and write deadlines. While h runs, the request's estimated
+// memory counts against the memory limit of the connection.
 func serveLimited(h http.Handler, w http.ResponseWriter, r *http.Request) {
 	out := &limitedResponse{ResponseWriter: w, conn: r.Context().Value(connKey{}).(*conn)}
 	out.begin(r)
@@ -48,8 +49,8 @@ func serveLimited(h http.Handler, w http.ResponseWriter, r *http.Request) {
 	h.ServeHTTP(out, r)
 }
 
-// A limitedResponse ends a response that the client stops reading. There is a deadline only
-// during a write, so a long poll or a stream may be silent for any time.
+// A limitedResponse is a ResponseWriter that aborts a response if the client stops reading.
+// There is a deadline only during a write, so a long poll or a stream may be silent for any time.
 type limitedResponse struct {
 	http.ResponseWriter
 	conn    *conn
@@ -60,8 +61,9 @@ type limitedResponse struct {
 const (
 	// bufferedBytes is how much of a response net/http buffers without touching the connection.
 	bufferedBytes = 2 << 10
-	// maxBodyCost is HTTP/2's receive window, and the largest anonymous body. Larger bodies
-	// have their own budget in package httpapi.
+	// maxBodyCost is the most memory that a request's body is charged to its connection. It equals HTTP/2's
+	// receive window, and the largest body that an anonymous client may send. Larger bodies count against a
+	// separate memory budget in package httpapi.
 	maxBodyCost = 1 << 20
 )
 
@@ -87,7 +89,9 @@ func (w *limitedResponse) begin(r *http.Request) {
 		if r.ProtoMajor == 2 {
 			c.base = http2Cost
 		}
-		if c.owner.pool == &lim.connecting { // without TLS, no handshake has moved the connection
+		// The TLS handshake normally moves a connection out of the pool lim.connecting. Without TLS,
+		// the first request does.
+		if c.owner.pool == &lim.connecting {
 			lim.attach(c, &lim.anonymous, c.source, math.MaxInt64)
 		}
 		lim.clock++
@@ -125,7 +129,7 @@ func (w *limitedResponse) Write(b []byte) (n int, err error) {
 	}
 	if c := w.conn; len(b) > requestCost {
 		// Charge b to the connection while it is being written. The charge is capped, so that a single
-		// large response does not evict its own connection.
+		// large response does not exceed the memory limit and get its own connection closed.
 		var held int64
 		c.update(func() {
 			held = min(int64(len(b)), c.owner.share/2, c.owner.pool.budget/4)

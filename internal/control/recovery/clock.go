@@ -21,8 +21,9 @@ const (
 const clockCheckInterval = 2 * time.Second
 
 // CheckClock compares this replica's clock with the time recorded in the database and with the clocks of
-// its nodes, and records whether the clock is in doubt. Once a clock that was ahead is plausible again,
-// CheckClock corrects the future times that were stored meanwhile.
+// the connected nodes, and records whether the replica's clock is suspected to be wrong ("in doubt"). Once a
+// clock that was ahead is plausible again, CheckClock corrects the future times that were stored while it
+// was ahead.
 func (s *Service) CheckClock(ctx context.Context) error {
 	s.checkingClock.Lock()
 	defer s.checkingClock.Unlock()
@@ -47,7 +48,8 @@ func (s *Service) CheckClock(ctx context.Context) error {
 		return nil
 	}
 	if !next.MustRewind {
-		// Another replica may have corrected the stored times, so judge credentials by this clock again.
+		// Another replica may have corrected the stored times, so go back to checking the expiry of
+		// credentials against this replica's clock alone.
 		s.SetPassedTime(time.Time{})
 		return nil
 	}
@@ -76,12 +78,13 @@ func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 		// The first nodes to connect after a start may not be representative, so wait for a majority.
 		o.Nodes = clock.Nodes{Awaited: true}
 	} else {
-		o.Nodes = o.Nodes.Among(total)
+		o.Nodes = o.Nodes.Among(total) // ignores disagreeing nodes if they are too few
 	}
 	return o, nil
 }
 
-// logDoubt logs when the clock comes into doubt, when the cause changes, and when the doubt ends.
+// logDoubt logs when this replica begins to suspect that its clock is wrong, when the cause of the suspicion
+// changes, and when the suspicion ends.
 func (s *Service) logDoubt(d clock.Doubt) {
 	switch {
 	case d.Cause == s.loggedDoubt:
@@ -93,7 +96,8 @@ func (s *Service) logDoubt(d clock.Doubt) {
 	s.loggedDoubt = d.Cause
 }
 
-// saveObservation applies o to the clock's record in the database, and audits any change of the doubt.
+// saveObservation applies o to the clock's record in the database. It adds an audit entry if the clock
+// becomes suspect, becomes suspect for another cause, or is trusted again.
 func (s *Service) saveObservation(ctx context.Context, o clock.Observation) error {
 	return s.Write(ctx, "recording the time", o.Now, api.SystemCaller, func(t *store.Tx) error {
 		r, err := store.FindClockRecord(t) // read it again, because another replica may have changed it
@@ -116,8 +120,8 @@ func (s *Service) saveObservation(ctx context.Context, o clock.Observation) erro
 	})
 }
 
-// ConfirmClock ends a doubt about the clock, because an admin has stated that the time is right. It does
-// nothing if there is no doubt.
+// ConfirmClock makes the control plane trust a clock that it suspected to be wrong, because an admin has
+// stated that the time is right. It does nothing if the clock is already trusted.
 func (op Operations) ConfirmClock(ctx context.Context, confirmed api.ConfirmClockRequest) error {
 	o, err := op.observeClock(ctx)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/membership"
 )
 
-// CanJoinQuorumSQL is the SQL condition, on a row of nodes, that the node does not run SmartOS. There,
-// the agent can neither be a member of a trust quorum nor format a disk.
+// CanJoinQuorumSQL is the SQL condition, on a row of nodes, that the node does not run SmartOS. On
+// SmartOS, the agent can neither be a member of a trust quorum nor format a disk.
 const CanJoinQuorumSQL = `COALESCE((SELECT y.document FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid), '') NOT LIKE '%"System Type"%"SunOS"%'`
 
 // AwaitsQuorumSQL is the SQL condition, on a row of nodes, that the node must still join a trust
@@ -46,25 +46,27 @@ func FindQuorumPolicy(from db.Querier) (p api.QuorumPolicy, err error) {
 	return p, err
 }
 
-// A LinkFiller decides whether a node is connected, from its stored Link and a replica's own view.
+// A LinkFiller updates a node's Link to say whether the node is connected. It combines the stored Link with
+// the polls that this replica has seen.
 type LinkFiller func(*api.Node)
 
-// FindStanding returns the name of a node's quorum, or "", and its standing there.
+// FindStanding returns the name of a node's quorum, or "", and how far the node has come in joining or
+// leaving that quorum.
 func FindStanding(from db.Querier, nodeID string) (name string, s membership.Standing, err error) {
 	_, err = from.Get(standingQuery, []any{nodeID}, &name, &s)
 	return name, s, err
 }
 
 // TouchQuorum marks the trust quorum of a node as due for review. It also increases the quorum's
-// revision, which fails a concurrent review that has missed this change.
+// revision, so that a concurrent review, which has not seen this transaction's changes, fails to save.
 func (t *Tx) TouchQuorum(nodeID string) error {
 	_, err := t.Exec(touchQuorumQuery, nodeID)
 	return err
 }
 
-// syncQuorum marks a changed node's trust quorum for review. was is the node's previous policy. It
-// refuses to cancel the node's removal once the quorum may have dropped the node, because the node's
-// encrypted disks would not open again.
+// syncQuorum marks a changed node's trust quorum for review. The argument was is the node's previous
+// policy. syncQuorum refuses to cancel the node's removal once the quorum may have dropped the node,
+// because the node's encrypted disks would not open again.
 func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
 	if err := t.TouchQuorum(n.ID); err != nil {
 		return err
@@ -109,8 +111,8 @@ func awaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 }
 
 // markEncrypted sets Encrypted in each disk resource whose disk was adopted while the quorum policy
-// was enabled. It replaces the Disk pointers in all, and does not modify the values that they pointed
-// to.
+// was enabled. It changes the given slice in place, but points each affected resource at a copy of
+// its Disk, so the original Disk values are not modified.
 func markEncrypted(from db.Querier, nodeID string, all []resource.Resource) error {
 	if !slices.ContainsFunc(all, func(r resource.Resource) bool { return r.Disk != nil }) {
 		return nil
@@ -139,7 +141,7 @@ func markEncrypted(from db.Querier, nodeID string, all []resource.Resource) erro
 const quorumKeyName = "quorums"
 
 // openQuorumKey loads the key that signs the epochs of trust quorums, and creates the key if there is
-// none. That happens long before the key is needed, so that even a backup from before the first quorum
+// none. The key is created long before it is needed, so that even a backup from before the first quorum
 // has the key to verify that quorum's certificates.
 func (s *Store) openQuorumKey(ctx context.Context) error {
 	owner := installationKeyOwner(quorumKeyName)

@@ -26,11 +26,11 @@ const (
 	maxRef    = 4096 + 64 // bytes of a resource reference: the longest path plus the resource's kind
 )
 
-// A limit applies to a field, and to the elements, keys and values in it.
+// A limit restricts the size of one field of a message, and of the elements, keys and values in that field.
 type limit struct {
 	text  int // the maximum length in bytes; 0 means MaxText
 	items int // the maximum length of a list or map; 0 means MaxItems
-	// name marks text that must stay equal to a name in a declaration. Such names may contain Unicode
+	// name is true for text that must stay equal to a name in a declaration. Such names may contain Unicode
 	// format characters, so only control characters cause the text to be cleaned.
 	name bool
 	// verbatim leaves the field untouched, because the code that parses the field enforces its limits.
@@ -151,6 +151,7 @@ func bound(v reflect.Value, l limit) *violation {
 
 // boundStruct applies the special rules for v's type, if any, and then bounds each exported field.
 func boundStruct(v reflect.Value) *violation {
+	// Some struct types, such as a hardware inventory, have their own rules for cleaning their fields.
 	skipFields, err := repair(v.Addr().Interface())
 	if err != nil {
 		return err

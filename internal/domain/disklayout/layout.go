@@ -1,6 +1,6 @@
 // Package disklayout plans a machine's storage pool: which disks to use, how to group
 // them, and which become spares, logs and caches. Plan follows the rules of SmartOS's
-// disklayout tool. Realize applies them to a machine's disks and an operator's request.
+// disklayout tool. Realize applies those rules to a machine's disks and an operator's request.
 //
 // The package does no I/O. It must never use a disk twice, or use one that cannot be
 // reliably identified.
@@ -123,6 +123,8 @@ func Plan(q Request) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+	// One physical device can appear as several disks, which fail together. Plan the pool with only the
+	// largest disk of each device. addOtherDisks then extends it with the devices' other disks.
 	devices := groupByDevice(byRole.storage, q.devices)
 	storage := devices.largestDisks()
 	if err := checkSpares(len(storage), q.Spares); err != nil {

@@ -33,7 +33,7 @@ func Unread(m api.ModelComparison) string {
 	return strings.Join(all, ", ")
 }
 
-// DifferingMachines names the machines that have a difference.
+// DifferingMachines returns the names of the machines that have the hardware difference d, separated by commas.
 func DifferingMachines(d api.HardwareDifference) string {
 	var names []string
 	for _, m := range d.Machines {
@@ -46,7 +46,8 @@ func DifferingMachines(d api.HardwareDifference) string {
 }
 
 // IsNotable reports whether p belongs in the short list of a machine's properties. That list has the
-// properties that differ from the machine's peers, and those that could not be read.
+// properties that differ from other machines of the same model. It also has those that could not be read,
+// except for settings, and unless the machine was not compared at all.
 func IsNotable(m api.MachineComparison, p api.ComparedProperty) bool {
 	if p.Verdict == api.ComparedUnchecked {
 		wasNotRead := p.Value == "" && !p.Setting
@@ -55,7 +56,8 @@ func IsNotable(m api.MachineComparison, p api.ComparedProperty) bool {
 	return p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted
 }
 
-// UsualValue returns the usual value of a property and how many machines have it, or "" if there is none.
+// UsualValue returns the value of a property that is usual for machines of the model, and how many of them
+// have that value. It returns "" if no value is usual.
 func UsualValue(p api.ComparedProperty) string {
 	if p.UsualCount == 0 {
 		return ""
@@ -64,7 +66,7 @@ func UsualValue(p api.ComparedProperty) string {
 }
 
 // ComparisonNote returns the remark to show beside a property's value and usual value: who accepted the
-// difference, which parts are missing, or why the property was not judged.
+// difference, which parts are missing, or why the property was not compared.
 func ComparisonNote(p api.ComparedProperty) string {
 	switch {
 	case p.Acceptance != nil:

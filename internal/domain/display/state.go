@@ -93,7 +93,8 @@ func Install(o api.InstallOutcome) Label { return busyIf(o, api.InstallRunning) 
 // is Busy instead of Warning.
 func Step(s api.StepState) Label { return busyIf(s, api.StepWaiting) }
 
-// busyIf is like State, but gives the state inProgress the severity Busy.
+// busyIf returns the label of a state, like State. If the state equals the argument inProgress, the label's
+// severity is Busy.
 func busyIf[S ~string](state, inProgress S) Label {
 	if state == inProgress {
 		return Label{string(state), Busy}
@@ -130,13 +131,14 @@ func ImportSummary(m api.ImportedMachines) string {
 	return fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
 }
 
-// ImportedLines returns a copy of all, sorted so that the lines that need attention come first.
+// ImportedLines returns a copy of the given lines, sorted so that the lines that need attention come first.
 func ImportedLines(all []api.ImportedLine) []api.ImportedLine {
 	return sortedByStage(all, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome },
 		api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
 }
 
-// sortedByStage returns a copy of items sorted by the position of their stage in order.
+// sortedByStage returns a stably sorted copy of items. The function stage returns an item's sort key, and the
+// remaining arguments list the keys from first to last.
 func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
 	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int {
 		return slices.Index(order, stage(a)) - slices.Index(order, stage(b))
@@ -189,7 +191,7 @@ func RolloutDeferred(r api.Rollout) string {
 	return api.Count(len(r.Deferred), "node") + ", disconnected, drained or faulty"
 }
 
-// RolloutPlacements returns a copy of all, sorted so that the placements that need attention come first.
+// RolloutPlacements returns a copy of the given placements, sorted so that those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10
 		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
@@ -199,7 +201,7 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 		api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
-// RebootNodes returns a copy of all, sorted so that the nodes that need attention come first. A node
+// RebootNodes returns a copy of the given nodes, sorted so that those that need attention come first. A node
 // that the rollout has skipped for now gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
 	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step },

@@ -18,11 +18,11 @@ import (
 	"muster.internal/api"
 )
 
-// format names the document. It also starts the signed text, so that no other signature of the
-// CA is valid for a certificate of erasure.
+// format is the value of the "format" field in a signed certificate. It also starts the signed text, so
+// that a signature that the CA made for another purpose cannot pass for that of a certificate of erasure.
 const format = "muster certificate of erasure v1"
 
-// A Certificate states that a disk was erased and read back.
+// A Certificate states that a disk was erased, and that the erasure was verified by reading the disk.
 type Certificate struct {
 	Machine Machine `json:"machine"`
 	// ApprovedBy is the person who requested the erasure, and Reason is what they entered.
@@ -71,8 +71,8 @@ func CheckResult(req api.ErasureRequest, r api.ErasureResult) error {
 	return checkErased(r)
 }
 
-// checkErased returns an error unless r is a complete, verified erasure whose category is possible for
-// its method and its disk.
+// checkErased returns an error unless r is a complete, verified erasure whose category (clear or
+// purge) is possible for its method and its disk.
 func checkErased(r api.ErasureResult) error {
 	switch {
 	case r.Failure != nil:
@@ -127,8 +127,9 @@ func checkSignable(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) e
 	return nil
 }
 
-// Verify returns the certificate in a document from Sign if one of the PEM certificates in cas
-// signed it. A CA's validity period does not matter, since a certificate of erasure outlives it.
+// Verify takes a document from Sign and the PEM certificates of the trusted CAs. It returns the
+// certificate of erasure in the document if one of those CAs signed it. An expired CA is accepted,
+// because a certificate of erasure must stay verifiable for longer than a CA is valid.
 // Only white space and the escaping of <, > and & may differ from what Sign returned.
 func Verify(signed, cas []byte) (Certificate, error) {
 	var escaped, compact bytes.Buffer
@@ -207,7 +208,7 @@ func (d document) digest() []byte {
 	return sum[:]
 }
 
-// findKey returns the ECDSA key of the certificate with the fingerprint want among the PEM certificates
+// findKey returns the ECDSA key of the certificate with the given fingerprint among the PEM certificates
 // in cas, or nil if there is none.
 func findKey(cas []byte, want string) *ecdsa.PublicKey {
 	for block, rest := pem.Decode(cas); block != nil; block, rest = pem.Decode(rest) {

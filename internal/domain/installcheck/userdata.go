@@ -1,6 +1,6 @@
 // Package installcheck holds the rules that decide whether a cloud image will start on a machine and
-// install the agent, and whether it did. They cover the image's settings and drivers, the user data,
-// and the node's report of its first boot.
+// install the agent, and afterwards whether it has done so. The rules cover the image's settings
+// and drivers, the user data, and the node's report of its first boot.
 package installcheck
 
 import (
@@ -39,7 +39,8 @@ const (
 	maxExpandedBytes = 1 << 20
 )
 
-// CheckUserData reads every part of the user data as cloud-init would, and records the result in all.
+// CheckUserData reads every part of the user data as cloud-init would. In the given requirements,
+// it records the faults that it finds, and what it could not check.
 // It returns a CodeInvalid problem if cloud-init would ignore some of the data, or would not install the
 // agent. User data can hold secrets, so no result quotes any of it except hostnames.
 func CheckUserData(all api.Requirements, data string) (UserData, error) {
@@ -100,7 +101,8 @@ func detectType(text string) string {
 
 var gzipType = regexp.MustCompile(`^(application/(x-)?(gzip|gunzip|gzip-?compressed|gzipped|compress(ed)?))$`)
 
-// part checks one part. mediaType is empty if none was declared.
+// part checks one part of the user data, such as a script or a #cloud-config. mediaType is empty if the
+// part declares no type.
 func (c *userDataCheck) part(mediaType, text string) error {
 	if err := c.countPart(); err != nil {
 		return err
@@ -306,7 +308,7 @@ func (c *userDataCheck) cloudConfig(text string) error {
 	// Record whether the image's default user survives, and which hostnames are set.
 	if users := config.get("users"); users.Kind == yaml.SequenceNode || isFixedText(users) {
 		c.replacesUsers = true
-		// Look only at the first users, because each could be an alias of a huge mapping.
+		// Limit the work to the first maxParts users, because each could be a YAML alias of a huge mapping.
 		first := users.Content[:min(len(users.Content), maxParts)]
 		c.keepsDefaultUser = c.keepsDefaultUser || namesDefaultUser(users) || slices.ContainsFunc(first, namesDefaultUser)
 	}
@@ -368,13 +370,14 @@ func (c *userDataCheck) template(text string) error {
 	if detectType(header) != "text/jinja2" {
 		return errors.New(`a Jinja template must begin with the line "## template: jinja"`)
 	}
+	// The outline approximates the template's output. It has a placeholder for each Jinja expression.
 	outline, isDynamic, err := outlineTemplate(body)
 	if err != nil {
 		return err
 	}
 	switch detectType(outline) {
 	case "text/cloud-config":
-		outline = "\n" + outline // the line numbers include the header
+		outline = "\n" + outline // stands in for the header line, so that errors have the right line numbers
 		_, invalid := parseYAML(outline)
 		fault, isInvalid := errors.AsType[*yamlError](invalid)
 		switch {

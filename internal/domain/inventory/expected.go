@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// An ImportStep is the plan for one row of an import: the normalized row, the existing
-// entry that it updates, and the result to show the operator.
+// An ImportStep is the plan for one row of a table of machines that an operator imports. It holds the
+// normalized row, the earlier imported machine that the row updates, and the result to show the operator.
 type ImportStep struct {
 	Row  api.ExpectedRow
 	Old  *api.ExpectedMachine // nil for a new machine
@@ -246,8 +246,9 @@ func rejectDuplicates(steps []ImportStep) {
 	}
 }
 
-// matchExisting sets Old for each row that matches an earlier import by serial number
-// or MAC address. It rejects ambiguous matches.
+// matchExisting sets ImportStep.Old for each row that has the serial number or a MAC address of a
+// machine that was imported earlier. It rejects a row that matches two such machines, and rows that
+// match the same one.
 func matchExisting(before []api.ExpectedMachine, steps []ImportStep) {
 	byIdentifier := map[identifier]*api.ExpectedMachine{}
 	for i := range before {

@@ -19,26 +19,29 @@ const MaxEvidenceAge = 5 * time.Second
 // evidence summarizes which placements of a module the planner can rely on while it stops others. It
 // is kept up to date as the pass stops placements.
 type evidence struct {
-	reliable  int // placements that are up, verified and not about to stop; see isReliable
-	confirmed int // reliable placements whose node has a fresh probe
-	// passing counts the doubtful or reverted placements that have just passed a probe. unprobed holds
-	// the nodes of those whose passed probe is too old, until countPassing asks for a new one.
+	reliable  int // placements that have stayed healthy for the minimum time and are not about to stop; see isReliable
+	confirmed int // reliable placements whose agent has run its health probes within MaxEvidenceAge
+	// passing counts the placements that are not available, but have passed a health probe within
+	// MaxEvidenceAge; see countsAsPassing. If such a placement passed its probe longer ago, its node is in
+	// unprobed instead, until countPassing requests a new probe.
 	passing   int
 	unprobed  []*node
 	disrupted map[int]bool // indexes of the nodes on which muster has taken a placement down for now
-	// underWay means that too many restarts of the previous batch were unverified when the pass began.
+	// underWay is true if, when the pass began, too many placements of the previous batch were still
+	// restarting for the next batch to begin.
 	underWay bool
-	waiting  int // number of stops in this pass that lack only fresh probes
+	waiting  int // number of stops in this pass that wait only for recent health probes of other placements
 	// postponed means that the removal of a replaced replica waits for the rest of its batch.
 	postponed bool
-	// probed means that probeModule has run. stale then holds the nodes that it asked because they have
-	// a reliable placement and no fresh probe.
+	// probed is true once probeModule has run. stale then holds the nodes from which probeModule requested
+	// a health probe because they have a reliable placement and no recent probe.
 	probed bool
 	stale  []*node
 }
 
-// pace returns the minimum and the batch size of the module's desired version. It caches them,
-// because computing them for each placement would be too slow.
+// pace returns, for the module's desired version, the minimum number of placements that must stay
+// available, and how many may be changed at once. It caches the result, because computing it for each
+// placement would be too slow.
 func (mod *moduleState) pace() module.Pace {
 	if mod.paceOf != mod.desired {
 		mod.paceOf, mod.cachedPace = mod.desired, mod.desired.Pace()
@@ -47,7 +50,8 @@ func (mod *moduleState) pace() module.Pace {
 	return mod.cachedPace
 }
 
-// batchSize returns how many placements may be changed and not yet verified.
+// batchSize returns how many of the module's placements may, at any one time, have been changed without
+// having proved healthy since.
 func (mod *moduleState) batchSize() int { return mod.pace().Batch.Of(mod.progress.total) }
 
 // excludeFromEvidence removes the node's placement at the given index from the counts in e, because that
@@ -65,13 +69,14 @@ func (p *plan) excludeFromEvidence(e *evidence, mod *moduleState, n *node, at in
 }
 
 // isLeavingService reports whether a placement must not count as available although it may still be
-// running: its node is rebooting or drained, or it is kept out of DNS.
+// running: its node is rebooting or drained, or the placement is kept out of DNS.
 func (p *plan) isLeavingService(n *node, at int) bool {
 	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.planned.Placements[at])
 }
 
-// countsAsPassing reports whether a doubtful or reverted placement passes its probe and is not about
-// to stop.
+// countsAsPassing reports whether the node's placement at the given index has passed its latest health
+// probe and is not about to stop, although it is not available. That applies if its state is unclear
+// (see isDoubtful), or if the agent has reverted its latest change.
 func (p *plan) countsAsPassing(n *node, at int) bool {
 	return n.isDoubtfulButPassing(at) && !p.isLeavingService(n, at)
 }
@@ -83,10 +88,11 @@ func (n *node) hasFreshProbe() bool { return n.input.HasAnswered() }
 // agent must have reported.
 func (n *node) probedAt(now time.Time) time.Time { return now.Add(-n.input.Seen.Age) }
 
-// isReliable reports whether the node's placement at the given index can count toward the minimum of
-// its module, which must be desired. After an interruption that muster did not cause, such as a
-// power cut, the placement must stay healthy for the minimum time again, because a running process
-// may not be serving yet.
+// isReliable reports whether the node's placement at the given index can count toward its module's
+// minimum of available placements. mod.desired must not be nil.
+//
+// After an interruption that muster did not cause, such as a power cut, the placement must stay healthy
+// for the minimum healthy time again, because a running process may not be serving yet.
 func (p *plan) isReliable(mod *moduleState, n *node, at int) bool {
 	if !n.isVerified(at) || p.isLeavingService(n, at) {
 		return false
@@ -111,14 +117,15 @@ func (n *node) isServing(at int) bool {
 }
 
 // needsBudget reports whether stopping the node's placement at the given index could interrupt its
-// clients. That includes a doubtful placement, which does not count as available but may still be
-// serving.
+// clients. That includes a placement that is neither healthy nor known to be down (see isDoubtful),
+// because it may still be serving.
 func (n *node) needsBudget(at int) bool { return n.isServing(at) || n.isDoubtful(at) }
 
 // isForced reports whether an operator exempted the node from the budget.
 func (n *node) isForced() bool { return n.input != nil && n.input.Forced || n.forcedReboot }
 
-// evidenceOf returns the evidence about a module, collecting it on first use.
+// evidenceOf returns the counts of a module's placements that the planner can rely on while it stops
+// others. It computes them on first use.
 func (p *plan) evidenceOf(mod *moduleState) *evidence {
 	if mod.evidence != nil {
 		return mod.evidence
@@ -150,7 +157,8 @@ func (p *plan) evidenceOf(mod *moduleState) *evidence {
 		case n.rebooting && !pl.Gone():
 			e.disrupted[r.node] = true
 		case !n.isReachable() || mod.desired.Place.Replicas > 0:
-			// An unreachable node is not muster's doing, and only the minimum limits stops of replicas.
+			// Do not count the node as disrupted. An unreachable node is not muster's doing, and a module with
+			// replicas is limited by its minimum of available placements, not by the number of disrupted nodes.
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
 		case pl.IsSuspendedAfterStart() && (n.planned.State != api.NodeQuiesced || !pl.StopConfirmed()),
@@ -169,7 +177,7 @@ func (p *plan) evidenceOf(mod *moduleState) *evidence {
 func (p *plan) markDown(n *node, at int) {
 	mod := p.moduleState(n.planned.Placements[at].Module)
 	mod.tasks.disrupted = mod.tasks.disrupted || n.planned.Placements[at].Declared()
-	if p.indexed { // until then, the module's counts do not include the placement
+	if p.indexed { // before each module has listed its placements, it has no counts to correct
 		if n.up[at] {
 			mod.available--
 		}
@@ -189,6 +197,7 @@ func (p *plan) disruptionBlocker(mod *moduleState, n *node, cause stopCause, ind
 	if mod.desired == nil {
 		return ""
 	}
+	// First ask the application itself, through the module's ok_to_stop command.
 	reason, asked := p.stopCheckBlocker(mod, n, indexes, cause.effect)
 	if reason != "" {
 		return reason
@@ -238,10 +247,12 @@ func (p *plan) availabilityBlocker(mod *moduleState, n *node, cause stopCause, i
 	return ""
 }
 
-// countPassing returns how many doubtful or reverted placements of a module have just passed a
-// probe, besides those at the given indexes of node n. It also requests the probes that are missing.
-// Such placements count toward the minimum only while another of them is being repaired. Otherwise
-// no repair could begin once an apply has failed on several nodes.
+// countPassing returns how many placements of a module are not available but have just passed a health
+// probe (see countsAsPassing), besides those at the given indexes of node n. It also requests new probes
+// where the last one is too old.
+//
+// Such placements count toward the module's minimum only when a broken placement is stopped to repair it.
+// If they never counted, no repair could begin once an apply has failed on several nodes.
 func (p *plan) countPassing(mod *moduleState, n *node, indexes []int) int {
 	e := p.evidenceOf(mod)
 	for _, other := range e.unprobed {
@@ -256,8 +267,9 @@ func (p *plan) countPassing(mod *moduleState, n *node, indexes []int) int {
 }
 
 // countOthers returns how many placements of a module are up, besides those at the given indexes of
-// node n. If at least need are up but the stop must still wait, it also returns the reason. The stop
-// waits until need placements are verified and have a fresh probe.
+// node n. The argument need is how many must remain. If enough are up but the stop must still wait,
+// countOthers also returns the reason. The stop waits until enough placements have stayed healthy for the
+// minimum healthy time, and have had a recent health probe.
 func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes []int, need int) (up int, reason string) {
 	e := p.evidenceOf(mod)
 	up, others := mod.available, *e
@@ -280,8 +292,8 @@ func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes [
 	return up, p.awaitEvidence(mod, n, indexes)
 }
 
-// describeStale names up to three nodes that have no fresh probe. It leaves out n, unless n is the
-// only one.
+// describeStale names up to three nodes whose health probe the planner is waiting for. It leaves out n,
+// unless n is the only one.
 func (e *evidence) describeStale(n *node) string {
 	const maxNames = 3
 	var names []string
@@ -410,8 +422,8 @@ func (p *plan) fleetBudgetBlocker(n *node) string {
 	return ""
 }
 
-// reserveForReboot reserves the budget for rebooting node i. Its placements no longer count
-// toward their modules' minimums.
+// reserveForReboot counts the node with index i against the disruption budget, because it is about to
+// reboot. Its placements no longer count toward their modules' minimums of available placements.
 func (p *plan) reserveForReboot(i int) {
 	n := &p.nodes[i]
 	for at := range n.planned.Placements {
@@ -427,7 +439,8 @@ func (p *plan) reserveForReboot(i int) {
 	p.markUnavailable(n)
 }
 
-// noteBelowMinimum reports each module that has been up and is now below its minimum.
+// noteBelowMinimum adds a note to the plan's report for each module that has been up, and now has fewer
+// available placements than its minimum.
 func (p *plan) noteBelowMinimum() {
 	for _, mod := range p.order {
 		if mod.desired == nil || mod.available >= mod.pace().Minimum {

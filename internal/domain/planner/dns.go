@@ -32,13 +32,14 @@ type zone struct {
 	servers  []placementRef // running placements of the modules that serve the zone
 	ttl      time.Duration
 	maxWait  time.Duration // the longest that a withdrawal from DNS can delay a stop
-	desired  bool          // a module that serves the zone is desired
+	desired  bool          // the desired version of some module is a DNS server for the zone
 }
 
-// isServed reports whether a desired module serves the zone on some node. z may be nil.
+// isServed reports whether a DNS server for the zone runs on some node, and is meant to stay: the desired
+// version of some module serves DNS. z may be nil.
 func (z *zone) isServed() bool { return z != nil && z.desired && len(z.servers) > 0 }
 
-// A record is the working state of one placement's record.
+// A record is the working state of one placement's DNS record.
 type record struct {
 	api.DNSRecord
 	placementRef
@@ -48,12 +49,12 @@ type record struct {
 	failed    bool   // it was unpublished because the placement failed or its node disconnected
 }
 
-// A condition is what a placement's health means for its record.
+// A condition classifies a placement's health for the decision whether to publish its DNS record.
 type condition int
 
 const (
 	conditionHealthy   condition = iota
-	conditionUnchanged           // healthy when last probed, but its node is held or is applying a change to it
+	conditionUnchanged           // healthy when last probed, but its node is applying a change to it, or is on hold after a database restore
 	conditionRestarting
 	conditionDisconnected
 	conditionDown
@@ -62,7 +63,7 @@ const (
 // isLive reports whether the record is published, and its placement is believed to be serving.
 func (r *record) isLive() bool { return r.Published && r.condition <= conditionUnchanged }
 
-// loadZone loads the parent blueprint's records and updates them. It does nothing in a fleet
+// loadZone loads the parent blueprint's DNS records and updates them. It does nothing in a fleet
 // without a DNS module.
 func (p *plan) loadZone() {
 	served := false
@@ -98,7 +99,8 @@ func (p *plan) loadZone() {
 	p.confirmWithdrawals()
 }
 
-// findServers finds the placements that serve the zone, and how long they can delay a stop.
+// findServers finds the placements that are DNS servers for the zone. It also computes how long the stop
+// of any placement may have to wait for that placement's record to leave DNS.
 func (p *plan) findServers() {
 	z := p.zone
 	if z == nil {
@@ -125,7 +127,8 @@ func (p *plan) findServers() {
 	}
 	z.ttl = max(z.ttl, ttl)
 	if len(z.servers) > 0 {
-		// confirmDeadline allows for two change intervals, and the withdrawal may first wait for one.
+		// Three change intervals can pass: one before the record is withdrawn, because changes are batched,
+		// and two that confirmDeadline allows for the servers to confirm. Clients then cache it for the TTL.
 		z.maxWait = confirmTimeout + 3*z.changeInterval() + ttl
 	}
 }
@@ -170,7 +173,8 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 	}
 	r.placementRef = placement
 	r.Name, r.Address, r.Port = pl.Name, address, port
-	// A new Since alone does not mean a restart, because the end of a live move also changes it.
+	// A restart changes the placement's Since, but so does the end of a live migration. A new Since alone
+	// therefore does not mean a restart.
 	if r.Since != pl.Since && isUnverifiedRestart(pl) {
 		r.Restarting, r.Withdrawal = true, nil
 	}
@@ -200,6 +204,7 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 // removes failed ones. It removes a restarting or disconnected placement only if another one is
 // serving.
 func (p *plan) publish(all []*record) {
+	// A placement is stable if it is serving and is not flapping (isDamped), that is, failing repeatedly.
 	hasStable := slices.ContainsFunc(all, func(r *record) bool {
 		_, pl := p.resolve(r.placementRef)
 		return (r.isLive() || r.condition == conditionHealthy) && !p.isDamped(pl)
@@ -220,14 +225,16 @@ func (p *plan) publish(all []*record) {
 		case !r.Published:
 			r.Published = !p.isFlapping(r)
 		case n.input.Seen.findPlacement(pl.ID, r.at).Failing:
-			// Its last probe failed. Ask for more at once, so that it is found unhealthy within seconds.
+			// The placement still counts as healthy, but its last probe failed. Ask for more probes at once, so
+			// that a real failure is confirmed within seconds.
 			p.requestProbe(n)
 		}
 	}
 
 	if !slices.ContainsFunc(all, (*record).isLive) {
 		// Clients would have nowhere to go. Publish every healthy placement, even a flapping one, and keep
-		// those whose state is unknown. If a placement has just failed, also cancel the withdrawals.
+		// those whose state is unknown. If a placement has just failed, also bring back the healthy
+		// placements that were withdrawn from DNS for a planned stop.
 		for _, r := range all {
 			if r.condition == conditionHealthy && (r.Withdrawal == nil || anyFailed) {
 				r.Published, r.Withdrawal = true, nil
@@ -247,9 +254,9 @@ func (p *plan) publish(all []*record) {
 	}
 }
 
-// hasResponsiveNode reports whether the node of one of the live records has just answered a probe. If
-// not, it probes some of those nodes. Without such an answer, a disconnected node may only mean that
-// the control plane is cut off.
+// hasResponsiveNode reports whether the node of a published and serving placement among the given records
+// has just answered a health probe. If none has, it requests probes from some of those nodes. Until one
+// answers, another node that seems disconnected may be fine, and the control plane itself cut off.
 func (p *plan) hasResponsiveNode(all []*record) bool {
 	if !p.hasPassed(p.zone.next.ReconnectedAt.Add(reconnectGrace)) {
 		return false
@@ -356,7 +363,7 @@ func sameAnswers(a, b api.DNSRecord) bool {
 	return sameNames && samePort && a.Published == b.Published
 }
 
-// reportRecords reports how the records differ from those of the parent blueprint.
+// reportRecords adds to the plan's report how the DNS records differ from those of the parent blueprint.
 func (p *plan) reportRecords(changed bool) {
 	z := p.zone
 	before := make(map[string]*api.DNSRecord, len(z.previous.Records))

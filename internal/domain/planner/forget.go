@@ -19,8 +19,9 @@ const (
 	maxForgetTurn   = 4 * time.Minute
 )
 
-// endTasks drops the stop check and the evacuation of pl, a writable placement that has just ended.
-// It adds a forget task if the module has that command.
+// endTasks drops the stop check and the evacuation of pl, a placement that has just ended. If the module
+// has a forget command, it adds a task to run that command, which tells the application that pl is gone.
+// endTasks modifies pl, so pl must not be shared with the parent blueprint.
 func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	mod := p.moduleState(pl.Module)
 	pl.StopCheck = nil
@@ -29,7 +30,7 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	}
 	pl.Evacuation = nil
 	if pl.Since == 0 {
-		return
+		return // the placement was never started, so the application has nothing to forget
 	}
 	mod.tasks.placementEnded = true
 	if p.hasForgetCommand(mod, pl) {
@@ -62,7 +63,7 @@ func (p *plan) findSurvivor(mod *moduleState, id string) (*node, *api.BlueprintP
 }
 
 // confirmForgotten ends the forget tasks that have succeeded, and those that no placement is left to
-// run.
+// run. A forget task tells the application that an ended placement is gone.
 func (p *plan) confirmForgotten() {
 	for _, mod := range p.modulesWithTasks() {
 		for _, r := range mod.placements {
@@ -102,8 +103,8 @@ func (p *plan) awaitsNextPlacement(mod *moduleState, gone placementRef) bool {
 }
 
 // setForget replaces the forget task of the ended placement r with f, or ends the task if f is nil.
-// The previous survivor gets a new declaration without the task. what follows the placement's name
-// in the report.
+// The node that was asked to run the old task gets a new declaration without it. The plan's report
+// gets a line made of the placement's name and the argument what.
 func (p *plan) setForget(mod *moduleState, r placementRef, f *api.Forget, what string) {
 	n, pl := p.resolve(r)
 	if survivorNode, survivor := p.findSurvivor(mod, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
@@ -128,8 +129,9 @@ func (p *plan) updateForgets(mod *moduleState) {
 	}
 }
 
-// updateForget assigns the forget task of placement r to a survivor, if it has no usable one or the
-// current one has run out of time. It reports what the task waits for.
+// updateForget chooses a survivor, a remaining placement of the same module, to run the forget task of
+// the ended placement r. It keeps the survivor that is already chosen, unless that one cannot run the task,
+// or has run out of time and another is available. It adds what the task waits for to the plan's report.
 func (p *plan) updateForget(mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	f, survivors := *pl.Forget, p.usableSurvivors(mod)
@@ -150,8 +152,8 @@ func (p *plan) updateForget(mod *moduleState, r placementRef) {
 	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, survivorNode, survivor).Output)
 }
 
-// canForget reports whether pl can be a survivor: it is declared as running, and its version has a
-// forget command.
+// canForget reports whether pl can run the forget command for an ended placement of its module: pl is
+// declared as running, and its version has that command.
 func (p *plan) canForget(pl *api.BlueprintPlacement) bool {
 	return pl.Declared() && p.versionOf(pl).Commands().Forget != nil
 }
@@ -166,9 +168,9 @@ func (p *plan) usableSurvivors(mod *moduleState) (all []placementRef) {
 	return all
 }
 
-// nextSurvivor returns the survivor to ask after all[current]. current is -1 if there is none yet.
-// The first attempts prefer a survivor that is serving, is not evacuating, and is on another node.
-// Later attempts try all survivors in turn.
+// nextSurvivor returns which of the given placements to ask next to run a forget command. The argument
+// current is the index of the one that was asked last, or -1. The first attempts prefer a placement that
+// is serving, is not evacuating, and is on another node than the last one. Later attempts try all in turn.
 func (p *plan) nextSurvivor(all []placementRef, current, attempts int) placementRef {
 	const selectiveAttempts = 3
 	if attempts < selectiveAttempts {
@@ -183,8 +185,8 @@ func (p *plan) nextSurvivor(all []placementRef, current, attempts int) placement
 	return all[(current+1)%len(all)]
 }
 
-// forgetState returns the state of the forget task for the ended placement gone. survivor, on node
-// n, is the placement that runs the task. Both may be nil.
+// forgetState returns the state of the forget task of an ended placement, the argument gone. The argument
+// survivor is the placement that runs the task, and n is its node. Those two may be nil.
 func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintPlacement) api.TaskResult {
 	switch {
 	case gone.Forget.Survivor == "" && gone.State == api.PlacementRemoved && !gone.Gone():

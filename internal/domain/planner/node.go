@@ -44,8 +44,8 @@ func (n *node) editPlacement(at int) *api.BlueprintPlacement {
 }
 
 // bumpGeneration returns the generation of the node's new declaration, allocating it on
-// first use. It exceeds every generation the agent may have received, so that even a
-// restored blueprint is accepted.
+// first use. The result exceeds every generation that the agent may have received, so that the agent
+// accepts the declaration even after the database was restored from a backup.
 func (n *node) bumpGeneration() int64 {
 	if n.newGeneration == 0 {
 		n.newGeneration, n.changed = max(n.planned.Generation, n.generationFloor())+1, true
@@ -99,9 +99,9 @@ func (n *node) hasLeftFleet() bool {
 	return n.input != nil && (n.input.Policy == api.PolicyExpunged || n.input.State == api.NodeDecommissioned)
 }
 
-// findPlacement returns the observed state of the placement with the given ID, or nil. at is its
-// index in the blueprint's node. That index is tried first, because both lists usually have the same
-// order.
+// findPlacement returns the observed state of the placement with the given ID, or nil. The argument
+// at is the placement's index among the node's placements in the blueprint. That index is tried first,
+// because s.Placements usually has the same order as the blueprint.
 func (s *Seen) findPlacement(id string, at int) *SeenPlacement {
 	if at < len(s.Placements) && s.Placements[at].ID == id {
 		return &s.Placements[at]
@@ -162,7 +162,7 @@ func (d *Disk) isFreeInService() bool {
 }
 
 // isAvailable reports whether placement pl is declared as running, and its agent has applied that
-// declaration and reports it as healthy and caught up. at is the placement's index on the node.
+// declaration and reports it as healthy and caught up. The argument at is pl's index on the node.
 func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if !pl.Declared() || !n.isReachable() || pl.IsIncoming() {
 		return false
@@ -175,12 +175,13 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if seen == nil || !seen.Healthy || !seen.CaughtUp {
 		return false
 	}
-	// wasLastSeenHealthy passes a Since of 0 to accept a probe of an earlier revision.
+	// A health probe from before the placement's latest change does not count, unless the caller has set
+	// pl.Since to 0, as wasLastSeenHealthy does.
 	return (!seen.Outdated || pl.Since == 0) && n.canRun(pl, seen)
 }
 
-// canRun reports whether a placement's disks are attached, and its guest, if it has one, has not
-// stopped.
+// canRun reports whether a placement's disks are attached, and its virtual machine, if it has
+// one, has not stopped.
 func (n *node) canRun(pl *api.BlueprintPlacement, seen *SeenPlacement) bool {
 	if seen.Guest != nil && seen.Guest.State == resource.GuestStopped {
 		return false
@@ -208,15 +209,15 @@ func (n *node) isDoubtful(at int) bool {
 }
 
 // servesInRevertedForm reports whether the agent has reverted the latest change to a placement, and the
-// placement works in its earlier form. Like a doubtful placement, it does not count as available,
-// but stopping it needs the budget.
+// placement works in its earlier form. Such a placement does not count as available, but may
+// be stopped only if the disruption budget allows.
 func (n *node) servesInRevertedForm(at int) bool {
 	pl := &n.planned.Placements[at]
 	return n.isStartReverted(pl) && n.wasLastSeenHealthy(pl, at)
 }
 
-// isDoubtfulButPassing reports whether a placement is doubtful or reverted, but has passed its
-// latest probe.
+// isDoubtfulButPassing reports whether the node's placement at the given index has passed its latest
+// health probe, although its state is unclear (see isDoubtful) or the agent has reverted its latest change.
 func (n *node) isDoubtfulButPassing(at int) bool {
 	if n.servesInRevertedForm(at) {
 		return !n.seen().findPlacement(n.planned.Placements[at].ID, at).Failing
@@ -290,7 +291,7 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 	}
 }
 
-// lagReason explains why the agent has not reconciled the given generation.
+// lagReason explains why the agent has not applied the given generation of the node's declaration.
 func (n *node) lagReason(generation int64) string {
 	switch s := n.seen(); {
 	case n.isUnapproved():
@@ -315,9 +316,9 @@ func reasonSuffix(reason string) string {
 	return ": " + reason
 }
 
-// nextID returns the ID for the node's next placement, of the named module. The module is part of
-// the ID because restoring the database sets the counter back. An agent must not mistake a new
-// placement for one of another module that the database has lost.
+// nextID returns the ID for the node's next placement, of the named module. The ID is derived from a
+// per-node counter and the module's name. The counter alone would repeat after the database is restored
+// from a backup, and an agent could then mistake a new placement for an earlier one of another module.
 func (n *node) nextID(seed uint64, moduleName string) string {
 	n.planned.IDCounter++
 	return deriveID(seed, n.planned.IDCounter, n.planned.ID+"/"+moduleName)

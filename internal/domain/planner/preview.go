@@ -90,8 +90,9 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 	return in
 }
 
-// simulateApply updates the node as if its agent had applied planned, its entry in blueprint b. A
-// disconnected, held or expunged agent applies nothing.
+// simulateApply updates the node as if its agent had applied the node's entry in blueprint b, which is
+// the argument planned. The agent applies nothing if the node is disconnected, expunged, or on hold after
+// a database restore.
 func (n *Node) simulateApply(b *api.Blueprint, planned *api.BlueprintNode) {
 	isLeaving := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
 	if planned.State != api.NodeDecommissioned || isLeaving {
@@ -130,7 +131,8 @@ func (n *Node) simulateApply(b *api.Blueprint, planned *api.BlueprintNode) {
 		if g := b.Guest(pl.Guest); g != nil {
 			next.Guest = previewGuest(g, pl.ID)
 		}
-		// A placement that has failed does not recover unless it is restarted, which raises its Since.
+		// Assume that a failed placement stays failed, unless this blueprint restarts it. A restart raises
+		// pl.Since above the generation that the agent has already applied.
 		if last := n.Seen.findPlacement(pl.ID, i); n.Seen.Reconciled >= pl.Since && showsFailure(last, pl) {
 			next = *last
 		}
@@ -143,8 +145,8 @@ func (n *Node) simulateApply(b *api.Blueprint, planned *api.BlueprintNode) {
 	n.Seen = &seen
 }
 
-// showsFailure reports whether seen, the report on placement pl, shows a real failure rather than a
-// placement that is still starting or migrating. seen may be nil.
+// showsFailure reports whether the agent's report on placement pl shows a real failure rather than a
+// placement that is still starting or migrating. The report may be nil.
 func showsFailure(seen *SeenPlacement, pl *api.BlueprintPlacement) bool {
 	if seen == nil || seen.Healthy || seen.Outdated {
 		return false

@@ -7,22 +7,25 @@ import (
 	"muster.internal/api"
 )
 
-// maxDifferences is how many versions an agent may miss before it gets a snapshot.
+// maxDifferences is how many differences between versions a Log keeps. An agent that has missed more
+// receives the whole set instead.
 const maxDifferences = 64
 
-// A Log is the newest version of a set, with the differences that led to it. Everything in it is
-// encoded once, however many agents receive it. It is immutable, and the zero value is empty.
+// A Log holds the newest version of a Set (the DNS zone or the overlay's peer list), with the differences
+// that led to that version. The set and the differences are encoded as JSON once, however many agents
+// receive them. A Log is immutable, and the zero value is empty.
 type Log struct {
 	newest   Set
 	snapshot json.RawMessage
-	bases    []string          // the digest before each difference
+	bases    []string          // bases[i] is the digest of the set to which changes[i] applies
 	changes  []json.RawMessage // oldest first
 }
 
 // Version returns the newest version, or 0.
 func (l Log) Version() int64 { return l.newest.Version }
 
-// Append returns a new log whose newest version is next. Versions may have been skipped in between.
+// Append returns a new log whose newest version is the given set. Its version number need not directly
+// follow l.Version().
 func (l Log) Append(next Set) Log {
 	out := Log{newest: next, snapshot: encode(next.Entries)}
 	if l.Version() == 0 {
@@ -56,15 +59,15 @@ func encode(entries map[string]string) json.RawMessage {
 	return text
 }
 
-// Update returns the update of the set called name for an agent whose copy has the version has. needed
-// is false if the log is empty, or if the copy is current or ahead. A copy can be ahead because another
-// replica saw the change sooner.
+// Update returns the update that brings an agent's copy of the named set from the given version to the
+// newest one. The result needed is false if the log is empty, or if the agent's copy is current or ahead.
+// A copy can be ahead because another replica saw the change sooner.
 func (l Log) Update(name string, has api.SharedVersion) (u api.SharedUpdate, needed bool) {
 	if has.Version > l.Version() || has == l.newest.SharedVersion || l.Version() == 0 {
 		return u, false
 	}
 	u = api.SharedUpdate{Name: name, SharedVersion: l.newest.SharedVersion, Base: has.Digest}
-	if has.Digest == u.Digest { // only the version differs, as after a restore
+	if has.Digest == u.Digest { // only the version number differs, as after a restore of the database
 		return u, true
 	}
 

@@ -26,9 +26,9 @@ type Records struct {
 func join(all *Records) []*api.MachineRecords {
 	var servers []*api.MachineRecords
 	byUUID, byMAC := map[string]*api.MachineRecords{}, map[string]*api.MachineRecords{}
-	// serverFor returns found, or a new server if found is nil. It also assigns to that server those of the MAC
-	// addresses that no other server has yet. Registrations are joined first, so that a conflicting machine
-	// cannot take their MAC addresses.
+	// serverFor returns its first argument, or a new server if that is nil. It also assigns each of the given
+	// MAC addresses to the returned server, unless another server already has the address. Registrations are
+	// joined first, so that a registered machine keeps its MAC addresses if another machine reports them too.
 	serverFor := func(found *api.MachineRecords, macs ...string) *api.MachineRecords {
 		if found == nil {
 			found = new(api.MachineRecords)
@@ -53,7 +53,7 @@ func join(all *Records) []*api.MachineRecords {
 		serverFor(s, m.MACs...).Identity = m
 	}
 	for i := range all.Nodes {
-		// A server gets its live node, or else its newest. The live node need not be the newest, because a
+		// A server gets its node that is not decommissioned, or else its newest. The two can differ, because a
 		// machine can take over a node that is older than its own former nodes.
 		if s := byUUID[all.Nodes[i].ServerUUID]; s != nil && (s.Node == nil || s.Node.State == api.NodeDecommissioned) {
 			s.Node = &all.Nodes[i]
@@ -143,7 +143,8 @@ func (s *server) view(now time.Time) api.MachineView {
 	}
 	nodeName := node.Hostname
 	if registration.State == api.AwaitingSetup {
-		// Any node is from before a reset. If its name was kept, the registration has that name.
+		// If a machine that awaits setup has a node, that node is from before the machine was reset, so ignore
+		// the node's name. If the name was kept, the registration has it too.
 		nodeName = ""
 	}
 	v.Name = cmp.Or(registration.Hostname, nodeName, expected.Hostname, v.Serial, registration.ServerUUID, s.boot.MAC,
@@ -165,7 +166,8 @@ func (s *server) view(now time.Time) api.MachineView {
 		v.MAC = v.MACs[0]
 	}
 	if l := node.Link; l != nil && node.State != api.NodeDecommissioned {
-		// A held node's key is revoked, so the node counts as disconnected however recently it connected.
+		// While node.Held is set, the node's key is revoked, so the node counts as disconnected however recently
+		// it connected.
 		v.Connected = l.Linked && node.Held == ""
 		v.LastLinked = l.LastLinked
 		v.RunningImage, v.AgentVersion = l.Image.Name, l.Version
@@ -183,7 +185,8 @@ type Hardware struct {
 }
 
 // SummarizeHardware returns the totals of an inventory, and the names in it by which a search finds the machine:
-// its BMC's address, its disks' serial numbers, its switches, and its foreign workloads.
+// its BMC's address, its disks' serial numbers, the switches that it is cabled to, and the workloads on it that
+// muster does not manage.
 func SummarizeHardware(h api.Hardware) Hardware {
 	sum := api.HardwareSummary{MemoryMiB: h.MemoryMiB, DiskCount: len(h.Disks)}
 	names := []string{h.BMCAddress}

@@ -1,4 +1,5 @@
-// Package work says which kinds of work on a machine exclude each other, and which command ends a wait.
+// Package work says which kinds of work on a machine exclude each other, and which command an operator can
+// run to end work that is in the way.
 package work
 
 // A Kind is a kind of work on a machine.
@@ -39,15 +40,18 @@ const (
 	End    Outcome = 'E' // the current work ends when the new work is carried out, and not before
 )
 
-// table has a row for the new work, and a column for the current work, in the order of the kinds.
+// table holds the Outcome for each pair of kinds. The row is the new work, and the column is the machine's
+// current work, both in the order of the Kind constants.
 //
 // Work of the same kind has further rules of its own: a node is in one unfinished rollout, a BMC has one
 // pending action, and a disk has one erasure. A repeated request changes nothing.
 //
-// An erasure resumes after the machine restarts, and the erasure of a whole machine even begins with a
-// restart. A forced reboot or a power cut ends a requested reboot only if the agent has not received that
-// request yet. A queued power cut consults the table again when it starts, so a setup that began in the
-// meantime ends it.
+// A forced reboot or forced power cut may interrupt an erasure, because an erasure resumes after the machine
+// restarts. The erasure of a whole machine even begins with a restart.
+//
+// A forced reboot or a power cut ends a requested reboot only if the agent has not received that request
+// yet. A queued power cut consults the table again when it starts, so it is dropped if a setup has begun
+// while it was queued.
 var table = [KindCount]string{
 	//               setup
 	//               | planned erasure
@@ -73,7 +77,8 @@ var table = [KindCount]string{
 	Fence:          ". . . . E . E E . . .",
 }
 
-// Decide returns what happens when work is requested on a machine that is busy with the work current.
+// Decide returns what happens when work of the first kind is requested on a machine that is busy with work
+// of the second kind.
 func Decide(requested, current Kind) Outcome {
 	return Outcome(table[requested][2*current]) // each column takes a letter and a space
 }

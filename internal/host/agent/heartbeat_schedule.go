@@ -37,7 +37,7 @@ func ScheduleHeartbeat(nextSeconds int, err error, failures int, jitter float64)
 		}
 		return NextHeartbeat{After: withJitter(after, jitter)}
 	}
-	share := func(d time.Duration) time.Duration { return time.Duration(jitter * float64(d)) }
+	randomPartOf := func(d time.Duration) time.Duration { return time.Duration(jitter * float64(d)) }
 	var message string // only the first of consecutive failures is logged
 	var p *api.Problem
 	if errors.As(err, &p) {
@@ -47,11 +47,11 @@ func ScheduleHeartbeat(nextSeconds int, err error, failures int, jitter float64)
 				message = fmt.Sprintf("the control plane rejected this machine's credential (%s); "+
 					"leaving the machine unchanged and retrying every few minutes", p.Error())
 			}
-			return NextHeartbeat{After: rejectedRetryInterval + share(rejectedRetryInterval), Message: message}
+			return NextHeartbeat{After: rejectedRetryInterval + randomPartOf(rejectedRetryInterval), Message: message}
 		case p.Code == api.CodeTooMany, p.Code == api.CodeUnavailable:
 			if p.RetryAfter > 0 {
 				after := heartbeatDelay(p.RetryAfter)
-				return NextHeartbeat{After: after + share(after)}
+				return NextHeartbeat{After: after + randomPartOf(after)}
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func ScheduleHeartbeat(nextSeconds int, err error, failures int, jitter float64)
 		message = fmt.Sprintf("request to the control plane failed, retrying: %v", err)
 	}
 	limit := backoff.Delay(minBackoff, maxBackoff, failures)
-	return NextHeartbeat{After: minHeartbeat + share(limit), Message: message}
+	return NextHeartbeat{After: minHeartbeat + randomPartOf(limit), Message: message}
 }
 
 // heartbeatDelay converts a positive number of seconds from the control plane to a delay of at most

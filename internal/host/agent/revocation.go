@@ -14,9 +14,12 @@ import (
 // maxRevocations is the number of revocations that the agent keeps. The oldest are dropped first.
 const maxRevocations = 4096
 
-// revocationsAfter returns the revocations once d has replaced the newest declaration. It adds the
-// access that d takes away, and drops the access that d grants again by a later decision.
+// revocationsAfter returns the records of revoked access (accounts, SSH keys and group memberships) that
+// the agent must keep once d has replaced its newest declaration. It adds a record for each access that d
+// takes away. It drops a record if d grants that access again, unless the grant is older than the revocation.
 func (h PersistedState) revocationsAfter(d *resource.Declaration) []resource.Revocation {
+	// A declaration has one part for each placement, and one, OwnPart, for the resources that are declared
+	// directly on the node.
 	oldParts, newParts := h.Sent().Split(), d.Split()
 	ownVersion := newParts[resource.OwnPart].Version
 
@@ -54,7 +57,7 @@ func (h PersistedState) revocationsAfter(d *resource.Declaration) []resource.Rev
 		}
 	}
 
-	// Merge these with the earlier revocations, keeping the highest version for each access.
+	// Merge the added revocations with the earlier ones, keeping the highest version for each access.
 	all := slices.Clone(h.Revocations)
 	position := map[resource.Access]int{}
 	for i, r := range all {

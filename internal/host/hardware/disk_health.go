@@ -20,7 +20,7 @@ import (
 
 const (
 	// smartInterval is the least time between two runs of smartctl for a disk. An NVMe drive
-	// is asked in every round, because that needs no process.
+	// is checked on every call of DiskChecker.Start, because that takes only an ioctl.
 	smartInterval       = 5 * time.Minute
 	diskCheckTimeout    = 30 * time.Second
 	maxConcurrentChecks = 4
@@ -28,7 +28,7 @@ const (
 	timeoutReason = "its check timed out"
 )
 
-// A DiskChecker asks drives for their health in the background, and keeps the last verdicts.
+// A DiskChecker asks drives for their health in the background, and keeps each drive's latest result.
 // No method waits for a drive longer than diskCheckTimeout.
 type DiskChecker struct {
 	check   func(context.Context, api.Disk) (api.DiskCondition, string)
@@ -42,13 +42,13 @@ type DiskChecker struct {
 type diskCheck struct {
 	condition api.DiskCondition
 	reason    string
-	timedOut  bool      // the next round repeats the check, because the machine may only have been busy
-	at        time.Time // when the verdict was reached
+	timedOut  bool      // the next call of Start repeats the check, because the machine may only have been busy
+	at        time.Time // when condition and reason were determined
 	askedAt   time.Time
 	running   bool // stays set while a check hangs, so that processes do not pile up
 }
 
-// NewDiskChecker returns a checker that calls changed when a verdict changes.
+// NewDiskChecker returns a checker that calls the given function whenever a disk's health changes.
 func (m *System) NewDiskChecker(changed func()) *DiskChecker {
 	return newDiskChecker(m.checkDisk, changed)
 }
@@ -57,8 +57,9 @@ func newDiskChecker(check func(context.Context, api.Disk) (api.DiskCondition, st
 	return &DiskChecker{check: check, changed: changed, slots: make(chan struct{}, maxConcurrentChecks)}
 }
 
-// Start starts the checks that are due or, if all is set, a check of every disk. It drops the verdicts on
-// disks that are not listed. wait returns when the started checks have ended or timed out.
+// Start starts the health checks that are due for the given disks or, if the argument all is true, a check
+// of every one. It forgets the results for all other disks. The returned function waits until the started
+// checks have ended or timed out.
 func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wait func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,7 +67,7 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 	known := c.disks
 	c.disks = map[string]*diskCheck{}
 	for _, d := range disks {
-		if d.Unusable != "" { // drop the disk's verdict, so that it is checked as soon as it recovers
+		if d.Unusable != "" { // forget the disk's last result, so that the disk is checked as soon as it recovers
 			continue
 		}
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
@@ -114,8 +115,8 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	} else {
 		next.at = time.Now()
 	}
-	// After a pause in the checks, the last verdict may have been reported as too old. A fresh verdict
-	// then counts as a change even if it is the same.
+	// After a long gap between checks, the disk's previous result may have been reported as too old. A new
+	// result then counts as a change even if it is the same, so that it gets reported.
 	changed := k.condition != next.condition || k.reason != next.reason || next.at.Sub(k.at) >= api.DiskVerdictInterval
 	k.condition, k.reason = next.condition, next.reason
 	k.at, k.askedAt = next.at, time.Now()
@@ -126,7 +127,7 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	}
 }
 
-// Verdict returns the last verdict on a disk.
+// Verdict returns the result of a disk's latest health check, or DiskPending if none has finished yet.
 func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -181,7 +182,8 @@ func readHealthLog(device string) ([]byte, error) {
 		healthLog     = 0x02
 		healthLogSize = 512
 	)
-	// The kernel gets the buffer's address as a number, so it must not be Go's memory.
+	// The kernel gets the buffer's address as a number, so the buffer must be outside the memory that Go
+	// may move or free.
 	log, err := unix.Mmap(-1, 0, healthLogSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil, err

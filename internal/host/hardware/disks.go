@@ -45,7 +45,7 @@ func ReadAllDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	for _, e := range entries {
 		d, ok := readDisk(sys, e.Name(), used)
 		if ok {
-			d.Path = path.Join(dev, strings.ReplaceAll(e.Name(), "!", "/"))
+			d.Path = path.Join(dev, strings.ReplaceAll(e.Name(), "!", "/")) // sysfs writes "/" in a device name as "!"
 			disks = append(disks, d)
 		}
 	}
@@ -55,7 +55,7 @@ func ReadAllDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 }
 
 // emptyNVMeDrives returns, as unusable disks, the local NVMe controllers that have no namespace among
-// disks. They are worth listing, because the data of a detached namespace is still on the drive.
+// the given disks. Such controllers are worth listing, because the data of a detached namespace is still on the drive.
 func emptyNVMeDrives(sys fs.FS, dev string, disks []api.Disk) (all []api.Disk) {
 	controllers, _ := fs.Glob(sys, "class/nvme/nvme*")
 	for _, dir := range controllers {
@@ -318,8 +318,8 @@ func usersOfDisk(sys fs.FS, dir string, used map[string]api.Content) []api.Conte
 	return all
 }
 
-// useByHolder describes the use of a disk by holder, a block device that is stacked on top of it. If the
-// holder is one of muster's encrypted volumes and is mounted, the disk counts as mounted at that path.
+// useByHolder describes how a disk is used by the named block device, which is stacked on top of the disk.
+// If that device is one of muster's encrypted volumes and is mounted, the disk counts as mounted there too.
 func useByHolder(sys fs.FS, holder string, used map[string]api.Content) api.Content {
 	if p, ok := ReadMapping(sys, holder); ok {
 		for _, key := range []string{p.Number, p.Device, MappingPrefix + p.ID} {

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// neighborHold is the least time between two changes of a NIC's neighbor, each of which is a
-	// report to the control plane.
+	// neighborHold is the least time between two changes of a NIC's LLDP neighbor, because each change
+	// causes a report to the control plane.
 	neighborHold = 30 * time.Second
 	// framePause is the delay between reading two LLDP frames. If they arrive faster, the kernel drops
 	// the excess, so a flood costs the agent little.
@@ -61,6 +61,7 @@ func (p *switchPort) observe(n api.Neighbor, ttl time.Duration, now time.Time) (
 		p.neighbor, p.changed = n, now
 	}
 	if same || changed {
+		// Remember the neighbor for its announced TTL, but for at least 30 seconds and at most 10 minutes.
 		p.expires = now.Add(min(max(ttl, neighborHold), 20*neighborHold))
 	}
 	return changed
@@ -77,7 +78,7 @@ func (w *NeighborWatcher) Annotate(nics []api.NIC) []api.NIC {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	nics = slices.Clone(nics)
-	gone := maps.Clone(w.ports) // a NIC that returns, like a BMC's after its reset, has a new index
+	gone := maps.Clone(w.ports) // by index; a NIC that reappears, as a BMC's does after a reset, gets a new index
 	for i := range nics {
 		nics[i].Neighbor = nil
 		index, err := strconv.Atoi(ReadAttribute(w.m.Sys, path.Join("class/net", nics[i].Name, "ifindex")))
@@ -126,7 +127,7 @@ func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) 
 	go func() {
 		frame := make([]byte, 1514) // the largest ordinary Ethernet frame
 		for ctxtime.Sleep(ctx, framePause) == nil {
-			size, _ := socket.Read(frame) // a read fails once whenever the link goes down, and later reads work again
+			size, _ := socket.Read(frame) // ignore errors: a read fails once whenever the link goes down, and later reads work again
 			n, ttl, err := lldp.Parse(frame[:size])
 			if err != nil {
 				continue

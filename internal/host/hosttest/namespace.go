@@ -13,8 +13,8 @@ import (
 )
 
 // InNamespaces reruns the test in a child process with new namespaces, which flags selects as for
-// clone(2). In the child, it calls before and returns true. In the parent, it waits for the child, calls
-// leave to clean up, takes over the child's result and returns false.
+// clone(2). In the child, it calls the function before and returns true. In the parent, it waits for the
+// child, calls the function leave to clean up, fails or skips the test if the child did, and returns false.
 func InNamespaces(t *testing.T, flags uintptr, before func(), leave func()) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {

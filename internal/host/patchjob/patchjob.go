@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A Func carries out a valid instruction on a machine with the declaration d, which may be nil. It
-// leaves the result's ID empty.
+// A Func carries out a valid patch instruction. d is the machine's declaration, and may be nil. A Func
+// leaves the result's ID empty, because the Runner sets it.
 type Func func(i api.PatchInstruction, d *resource.Declaration) api.PatchResult
 
 // A ControlPlane receives the results of patch instructions.
@@ -24,8 +24,8 @@ type ControlPlane interface {
 	LinkPatch(ctx context.Context, r api.PatchResult) error
 }
 
-// A Runner carries out one instruction at a time. It saves nothing: the control plane repeats an
-// instruction until it has the result, and repeating one is harmless.
+// A Runner carries out one patch instruction at a time. It saves nothing to disk, because the control plane
+// resends an instruction until it has received the result, and carrying one out twice is harmless.
 type Runner struct {
 	ctx   context.Context
 	patch Func
@@ -46,9 +46,9 @@ func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
 	return &Runner{ctx: ctx, patch: patch, log: log}
 }
 
-// BeginApply must be called before d is applied. It waits until no installation is running, and keeps any
-// from starting until end is called with the apply's result. Otherwise the apply would take a package that
-// is being replaced for a missing one.
+// BeginApply must be called before d is applied. It waits until no package updates are being installed, and
+// keeps any installation from starting until the returned function is called with the apply's result.
+// Otherwise the apply would mistake a package that is being replaced for a missing one.
 func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
 	r.changing.Lock()
 	r.SetDeclaration(d)
@@ -66,7 +66,8 @@ func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, 
 // only for api.PatchInstall, because the runner then holds the lock that guards the list.
 func (r *Runner) Faulty() []resource.Ref { return r.faulty }
 
-// applyWait is how long the main loop may take to begin an apply. The apply itself has no limit.
+// applyWait is how long AwaitApply waits for the agent's main loop to begin applying the declaration. Once
+// the apply has begun, it has no time limit.
 const applyWait = 5 * time.Minute
 
 // AwaitApply pauses an installation so that an apply can run. It calls request to ask for the apply, and
@@ -88,7 +89,8 @@ func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) 
 	return report, err
 }
 
-// SetDeclaration sets the declaration whose packages later instructions respect.
+// SetDeclaration sets the declaration that is passed to the Func for later instructions. It matters because
+// a declaration can fix the version of a package.
 func (r *Runner) SetDeclaration(d *resource.Declaration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,7 +108,7 @@ func (r *Runner) Patching() string {
 }
 
 // Start begins the patch instruction in a poll's response, if there is a new one. If an earlier instruction
-// is still running, the new one follows it. From now on, results are sent to plane.
+// is still running, the new one follows it. From now on, results are sent to the given ControlPlane.
 func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -128,7 +130,7 @@ func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 }
 
 // run carries out the instruction i and reports its result. It then goes on with the newest instruction that
-// has arrived meanwhile, until there is none.
+// arrived while i was running, and so on until there is none.
 func (r *Runner) run(i *api.PatchInstruction) {
 	for i != nil && r.ctx.Err() == nil {
 		r.report(i, r.carryOut(*i))

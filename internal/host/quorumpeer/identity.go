@@ -11,11 +11,12 @@ import (
 	"muster.internal/internal/domain/quorum"
 )
 
-// protocol names the framing in TLS's protocol negotiation (RFC 7301).
+// protocol is the ALPN name (RFC 7301) of the protocol that the members of a trust quorum speak over TLS.
 const protocol = "muster-quorum/1"
 
-// An identity is a member's key pair. Its certificate only carries the key and the node's ID. Nobody
-// checks its issuer or its dates, so members recognize each other after any time without power.
+// An identity is the key pair of a trust quorum's member. Its self-signed certificate only carries the
+// public key and the node's ID. Nobody checks the certificate's issuer or dates, so members still recognize
+// each other however long they have been powered off.
 type identity struct {
 	id          quorum.MemberID
 	public      ed25519.PublicKey
@@ -36,8 +37,8 @@ func newIdentity(node string, seed []byte) (*identity, error) {
 	return &identity{quorum.NewMemberID(node, public), public, tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}}, nil
 }
 
-// tlsConfig returns a configuration for mutual TLS that accepts only the peer want. If want is empty, it
-// accepts any peer with an Ed25519 key, and the caller must check whether that peer is a member.
+// tlsConfig returns a configuration for mutual TLS that accepts only the peer with the given ID. If the ID is
+// empty, it accepts any peer with an Ed25519 key, and the caller must check whether that peer is a member.
 func (i *identity) tlsConfig(want quorum.MemberID) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, SessionTicketsDisabled: true,

@@ -76,14 +76,14 @@ func (m *PoolManager) Disks() ([]api.Disk, error) {
 	return disks, err
 }
 
-// Pools returns the pools on the disks that have muster's pool name.
+// Pools returns the pools named api.PoolName that are on the machine's disks.
 func (m *PoolManager) Pools() ([]agent.Pool, error) {
 	_, pools, err := m.survey()
 	return pools, err
 }
 
-// survey reads every disk and its contents. It opens the pools with muster's pool name
-// to read which machine owns each (its stamp), and adds that to the contents.
+// survey reads every disk and its contents. It opens each pool named api.PoolName to read the pool's stamp,
+// which is the UUID of the machine that owns it, and adds the stamp to the contents of the pool's disks.
 func (m *PoolManager) survey() ([]api.Disk, []agent.Pool, error) {
 	disks, err := m.ScanDisks()
 	if err != nil {
@@ -165,7 +165,8 @@ func (m *PoolManager) Destroy(p agent.Pool) error {
 	return k.destroy(p)
 }
 
-// Wipe erases the approved contents of the planned disks.
+// Wipe erases the on-disk signatures, such as those of file systems, on the disks that the approved plan
+// makes members of the pool.
 func (m *PoolManager) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
 		if err := m.wipe(d); err != nil {
@@ -175,7 +176,7 @@ func (m *PoolManager) Wipe(p api.SetupPlan) error {
 	return nil
 }
 
-// wipe erases the signatures on a disk, provided that its path still leads to it.
+// wipe erases the signatures on a disk, provided that d.Path still refers to that same disk.
 func (m *PoolManager) wipe(d api.Disk) error {
 	return ondisk.Wipe(d.Path, d.Size, func(f *os.File) error { return m.CheckOpenDisk(d, f) })
 }
@@ -235,7 +236,7 @@ func (m *PoolManager) credentialPath() string {
 
 // checkUnused fails if the kernel is using the disk or one of its partitions.
 func checkUnused(path string) error {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0)
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0) // on a block device, O_EXCL fails if it is in use
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ type MemberDriver struct{ m *PoolManager }
 // NewMemberDriver returns a driver for the open pool of m.
 func NewMemberDriver(m *PoolManager) MemberDriver { return MemberDriver{m} }
 
-// open returns the state of the machine's pool and its editor. It fails if no pool is open.
+// open returns an editor for the machine's pool, and the pool's current state. It fails if no pool is open.
 func (k MemberDriver) open() (poolEditor, *inventory.Pool, error) {
 	editor, p, err := k.m.openPool()
 	if err != nil {
@@ -115,8 +115,8 @@ func (k MemberDriver) AddDisk(want *resource.PoolMember) error {
 	return awaitFullMember(k.open, want.Identity, backgroundWait)
 }
 
-// awaitFullMember waits until a disk that was added to the pool holds all of its data. It calls open to read the
-// pool's state, and returns errCopyInProgress if the disk is not ready within timeout.
+// awaitFullMember waits until the pool has finished copying data to a newly added disk. It calls the function
+// open to read the pool's state, and returns errCopyInProgress if the disk is not ready within timeout.
 func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity string, timeout time.Duration) error {
 	rebalanced := false
 	for end := time.Now().Add(timeout); ; time.Sleep(200 * time.Millisecond) {
@@ -162,6 +162,7 @@ func (k MemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *r
 	if err != nil {
 		return err
 	}
+	// Check that the disk is blank, or holds only leftovers of this pool or machine, in which case it is stale.
 	stale, err := freeForPool(p, k.m.UUID, f, d.Size)
 	f.Close() // the pool tools need exclusive access
 	if err == nil {

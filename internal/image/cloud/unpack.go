@@ -20,8 +20,9 @@ var errNoDiskInTar = errors.New("it is a tar archive that does not begin with a 
 
 func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
 
-// unpack returns a temporary file with the disk that file holds in compressed form or as the first entry of
-// a tar archive. The caller closes it. It returns nil if there is nothing to unpack.
+// unpack extracts a disk image from the given file, which holds it in compressed form or as the first entry
+// of a tar archive. It returns a temporary file with the disk image, which the caller must close. It returns
+// nil if the given file is neither compressed nor a tar archive.
 func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
 	source := io.NewSectionReader(file, 0, size)
 	r := bufio.NewReaderSize(source, 1<<20)
@@ -90,7 +91,8 @@ func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_
 	return out, nil
 }
 
-// A sparseFile leaves holes in place of zeros, of which a raw image mostly consists.
+// A sparseFile is a file whose Write leaves a hole for each block of zeros. That saves space, because a raw
+// disk image is mostly zeros.
 type sparseFile struct {
 	*os.File
 	size int64

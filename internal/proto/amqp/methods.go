@@ -363,7 +363,7 @@ func (m *BasicDeliver) codeFields(c *coder) {
 	c.shortstr(&m.Key)
 }
 
-// BasicAck acknowledges one delivery, or all up to it.
+// BasicAck acknowledges one delivery or, if Multiple is set, all deliveries up to and including it.
 type BasicAck struct {
 	DeliveryTag uint64
 	Multiple    bool
@@ -387,7 +387,8 @@ func (m *BasicReject) codeFields(c *coder) {
 	c.bits(&m.Requeue)
 }
 
-// BasicNack rejects one delivery, or all up to it (a RabbitMQ extension).
+// BasicNack rejects one delivery or, if Multiple is set, all deliveries up to and including it. It is a
+// RabbitMQ extension.
 type BasicNack struct {
 	DeliveryTag       uint64
 	Multiple, Requeue bool

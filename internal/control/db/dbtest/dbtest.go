@@ -26,6 +26,7 @@ var template = sync.OnceValues(func() (*db.DB, error) {
 // called. The databases that this package creates lack the added migration. Parallel tests must not
 // call AddMigration.
 func AddMigration(version int64, statement string) (remove func(), err error) {
+	// Create the template database now, so that it does not get the added migration.
 	if _, err := template(); err != nil {
 		return nil, err
 	}
@@ -68,7 +69,7 @@ var cachedFile struct {
 	content []byte
 }
 
-// templateFile returns the template as the contents of a database file.
+// templateFile returns the contents of an empty, migrated database file.
 func templateFile(ctx context.Context) ([]byte, error) {
 	cachedFile.Lock()
 	defer cachedFile.Unlock()
@@ -115,8 +116,8 @@ func createMemory(ctx context.Context, name string, fill func(ctx context.Contex
 	return anchor.Close, nil
 }
 
-// copyTemplate copies the template to a SQLite URI. The URI must name its VFS, or it
-// inherits the template's in-memory one.
+// copyTemplate copies the empty, migrated template database to a SQLite URI. The URI must have a vfs
+// parameter, or the copy inherits the template's in-memory VFS.
 func copyTemplate(ctx context.Context, uri string) error {
 	t, err := template()
 	if err != nil {

@@ -21,7 +21,7 @@ type pendingSyncs map[string]int
 func (l pendingSyncs) addName(full string)     { l[path.Dir(full)] = unix.O_DIRECTORY }
 func (l pendingSyncs) addMetadata(full string) { l[full] = unix.O_NOFOLLOW }
 
-// AddUnitLinks makes the next Sync include the links that enable services.
+// AddUnitLinks makes the next Sync include the symbolic links that enable systemd services.
 func (p *Driver) AddUnitLinks() { p.pending[systemd.UnitDir] = unix.O_DIRECTORY }
 
 // ignoredSyncErrors are the errors for a path that is gone or has changed type, a path that this

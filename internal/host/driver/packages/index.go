@@ -18,8 +18,8 @@ import (
 // of the index. A reboot deletes the file, which only costs one more refresh.
 const sourcesStamp = "run/muster-host-package-sources"
 
-// sourcesDigest identifies the state of the files that say where packages come from. It
-// is empty if there are none.
+// sourcesDigest returns a digest of the package manager's repository configuration files. It returns
+// "" if there are none.
 func (p *Driver) sourcesDigest(m *manager) string {
 	var list []byte
 	for _, source := range m.sources {
@@ -32,7 +32,7 @@ func (p *Driver) sourcesDigest(m *manager) string {
 				return nil
 			}
 			// Hash the content, because a changed file can have the same modification time. A large
-			// file is no configuration, and counts only by its size.
+			// file is unlikely to be configuration, so its size stands in for its content.
 			var content []byte
 			if info.Size() < 1<<20 {
 				content, _ = os.ReadFile(path)
@@ -95,6 +95,7 @@ func isBusy(err error) bool { return errors.Is(err, errLocked) || errors.Is(err,
 // has read every repository, and otherwise an error with the cause and a remedy.
 func explainRefresh(m *manager, out string, err error) error {
 	for line := range strings.Lines(out) {
+		// A line about a signature points at the signing keys, not the network, and is handled below.
 		if m.fetchFailed.matches(line) && !strings.Contains(line, "signature") {
 			return fmt.Errorf("refreshing the package index failed; check the node's gateway, resolver and mirror: %s", summarize(line))
 		}
@@ -120,7 +121,7 @@ func (p *Driver) Refresh() error {
 }
 
 // refreshFile holds a refreshRecord. The modification times of the package lists cannot show when
-// the lists were refreshed, because they are copied from the mirror.
+// the lists were refreshed, because the package manager sets those times to the ones on the mirror.
 const refreshFile = "var/cache/muster-host-package-lists"
 
 // A refreshRecord has the time of the last complete refresh. If attempts have failed since then, it
