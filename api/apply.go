@@ -12,7 +12,7 @@ type ApplyService interface {
 	// invalid, nothing changes, and the problem names each field by its path in the
 	// request, such as "modules[2].place.pinned".
 	Apply(ctx context.Context, r ApplyRequest) (ApplyResult, error)
-	// Export returns the current configuration. Applying it changes nothing.
+	// Export returns the current configuration. Passing the result to Apply changes nothing.
 	Export(ctx context.Context) (Configuration, error)
 }
 
@@ -37,7 +37,7 @@ const MaxApplyBytes = 16 << 20
 
 // A Configuration holds the objects that can be managed as files.
 type Configuration struct {
-	Modules          []module.Module `json:"modules,omitempty"` // desired versions
+	Modules          []module.Module `json:"modules,omitempty"` // the desired version of each module
 	BootPolicy       *BootPolicy     `json:"boot_policy,omitempty"`
 	Nodes            []NodeLabels    `json:"nodes,omitempty"`
 	ExpectedMachines []ExpectedRow   `json:"expected_machines,omitempty"`
@@ -52,12 +52,13 @@ type NodeLabels struct {
 // An ApplyRequest is a configuration and the options for applying it.
 type ApplyRequest struct {
 	Configuration
-	// Prune also removes the existing objects that the configuration omits. A kind of which the
-	// configuration has no object is left alone.
+	// Prune also removes the existing objects that the configuration omits, but only of the kinds
+	// that it contains. For example, a configuration without any module removes no module.
 	Prune bool `json:"prune,omitempty"`
 	// DryRun returns the result, including any impacts, and changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
-	// Confirm names the modules whose Impact is accepted.
+	// Confirm names the modules for which the caller accepts the disruption or loss that the change
+	// causes. A change with such an Impact on any other module is refused.
 	Confirm []string `json:"confirm,omitempty"`
 }
 
@@ -71,8 +72,8 @@ type ApplyResult struct {
 	Notes    []string         `json:"notes,omitempty"` // see ModuleVersion.Notes
 }
 
-// An ObjectKind is a kind of object in a Configuration. In a file, it is the key that
-// identifies a document.
+// An ObjectKind is a kind of object in a Configuration. In a configuration file, the same
+// word is the key that says which kind of object a document describes.
 type ObjectKind string
 
 const (

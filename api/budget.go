@@ -40,7 +40,8 @@ type Budget struct {
 	// nodes that are unavailable at one time must have the same value of that label.
 	Domain string `json:"domain,omitempty"`
 	// MinHealthySeconds is how long a placement must stay healthy after a start or
-	// restart before muster relies on it, unless its module sets rollout.min_healthy.
+	// restart before muster counts it as available. A module can override this with
+	// rollout.min_healthy.
 	MinHealthySeconds int `json:"min_healthy_seconds"`
 	// Windows are the only times at which a rollout may begin to reboot or patch a node. An empty
 	// list allows any time. The windows do not delay a rollback, or another attempt on a node that
@@ -49,7 +50,7 @@ type Budget struct {
 	// PatchSelector selects the nodes that get their security updates in each maintenance window
 	// (recurring patching). If it is empty, no node does.
 	PatchSelector string `json:"patch_selector,omitempty"`
-	// PatchNoReboot sets Patch.NoReboot for recurring patching.
+	// PatchNoReboot keeps recurring patching from rebooting nodes; see Patch.NoReboot.
 	PatchNoReboot bool `json:"patch_no_reboot,omitempty"`
 	// MaxFaulty is the most nodes that the planner keeps new placements away from because they have
 	// a critical hardware condition. Empty means 10%.
@@ -110,7 +111,8 @@ type BudgetChange struct {
 	PatchSelector *string             `json:"patch_selector,omitempty"`
 	PatchNoReboot *bool               `json:"patch_no_reboot,omitempty"`
 	MaxFaulty     *module.Amount      `json:"max_faulty,omitempty"`
-	// Confirm accepts the patching that the change starts.
+	// Confirm must be set if the change starts recurring patching, that is, the automatic
+	// installation of security updates in each maintenance window.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
@@ -162,11 +164,12 @@ type BudgetStatus struct {
 	Faulty      []FaultyNode `json:"faulty,omitempty"`
 }
 
-// A FaultyNode is a node in service that has an unacknowledged critical condition.
+// A FaultyNode is a node in service that has a critical hardware condition (a reported fault)
+// that no operator has acknowledged.
 type FaultyNode struct {
 	ID    string    `json:"node_id"`
-	Node  string    `json:"node"` // human-readable
-	Since time.Time `json:"since"`
+	Node  string    `json:"node"`  // human-readable
+	Since time.Time `json:"since"` // when the fault began
 	// Avoided is set if the planner gives the node no new placements. It is false for the faulty
 	// nodes beyond Budget.MaxFaulty.
 	Avoided bool `json:"avoided"`
@@ -181,7 +184,8 @@ type UnavailableNode struct {
 	Reason string `json:"reason"`
 }
 
-// A ModuleAvailability compares a module's available placements with its minimum.
+// A ModuleAvailability compares the number of a module's available placements with the number
+// that must stay available during voluntary disruption.
 type ModuleAvailability struct {
 	Module    string `json:"module"`
 	Available int    `json:"available"`

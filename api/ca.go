@@ -61,8 +61,8 @@ type CAVersion struct {
 	RetiredAt   *time.Time `json:"retired_at,omitempty"`
 }
 
-// A CADependent is a node or booter that has not confirmed the current CA, or an unused enrollment
-// token that names an old CA.
+// A CADependent is a node or booter that has not yet confirmed that it trusts the current CA, or
+// an unused enrollment token that contains the fingerprint of an old CA.
 type CADependent struct {
 	Kind string `json:"kind"` // one of CADependentKinds
 	ID   string `json:"id"`

@@ -8,9 +8,10 @@ import (
 // A NodeLimit confines a maintainer or viewer to the nodes that match any of its selectors. It is
 // written as a list of selectors, separated by semicolons.
 //
-// A limit matches only labels, which admins set, because a machine can choose the properties that
-// it reports. A limit has no negated terms. So no limited operator can reach a node until the node
-// is labeled, and removing a label never gives access.
+// A limit can test only labels, which admins set. It cannot test the properties that a machine
+// reports, because the machine could then choose who has access to it. Nor can it have negated
+// terms. So an operator with a limit cannot reach a node until the node is labeled, and removing a
+// label never gives access.
 type NodeLimit []Selector
 
 // NodeLimitSeparator separates the selectors of a NodeLimit.
@@ -55,10 +56,10 @@ func (l NodeLimit) Matches(labels map[string]string) bool {
 
 // Limited says how an operation treats an operator who has a NodeLimit.
 //
-// With every value, the response hides the nodes outside the limit: objects that have such a node's
-// node_id are removed, and the node's IDs and NodeTitle become HiddenNode in every text. A bare
-// hostname cannot be told from other words, and so is not hidden. A text that mentions a node other
-// than its own subject must therefore use NodeTitle.
+// Whichever value an operation has, its response hides the nodes outside the limit: objects that
+// have such a node's node_id are removed, and the node's IDs and NodeTitle become HiddenNode in every
+// text. A bare hostname cannot be told from other words, and so is not hidden. When a text about one
+// node mentions another node, it must therefore name that other node with NodeTitle.
 //
 // Two struct tags refine this. limited:"refused" marks a parameter that a limited operator may not
 // use, because it reaches beyond their nodes. limited:"node names" marks a field of a response in

@@ -5,7 +5,7 @@ import "time"
 // A DNSZone is the set of records that the fleet's DNS servers receive. A blueprint has a zone only
 // while a module that serves DNS has a placement.
 type DNSZone struct {
-	// ChangedAt is when the answers last changed.
+	// ChangedAt is when the zone last changed in a way that affects the answers to DNS queries.
 	ChangedAt time.Time `json:"changed_at"`
 	// Isolated is set while the control plane is in contact with no node at all. ReconnectedAt is
 	// when the last such period ended.
@@ -24,8 +24,9 @@ type DNSRecord struct {
 	Port      int    `json:"port,omitempty"` // a placement without a port is never published
 	// Published is set while the module's name resolves to the placement.
 	Published bool `json:"published,omitempty"`
-	// Since is the placement's BlueprintPlacement.Since. Restarting is set from a restart until the
-	// placement is healthy.
+	// Since is the first generation of the node's declaration that contains the placement in its
+	// current form (BlueprintPlacement.Since). Restarting is set from a restart of the placement until
+	// it is healthy.
 	Since      int64       `json:"since,omitempty"`
 	Restarting bool        `json:"restarting,omitempty"`
 	Withdrawal *Withdrawal `json:"withdrawal,omitempty"`
@@ -38,7 +39,8 @@ type Withdrawal struct {
 	At    time.Time       `json:"at"`
 	// Version is the first version of the zone in which the placement is no longer published.
 	Version int64 `json:"version,omitempty"`
-	// ConfirmedAt is when the DNS servers had loaded the change. The TTL counts from then.
+	// ConfirmedAt is when the DNS servers had loaded a zone without the placement. Clients may have
+	// its address cached for one more TTL from then.
 	ConfirmedAt time.Time `json:"confirmed_at,omitzero"`
 	// IdleAt is when the planned stop was canceled or became blocked, or zero while it proceeds. If
 	// the stop does not resume after a while, the placement is published again.

@@ -105,8 +105,8 @@ func isAlphanumeric(r rune) bool {
 	return isLower || isUpper || isDigit
 }
 
-// ValidStamp reports whether s is safe as a name in a boot script: a letter or digit,
-// followed by up to 63 letters, digits, dots, hyphens and underscores.
+// ValidStamp reports whether s is a name that can safely be written into a boot script: a letter or
+// digit, followed by up to 63 letters, digits, dots, hyphens and underscores.
 func ValidStamp(s string) bool {
 	if len(s) == 0 || len(s) > 64 || !isAlphanumeric(rune(s[0])) {
 		return false
@@ -177,7 +177,8 @@ func ValidHostname(s string) bool {
 // codeAlphabet is Crockford's base 32, which omits I, L, O and U.
 const codeAlphabet = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
-// ApprovalCode encodes the low 30 bits of random as six characters, without a hyphen.
+// ApprovalCode encodes the low 30 bits of the given random number as the six characters of a code
+// with which an operator approves a machine. FormatApprovalCode adds the hyphen for display.
 func ApprovalCode(random uint32) string {
 	b := make([]byte, 6)
 	for i := range b {

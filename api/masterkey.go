@@ -37,7 +37,7 @@ var (
 	OpRotateMasterKey = &Operation{
 		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},
 		ID: "rotate-master-key", Summary: "Replace the master key on every running musterd replica",
-		Timeout: time.Hour, // it rewrites every secret and declaration
+		Timeout: time.Hour, // a rotation encrypts every stored secret and declaration anew
 	}
 )
 
@@ -115,8 +115,9 @@ var (
 	}
 )
 
-// A ReplicaRequest has the password that a node has chosen for its database login. The control
-// plane does not keep the password.
+// A ReplicaRequest is a node's request for what it needs to run a replica of the control plane. It
+// carries the password that the node has chosen for its database login, which the control plane does
+// not keep.
 type ReplicaRequest struct {
 	Password string `json:"password" maxLength:"128"` // at least 26 letters and digits
 }
@@ -126,7 +127,8 @@ type ReplicaSetup struct {
 	MasterKeys string `json:"master_keys"`        // the text of master.key
 	Store      string `json:"store"`              // the database's URL, with the node's login
 	StoreCA    string `json:"store_ca,omitempty"` // PEM certificates that verify the database server
-	// Arch and Program describe the file of LinkReplicaProgram.
+	// Arch and Program describe the musterd executable that LinkReplicaProgram returns. Arch is the
+	// CPU architecture that it was built for.
 	Arch    string      `json:"arch"`
 	Program PackageFile `json:"program"`
 }

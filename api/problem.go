@@ -23,14 +23,16 @@ type Problem struct {
 	Allowed []string `json:"allowed,omitempty"`
 	// Errors lists the invalid fields.
 	Errors []FieldError `json:"errors,omitempty"`
-	// Impacts accompanies TypeUnconfirmed.
+	// Impacts accompanies TypeUnconfirmed. It lists the effects that the caller must confirm.
 	Impacts []Impact `json:"impacts,omitempty"`
-	// Patch accompanies TypeUnconfirmedPatch.
+	// Patch accompanies TypeUnconfirmedPatch. It describes the automatic patching that the refused
+	// change would start.
 	Patch *RecurringPatch `json:"patch,omitempty"`
 	// Unable accompanies the CodeConflict that refuses a reboot or patch rollout. It lists up to
 	// MaxUnableNodes of the requested nodes that cannot be rebooted or patched.
 	Unable []UnableNode `json:"unable,omitempty"`
-	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
+	// RetryAfter is how many seconds the caller should wait before it repeats the request. It
+	// accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
 	// Tombstone accompanies TypeExpunged. It is the CA's base64 signature attesting
 	// that the caller's agent key belongs to an expunged machine.
@@ -178,8 +180,8 @@ func Problemf(c Code, format string, args ...any) *Problem {
 	}
 }
 
-// TypeExpunged is the problem type returned to an expunged machine that presents its
-// own key.
+// TypeExpunged is the problem type returned to an expunged machine (one that was removed from the
+// fleet for good) when its agent authenticates with the key that it had as a node.
 const TypeExpunged = "urn:muster:problem:expunged"
 
 // Invalid returns a CodeInvalid problem for one field of a request.

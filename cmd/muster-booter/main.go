@@ -1,6 +1,6 @@
 // Command muster-booter is the boot server of one network segment: DHCP, TFTP, HTTP and
-// the boot bus. It handles flags, signals, privileges and exit codes; package booter
-// does the rest.
+// the boot bus, the AMQP service through which new machines talk to their booter. This package
+// handles flags, signals, privileges and exit codes; package booter does the rest.
 //
 // When started as root with --user, it binds its sockets and then runs as that user
 // without capabilities. It must never print a key or a password.
@@ -29,7 +29,8 @@ type usageError struct{ error }
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	c := newRootCommand(os.Stderr)
-	// Cobra checks required flags only after this hook, so the hook has to check them itself.
+	// flagsValid tells an error in the command line from a failure of the command. Cobra runs the hook
+	// only if it could parse the flags, but before it checks the required ones, so the hook does that.
 	flagsValid := false
 	c.PersistentPreRun = func(c *cobra.Command, _ []string) { flagsValid = c.ValidateRequiredFlags() == nil }
 	err := c.ExecuteContext(ctx)

@@ -7,9 +7,10 @@ import (
 	"muster.internal/api"
 )
 
-// passPause returns how long a loop waits after a pass over n machines. When many machines boot at
-// once, each causes changes, and a pass after every change would take time in proportion to n².
-// With the pause, a loop's share of the CPU is constant.
+// passPause returns how long a background loop of the booter waits after it has gone through n
+// machines. When n machines boot at once, each of them wakes the loop, and going through all of them
+// every time would take time in proportion to n². The pause grows with n like the work does, up to
+// one second, so the loop's share of the CPU stays the same.
 func passPause(n int) time.Duration { return min(time.Duration(n)*time.Millisecond, time.Second) }
 
 // maxMachineCalls limits the concurrent calls about single machines that use one API key. It is
@@ -17,9 +18,11 @@ func passPause(n int) time.Duration { return min(time.Duration(n)*time.Milliseco
 // connection free for other calls.
 const maxMachineCalls = 32
 
-// A queuedControl makes calls about single machines wait their turn in the booter. Otherwise
-// a boot storm queues them in the control plane, where they time out, and where they delay
-// the reports of boot requests, whose results firmware is waiting for. Other calls do not wait.
+// A queuedControl is a client of the control plane that limits how many calls about a single
+// machine, such as Announce, are in progress at once. The excess calls wait in the booter. When many
+// machines boot together, those calls would otherwise queue in the control plane and time out there.
+// They would also delay the booter's reports of boot requests, whose results the machines' firmware
+// is waiting for. All other methods pass through without waiting.
 type queuedControl struct {
 	api.BooterService
 	slots chan struct{}

@@ -135,6 +135,7 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 	}
 
 	// The token works only once, so first make sure that nothing local can fail afterward.
+	// Ready writes and removes a trial credential file.
 	if err := enroller.Ready(); err != nil {
 		return fmt.Errorf("the token was not used because the credential could not be stored: %w", err)
 	}

@@ -54,8 +54,9 @@ func (l *link) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error) {
 	return id.TLS(), authorities, nil
 }
 
-// watchGuests reacts to each signal on changed until ctx ends. It wakes the main loop to report the
-// progress of migrations, and probes the placements at once if a guest has started or stopped.
+// watchGuests runs until ctx ends. Each time it receives from the channel changed, it wakes the main loop
+// to report the progress of migrations. If a guest has started or stopped, it also checks the health
+// of the placements at once.
 func (m *monitor) watchGuests(ctx context.Context, changed <-chan struct{}) {
 	var statesAtLastProbe []resource.GuestState
 	for {
@@ -102,7 +103,7 @@ func (m *monitor) readGuest(name, placement string) *resource.GuestStatus {
 	return m.guests.Status(name, placement)
 }
 
-// addGuests adds the status of each placement's virtual machine to the placement's entry in all.
+// addGuests adds the status of each placement's virtual machine to the placement's entry in the given list.
 func (m *monitor) addGuests(all []api.PlacementHealth) {
 	for _, t := range m.targets() {
 		if s := m.guestStatus(t); s != nil {
@@ -126,7 +127,7 @@ func (l *link) describeHypervisor() *resource.Hypervisor {
 }
 
 // withoutOwnGuests removes the virtual machines that the agent manages from a list of unmanaged workloads.
-// owned holds the workloads in the ledger.
+// The argument owned is the set of workloads that the agent has recorded as its own.
 func (l *link) withoutOwnGuests(all []api.ForeignName, owned map[resource.Ref]bool) []api.ForeignName {
 	guests := l.e.linuxMachine().Guests
 	return slices.DeleteFunc(all, func(w api.ForeignName) bool {

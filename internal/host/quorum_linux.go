@@ -16,8 +16,9 @@ import (
 // control plane would ask for that report again at once.
 const quorumRetrySeconds = 5
 
-// startQuorum starts the node's member of the trust quorum from its saved state. The member runs
-// concurrently with the main loop, so that it answers its peers during an apply and without the control plane.
+// startQuorum starts the node's member of the trust quorum, the group of nodes that together unlock their
+// encrypted disks, from its saved state. The member runs concurrently with the main loop, so that it
+// answers its peers during an apply and without the control plane.
 func (l *link) startQuorum() (stop func()) {
 	l.quorumDir.Path = l.dir
 	network := quorumpeer.TCP{Address: os.Getenv(quorumpeer.ListenVariable), Primary: linux.Address}
@@ -54,6 +55,8 @@ func (k diskKeys) Key(from storage.KeySource, disk string) ([]byte, error) {
 // poll sends one long poll or keepalive for the given node. If the response asks for the node's report on the
 // trust quorum, it sends that too.
 func (l *link) poll(ctx context.Context, remote *client.Client, node string, p api.LinkPoll) (api.LinkResponse, error) {
+	// Connect lets the quorum member use this client, and returns the version of the member's last
+	// assignment from the control plane.
 	p.Quorum = l.quorum.Connect(node, remote)
 	response, err := remote.LinkNext(ctx, p)
 	if response.Quorum {

@@ -18,14 +18,14 @@ type SignedLoaders struct {
 	Versions string // names and versions of the packages
 }
 
-// efiNames holds the names that UEFI and GRUB have for each of Arches.
+// efiNames holds the names that UEFI and GRUB have for each CPU architecture in Arches.
 var efiNames = map[string]struct{ uefi, grub string }{"amd64": {"x64", "x86_64"}, "arm64": {"aa64", "arm64"}}
 
-// FetchSignedLoaders downloads the current shim and GRUB of loadersRelease into the cache
-// directory, which has the same default as Options.Cache.
+// FetchSignedLoaders downloads the current shim and GRUB of the Debian release loadersRelease into the
+// directory cache, which has the same default as Options.Cache.
 //
-// No version is pinned, because firmware and shim updates revoke old loaders. The packages
-// are verified against apt's index. A filled cache works without a network.
+// It takes the newest versions, because firmware and shim updates revoke old loaders. The packages
+// are verified against apt's index. Once they are in the cache, no network is needed.
 func FetchSignedLoaders(ctx context.Context, cache string, from Mirrors, arch string, logf func(string, ...any)) (SignedLoaders, error) {
 	name, ok := efiNames[arch]
 	if !ok {

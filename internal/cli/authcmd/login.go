@@ -49,7 +49,7 @@ it automatically.`,
 			if sso && c.Flags().Changed("name") {
 				return cmdutil.Usagef("--name cannot be combined with --sso: the identity provider determines the name")
 			}
-			conn, err := a.ResolveConnectionFor(true)
+			conn, err := a.ResolveConnectionFor(true) // true: this is a login, so no credential is needed yet
 			if err != nil {
 				return err
 			}
@@ -129,8 +129,8 @@ func loginWithPassword(ctx context.Context, a *cmdutil.App, f api.OperatorServic
 		return api.Token{}, fmt.Errorf("cannot read password: %w", err)
 	}
 	login := api.Login{Name: name, Password: password}
-	// With the device value from an earlier login to this server, other people's failed logins from the
-	// same address do not delay this login.
+	// At each login, the server returns a value (Device) by which it can recognize this client later.
+	// Sending it back keeps other people's failed logins from the same address from delaying this one.
 	if saved, err := a.LoadContext(conn.Context); err == nil && saved.URL == conn.URL {
 		login.Device = saved.Device
 	}
@@ -199,9 +199,9 @@ func revokeSavedToken(ctx context.Context, a *cmdutil.App, name string) error {
 }
 
 // contextsToLogOut returns the contexts that logout applies to, and the address given
-// by --url or MUSTER_URL, if any. Without an address, that is the selected context. With an address,
-// it is the selected context if that is logged in there. Otherwise it is every context that is logged
-// in there, unless the user named a context explicitly.
+// by --url or MUSTER_URL, if any. It returns only the selected context if no address is given, or if
+// that context has a token for the address. Otherwise it returns every context that has a token for
+// the address, or none if the user selected the context explicitly.
 func contextsToLogOut(a *cmdutil.App) (names []string, url string, err error) {
 	selected, explicit, err := a.SelectedContext()
 	if err != nil {

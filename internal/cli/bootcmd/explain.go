@@ -128,7 +128,8 @@ const explainInterval = 2 * time.Second
 // followBoot prints each new boot request with its response, and the diagnosis whenever
 // it changes, until ctx is canceled.
 func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) error {
-	// A step is printed again when its request is repeated, or when it gets its outcome.
+	// A step of the explanation is one boot request. It is printed again when the machine repeats the
+	// request, or when the request's outcome becomes known.
 	type progress struct {
 		count      int
 		hasOutcome bool
@@ -177,7 +178,8 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 }
 
 // replayRequests evaluates the requests that booters have recorded for a NIC against the current
-// boot policy, with quirks applied. ref is any name of the NIC that find.NIC accepts.
+// boot policy, as modified by the flags --quirk and --rm-quirk. ref is any name of the NIC that
+// find.NIC accepts.
 func replayRequests(ctx context.Context, a *cmdutil.App, ref string, quirks quirkFlags) ([]explain.Change, error) {
 	f, err := a.Connect(ctx)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 // DefaultNetwork returns a network with a default name and DHCP range for an IPv4 prefix of at most
 // 30 bits. The range is .100 to .199 of a /24, and the same fraction of a prefix of any other size.
-// It lies in the middle because sites number their own hosts from either end.
+// It lies in the middle because sites tend to assign static addresses from either end of a network.
 func DefaultNetwork(prefix netip.Prefix) api.AdminNetwork {
 	base := prefix.Masked().Addr()
 	size := uint64(1) << (32 - prefix.Bits())
@@ -52,9 +52,9 @@ func parseNewNetwork(s string) (api.AdminNetwork, error) {
 	return n, nil
 }
 
-// withNetworks calls use with the names of the networks in the values of a --network flag. A value
-// is either a comma-separated list of names, or the key=value settings of a new network. New
-// networks are added to the boot policy before use is called.
+// withNetworks parses the values of a --network flag, and passes the names of their networks to the
+// function use. A value is either a comma-separated list of names, or the key=value settings of a new
+// network. New networks are added to the boot policy first.
 func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values []string, use func(names []string) error) error {
 	var names []string
 	var added []api.AdminNetwork

@@ -76,8 +76,9 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			if err != nil {
 				return err
 			}
-			// An operator who is limited by a selector cannot read the fleet's list of data left behind.
-			// "muster machine show" gives that operator the same information for each node.
+			// Also look up the data that ended placements have left on their nodes. An operator who is
+			// limited to certain nodes cannot read that fleet-wide list, but gets the same information
+			// for each node from "muster machine show".
 			var left []api.PlacementData
 			if !a.IsLimited(c.Context()) {
 				if left, err = findLeftBehind(c.Context(), f, q.Module, q.Node); err != nil {
@@ -331,8 +332,10 @@ func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
 	}
 }
 
-// HeldSuffix returns a suffix such as ", held (disabled)" for the state of a node or placement, if the
-// machine's registration is in a state s other than approved. It returns "" if s is empty.
+// HeldSuffix returns a suffix such as ", held (disabled)" for the state of a node or placement.
+// A node is held, which means that its agent receives nothing, while its machine's registration is not
+// approved. s is the state of that registration. It is empty if the node is not held, and then the
+// result is empty too.
 func HeldSuffix(a *cmdutil.App, s api.RegistrationState) cmdutil.Styled {
 	if s == "" {
 		return ""

@@ -19,7 +19,8 @@ import (
 )
 
 var (
-	// datedName matches the names of archives that expire. An archive with any other name is kept.
+	// datedName matches the names of backup archives that contain a date and time. Prune deletes only
+	// archives with such a name.
 	datedName = regexp.MustCompile(`^muster-\d{4}-\d\d-\d\d-\d{6}\.age$`)
 	// partialName matches the temporary file of an unfinished archive, and captures the archive's name.
 	partialName = regexp.MustCompile(`^\.(.+)\.partial-\w+$`)
@@ -30,10 +31,11 @@ var (
 // archive from a damaged one.
 const checksumsName = ".muster-checksums"
 
-// Prune frees space before an archive is written to file. It deletes the temporary files that
-// interrupted backups left in the same directory. If file has a dated name, Prune also deletes the
-// dated archives that were last modified before expiry. It always keeps the newest archive, and also
-// the newest archive that is complete and undamaged. It returns the names of the deleted archives.
+// Prune frees space before a backup archive is written to the path file. It deletes the temporary
+// files that interrupted backups left in the same directory. If the new archive's name contains a date
+// (see datedName), Prune also deletes the archives with such names that were last modified before the
+// time expiry. It always keeps the newest archive, and also the newest archive that is complete and
+// undamaged. It returns the names of the deleted archives.
 func Prune(file string, expiry time.Time) (deleted []string, err error) {
 	dir, name := filepath.Dir(file), filepath.Base(file)
 	entries, err := os.ReadDir(dir)
@@ -144,9 +146,9 @@ func hashFile(path string) (string, error) {
 	return fmt.Sprintf("%x", sum.Sum(nil)), err
 }
 
-// WriteFile creates file from the output of write, and returns its size in bytes. The file appears
-// only once write has succeeded and its output is durable. WriteFile fails rather than use the
-// disk's reserve of free space.
+// WriteFile stores the archive that the function write produces at the given path, and returns its
+// size in bytes. The file appears only once write has succeeded and its output is durable. WriteFile
+// fails rather than fill the disk beyond the free space that package diskspace reserves.
 //
 // write reports whether the archive is complete. Only a complete archive gets a recorded checksum,
 // which lets Prune delete the older archives.
@@ -185,7 +187,7 @@ func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (i
 }
 
 // recordChecksum adds a line to the checksums file in dir. It replaces the file instead of appending
-// to it, because another user may own the file.
+// to it, because the file may belong to another user and so not be writable.
 func recordChecksum(dir string, size int64, hash []byte) error {
 	path := filepath.Join(dir, checksumsName)
 	text, err := os.ReadFile(path)

@@ -26,7 +26,8 @@ import (
 const (
 	maxResponseSize = 1 << 20
 	maxRedirects    = 3
-	// maxValues limits the JSON values in a response, because each can become a whole resource in memory.
+	// maxValues limits the number of JSON values in a response. Even a tiny value such as {} can be
+	// decoded into a large struct of the type resource, so the size limit alone does not bound the memory.
 	maxValues = maxResponseSize / 20
 )
 
@@ -152,7 +153,7 @@ func unreachable(err error) error {
 
 // A pinnedTransport sends requests to one address, never through a proxy, and accepts only the pinned
 // certificate. It limits the size and duration of each response, counts the response against the
-// connection's budget, and turns HTTP error statuses into errors.
+// connection's limits on bytes read and memory used (its budget), and turns HTTP error statuses into errors.
 type pinnedTransport struct {
 	retrier    *retrier
 	host, port string
@@ -218,10 +219,11 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 	if err := t.budget.err(); err != nil {
 		return response{}, err
 	}
+	// Abort the request if the connection exceeds its limits on bytes and memory in the meantime.
 	defer safego.OnDone(t.budget.ended, cancel)()
 	var body []byte
 	if r.body != nil {
-		body, _ = json.Marshal(r.body) // it has only maps, strings and booleans
+		body, _ = json.Marshal(r.body) // cannot fail, because a body has only maps, strings and booleans
 	}
 	address := r.path
 	if !strings.Contains(address, "://") {
@@ -283,6 +285,7 @@ func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, e
 	if err != nil {
 		return nil, nil, Temporary(unreachable(err))
 	}
+	// Counting commas estimates the number of JSON values without parsing the body.
 	if len(body) > maxResponseSize || bytes.Count(body, []byte(",")) > maxValues {
 		return nil, nil, errTooLarge
 	}

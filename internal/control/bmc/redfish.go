@@ -27,10 +27,11 @@ type redfishDriver struct {
 	*retrier
 	expected  expectation
 	transport *pinnedTransport
-	ipmi      driver    // for the console
-	found     *resource // the system as Connect read it
+	ipmi      driver    // the IPMI connection that carries the serial console, or nil until it is needed
+	found     *resource // the machine's ComputerSystem resource, as read when connecting
 
-	// Basic authentication is preferred, because it leaves no session behind if musterd is killed.
+	// useSessions is set if the driver logs in to a Redfish session instead of using Basic
+	// authentication. Basic is preferred, because it leaves no session behind if musterd is killed.
 	useSessions        bool
 	sessionPath, token string
 }
@@ -59,8 +60,9 @@ func (d *redfishDriver) temporaryIfStarting(err error) error {
 	return err
 }
 
-// listSystems returns the BMC's systems that could be read. If a single system could not be read, as
-// happens to a GPU baseboard while the host is off, its error is returned in unread.
+// listSystems returns the BMC's ComputerSystem resources. It skips any that cannot be read, as happens
+// to a GPU baseboard while the host is off, and returns the last such failure as the result unread. The
+// third result is an error that prevents the listing as a whole.
 func (d *redfishDriver) listSystems(ctx context.Context) (systems []*resource, unread, _ error) {
 	list, err := d.get(ctx, systemsPath)
 	switch {
@@ -96,8 +98,9 @@ func concernsOneResource(err error) bool {
 	return errors.Is(err, errNotRedfish) || errors.Is(err, errTooLarge) || errors.Is(err, errOtherAddress)
 }
 
-// findSystem sets d.found to the machine's system. It tries the stored path first, and then all of the
-// BMC's systems. The first one in the list need not be the machine: a GPU baseboard is a system too.
+// findSystem sets d.found to the ComputerSystem resource that represents the machine. It first tries
+// d.SystemPath, where an earlier connection found the machine, and then all ComputerSystems of the BMC.
+// The first in the list need not be the machine, because a GPU baseboard is listed as one too.
 func (d *redfishDriver) findSystem(ctx context.Context) error {
 	if d.SystemPath != "" {
 		r, err := d.get(ctx, d.SystemPath)
@@ -117,7 +120,8 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 	}
 	matches := slices.DeleteFunc(slices.Clone(systems), func(r *resource) bool { return !d.isMachine(r) })
 	if len(matches) == 1 {
-		// If a system could not be read, a match by serial number is not enough: that system may share it.
+		// If another ComputerSystem could not be read, it may have the same serial number. The match
+		// then counts only if it is by UUID, or by an identity that an admin has accepted.
 		matchesByUUID := Identity{UUID: matches[0].UUID}.matches(d.expected.machine)
 		if unread == nil || d.expected.accepted != "" || matchesByUUID {
 			d.found = matches[0]
@@ -130,14 +134,16 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 	return cmp.Or(unread, d.wrongMachineError(systems...))
 }
 
-// isMachine reports whether a system is the expected machine. An empty slot never is: it may keep the
-// identity of its last blade, and would report that blade as off while the blade runs elsewhere.
+// isMachine reports whether the ComputerSystem r is the expected machine. An empty slot of a blade
+// chassis never is: it may keep the identity of its last blade, and would report that blade as off
+// while the blade runs elsewhere.
 func (d *redfishDriver) isMachine(r *resource) bool {
 	return !r.Status.isAbsent() && d.expected.admits(r.asSystem())
 }
 
-// wrongMachineError returns an ErrWrongMachine that describes the systems. The error is temporary if the
-// system at the stored path has no identity at all, because a BMC may report it so while starting.
+// wrongMachineError returns an ErrWrongMachine that lists the identities of the given ComputerSystems.
+// The error is temporary if the one at d.SystemPath has no usable UUID or serial number, because a BMC
+// that is starting may not know them yet.
 func (d *redfishDriver) wrongMachineError(systems ...*resource) error {
 	var reported []system
 	isBlank := false
@@ -160,8 +166,8 @@ func (d *redfishDriver) wrongMachineError(systems ...*resource) error {
 	return d.expected.wrongMachineError(reported...)
 }
 
-// system reads the system and checks that it is still the expected machine: a blade can be
-// swapped behind the same path.
+// system reads the machine's ComputerSystem resource again, and checks that it is still the expected
+// machine. After a blade is swapped, the same path describes another machine.
 func (d *redfishDriver) system(ctx context.Context) (*resource, error) {
 	r, err := d.get(ctx, d.found.Path)
 	if err != nil {
@@ -182,6 +188,7 @@ func (d *redfishDriver) info() Info {
 	}
 }
 
+// clock returns the time on the BMC's clock, or the zero time if it cannot be read.
 func (d *redfishDriver) clock(ctx context.Context) time.Time {
 	manager, _ := d.newWalk(ctx).manager()
 	t, _ := time.Parse(time.RFC3339, manager.DateTime) // zero if it is missing or malformed
@@ -205,12 +212,13 @@ func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err 
 		return nil, err
 	}
 	if d.ipmi == nil {
-		// This IPMI service was never confirmed, so a refused login is not repeated.
+		// The password is known to work only for Redfish. Clearing Confirmed keeps the retrier from
+		// repeating a login that IPMI refuses.
 		c, port := newRetrier(d.Endpoint), d.findIPMIPort(ctx)
 		c.Confirmed = false
 		if d.ipmi, err = connectIPMI(ctx, c, net.JoinHostPort(d.transport.host, port), d); err != nil {
 			if errors.Is(err, ErrCredentials) {
-				d.logInAgain(ctx)
+				d.logInAgain(ctx) // a successful Redfish login resets the account's count of refused logins
 			}
 			return nil, fmt.Errorf("it needs IPMI over LAN on port %s, with the same account: %w", port, err)
 		}
@@ -218,9 +226,12 @@ func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err 
 	return d.ipmi.console(ctx)
 }
 
-// checkIPMI decides whether the IPMI service at the BMC's address has the console of the system that
-// Redfish has verified. The GUID that IPMI reports need not be related to that system's UUID. If it is
-// not, the BMC must have only one host, and the serial number must match or an admin must have accepted it.
+// checkIPMI decides whether the IPMI service at the BMC's address has the console of the machine that
+// was identified through Redfish. The arguments smbios and reversed are the identity that IPMI reports,
+// with its GUID read in each of the two byte orders. checkIPMI returns the one that matches.
+//
+// Some BMCs report a GUID that is unrelated to the machine's UUID. Such a BMC must control only one
+// host, and either the serial number must match or an admin must have used --accept-identity.
 func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) (system, error) {
 	verified, machine := d.found.asSystem(), d.expected.machine
 	for _, s := range []system{smbios, reversed} {
@@ -232,7 +243,7 @@ func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) 
 	if err != nil {
 		return system{}, err
 	}
-	// Systems that have no reset action, such as a GPU baseboard, have no console.
+	// ComputerSystems that have no reset action, such as a GPU baseboard, have no console.
 	hosts := slices.DeleteFunc(systems, func(r *resource) bool { return r.Actions.Reset.Target == "" })
 	serial := Identity{Serial: smbios.Serial}
 	switch {

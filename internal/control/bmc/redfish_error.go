@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// A statusError is an HTTP error status. Of the body it keeps only the message ID, because the
-// rest can quote the request.
+// A statusError is an HTTP error status from a BMC. Of the response body it keeps only the Redfish
+// message ID, because the rest can quote the request, which may contain a password.
 type statusError struct {
 	code        int
 	messageID   string
@@ -40,6 +40,7 @@ func newStatusError(resp *http.Response, body []byte) error {
 	for _, d := range doc.Error.Details {
 		ids = append(ids, d.MessageID)
 	}
+	// Keep the first well-formed ID that is more specific than GeneralError, or else GeneralError.
 	for _, id := range append(ids, doc.Error.Code) {
 		if messageID.MatchString(id) && !e.hasSpecificID() {
 			e.messageID = id
@@ -126,6 +127,8 @@ func (e *statusError) refusesPassword() bool {
 	return false
 }
 
+// concernsETag reports whether the BMC may have refused a change because its If-Match header was
+// missing or outdated.
 func (e *statusError) concernsETag() bool {
 	return e.code == http.StatusPreconditionFailed || e.code == http.StatusPreconditionRequired ||
 		e.mentions("Precondition", "ETag", "HeaderInvalid", "HeaderMissing")

@@ -28,7 +28,7 @@ type resource struct {
 	Members []resource
 	Next    string `json:"Members@odata.nextLink"`
 
-	// The properties of a system, of its pending settings, or of the ActionInfo of its reset action.
+	// The properties of a ComputerSystem, of its pending settings, or of the ActionInfo of its reset action.
 	PowerState              string
 	LocationIndicatorActive *bool
 	IndicatorLED            string
@@ -52,7 +52,8 @@ type resource struct {
 		AllowableValues []string
 	}
 
-	// The properties of the service root, a system or a manager, and of the resources that these link to.
+	// The properties of the service root, a ComputerSystem or a Manager (the BMC itself), and of the
+	// resources that these link to.
 	UpdateService, FirmwareInventory, NetworkProtocol  link
 	Chassis, LogServices, Bios, Storage, SimpleStorage link
 	ProtocolFeaturesSupported                          struct{ ExpandQuery struct{ NoLinks bool } }
@@ -105,6 +106,7 @@ type itemsOrLink struct {
 }
 
 func (p *itemsOrLink) UnmarshalJSON(data []byte) error {
+	// Try both forms. decode ignores a value of the wrong type, so only the matching field is filled.
 	decode(data, &p.link)
 	return decode(data, &p.items)
 }

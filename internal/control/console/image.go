@@ -125,8 +125,8 @@ func imagePage(r *request) (*page, error) {
 		Parent:   link("Images", "/images"),
 		Title:    display.ImageName(i),
 		Subtitle: i.Comment,
-		Buttons:  buttons[:2],
-		Menu:     buttons[2:],
+		Buttons:  buttons[:2], // use for enrollment, use for rescue
+		Menu:     buttons[2:], // remove
 	}
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
@@ -169,7 +169,8 @@ func imagePage(r *request) (*page, error) {
 	}, users, newCard("Files", files)), nil
 }
 
-// chooseImage adds a drop-down list of the images, and returns a name or "" for none.
+// chooseImage adds a drop-down list of the network boot images to the dialog, with the image current
+// preselected. It returns the name of the chosen image, or "" for none.
 func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
 	f.Value = orZero(current).Name
 	f.Options = append([]choice{{"", "None"}}, d.imageChoices(false)...)
@@ -182,7 +183,7 @@ func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
 }
 
 // imageChoices returns the cloud images if cloud is true, and otherwise the images that boot from the
-// network. If the images cannot be read, it blocks the dialog.
+// network. If the images cannot be read, it sets d.Blocked so that the dialog cannot be submitted.
 func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
 		if err != nil {

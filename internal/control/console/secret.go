@@ -113,7 +113,8 @@ func buildSecretSet(r *request, d *dialog) error {
 	d.Command = command("secret", "set", orPlaceholder(name, "NAME"))
 	d.Run = func(ctx context.Context) error {
 		if api.IsDryRun(ctx) {
-			// The operator may not have typed the value yet, and the impact does not depend on it.
+			// A dry run only previews which nodes and modules are affected. That does not depend on the
+			// value, which the operator may not have typed yet, so a placeholder is sent.
 			return errorOf(r.api.SetSecret(ctx, name, api.SecretValue{Value: "dry run"}))
 		}
 		if err := v.Validate(name); err != nil {

@@ -48,6 +48,7 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	if machines, disks := countConfirmed(review, approvals); machines > 0 {
 		d.Submit = "Erase " + api.Count(disks, "disk") + " and install " + api.Count(machines, "machine")
 	}
+	// Drop the machines that confirmReview left out, for which the map has no approval.
 	s.items = slices.DeleteFunc(s.items, func(m api.MachineDetail) bool { return approvals[m.ServerUUID].Plan == "" })
 	s.setRun("Approved the setup of", func(ctx context.Context, m api.MachineDetail) error {
 		return errorOf(r.api.ApproveSetup(ctx, m.ServerUUID, approvals[m.ServerUUID]))
@@ -63,7 +64,9 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	return nil
 }
 
-// batchSetupFields is setupFields without the choices that name a disk.
+// batchSetupFields adds the fields for setting up several machines to the dialog: those of setupFields,
+// without the choices that name a disk. It returns the request that the entered values make, and the
+// equivalent flags of "muster machine approve".
 func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest, []string) {
 	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
 	args = append(args, dropFields(d, &s, machines...)...)

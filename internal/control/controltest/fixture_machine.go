@@ -61,12 +61,14 @@ func LoadMachine(t testing.TB, s *Fixture, uuid string) (st lifecycle.State, m *
 }
 
 // WantLifecycleState checks that the stored state of a machine equals the state that the lifecycle
-// rules produce when they apply the events, under the facts f, to the state before.
+// rules produce when they apply the events to the starting state, which is the argument before.
+// f says which preconditions of the transitions hold.
 func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
 	t.Helper()
 	want := before
 	for _, e := range events {
 		var err error
+		// -1 applies the event to the machine itself, not to one of its disks or boot records.
 		if want, err = lifecycle.Apply(want, e, -1, f); err != nil {
 			t.Fatalf("%s: %v", e, err)
 		}
@@ -137,7 +139,8 @@ func (b Machine) Sysinfo() json.RawMessage {
 		`"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.UUID, b.Serial, b.MAC))
 }
 
-// Announcement returns what booter b1 sends when the machine opens this boot bus session.
+// Announcement returns what booter b1 sends to the control plane when the machine connects to that
+// booter. session is the ID of the connection.
 func (b Machine) Announcement(session string) api.Announcement {
 	return api.Announcement{ServerUUID: b.UUID, MAC: b.MAC, Session: session, Source: "10.77.0.101", PublicKey: PublicKey, Booter: "b1", Sysinfo: b.Sysinfo()}
 }
@@ -197,7 +200,8 @@ func AnnounceAndSurvey(t testing.TB, s *Fixture, b Machine, now time.Time) {
 	}
 }
 
-// BuildApproval builds an approval from the store's current state, ignoring errors.
+// BuildApproval returns a valid approval of the machine's setup, based on its stored disk survey and
+// the current boot policy. It ignores errors in reading those.
 func BuildApproval(ctx context.Context, s *Fixture, b Machine, now time.Time) registration.Approval {
 	r, _ := s.Registration.Registration(ctx, b.UUID)
 	p, _ := s.Netboot.BootPolicy(ctx)
@@ -264,7 +268,7 @@ func (b Machine) SysinfoWithNIC(mac string) json.RawMessage {
 	return raw
 }
 
-// MustImport imports expected machines at StartTime.
+// MustImport imports rows that describe machines before they register (expected machines), at StartTime.
 func MustImport(t testing.TB, s *Fixture, rows ...api.ExpectedRow) api.ImportedMachines {
 	t.Helper()
 	return Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(t.Context(), api.MachineImport{Rows: rows}))

@@ -40,7 +40,7 @@ type Core struct {
 	// bypass it.
 	FleetQueue *ratelimit.Queue
 
-	SecretLimiter *ratelimit.FailureLimiter // limits invalid API keys and operator tokens
+	SecretLimiter *ratelimit.FailureLimiter // limits the rate of requests with invalid API keys and operator tokens
 	reportLimiter *ratelimit.ReportLimiter
 
 	// The following fields are set while the control plane starts, and are zero for offline commands.
@@ -50,22 +50,22 @@ type Core struct {
 	SiteCert  *pki.SiteCertificate // nil unless configured
 	Blobs     *blob.Storage
 
-	// Views returns the views that a caller may see.
+	// Views returns an implementation of Views that shows only what the given caller may see.
 	Views func(by api.Caller) Views
 
 	Stopping atomic.Bool // the server is ending its connections
 	onStop   []func()
 }
 
-// Views are API responses that combine data from several features. Package status implements them, and
-// imports those features. An operation of such a feature may return a view, but must not base a
-// decision on it.
+// Views builds API responses that combine data from several feature packages. Package status
+// implements it. Because status imports the feature packages, they can reach it only through this
+// interface. Their operations may return such a response, but must not base a decision on it.
 type Views interface {
 	Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
 	Placement(ctx context.Context, id string) (api.PlacementDetail, error)
 }
 
-// New returns a core over s. The caller must call Stop, and then close s.
+// New returns a Core that uses the store s. The caller must call Stop, and then close s.
 func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
 	c := &Core{
 		Store: s, Dir: dir, Clock: clock, Log: log,

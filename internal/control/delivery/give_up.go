@@ -24,14 +24,15 @@ UPDATE node_commands SET instruction = $2, delivered_at = NULL WHERE node_id = $
 
 // giveUp tells a node's agent to stop waiting for a resource that it cannot remove or stop.
 func (op Operations) giveUp(ctx context.Context, nodeID string, r api.ConflictResolution) error {
-	mirror, err := op.LoadOwned(ctx, nodeID)
+	reported, err := op.LoadOwned(ctx, nodeID) // the resources that the agent says it manages
 	if err != nil {
 		return err
 	}
-	isShared := slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && !o.Exclusive })
+	isShared := slices.ContainsFunc(reported.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && !o.Exclusive })
 	mayBeReplaced := r.Ref.RunsProgram() && !isShared
 	if mayBeReplaced {
-		// Giving up an exclusive workload lets its replacement start, so it needs the same permission as fencing.
+		// The workload may be one that must not run twice. Giving it up lets its replacement start on
+		// another node, so the caller needs the same permission as for declaring a whole node dead.
 		if err := op.by.Require(api.ActExpunge, "confirm that "+string(r.Ref)+" does not run"); err != nil {
 			return err
 		}
@@ -81,7 +82,7 @@ func canGiveUp(r resource.Report, ref resource.Ref) bool {
 	return slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Ref == ref && l.CanGiveUp })
 }
 
-// findGivenUp returns the resources of a node's pending api.CommandGiveUp.
+// findGivenUp returns the resources that a node's pending api.CommandGiveUp tells its agent to give up.
 func findGivenUp(from db.Querier, nodeID string) (refs []resource.Ref, err error) {
 	var list string
 	found, err := from.Get(givenUpQuery, []any{nodeID}, &list)

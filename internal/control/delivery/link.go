@@ -50,7 +50,7 @@ GROUP BY l.version, l.capability`)
 // linkColumns is the number of values in each row of putLinksQuery.
 const linkColumns = 16
 
-// WriteLinks stores when nodes were last connected.
+// WriteLinks stores when nodes were last connected, without waking the planner.
 func (s *Service) WriteLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen) error {
 	return s.saveLinks(ctx, now, seen, true)
 }
@@ -92,9 +92,10 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 
 		for _, n := range seen {
 			prev := stored[n.NodeID]
-			// The latest poll decides, because a replica may notice that an abandoned poll
-			// has broken long after the agent moved to another replica. Stored times that are in the future
-			// came from a wrong clock, and are overwritten.
+			// Skip the node if its stored state is newer. The two states are ordered first by when their
+			// polls arrived, because a replica may notice a broken connection long after the agent has
+			// begun to poll another replica. Stored times that are in the future came from a wrong clock,
+			// and are overwritten.
 			at, polledAt := db.Micros(n.At), microsOrZero(n.PolledAt)
 			superseded := prev.polledAt > polledAt || prev.polledAt == polledAt && prev.at > at
 			if superseded && max(prev.at, prev.polledAt) <= db.Micros(clock.Horizon(now, 0)) {
@@ -177,7 +178,7 @@ func (s *Service) recordCertificate(
 	})
 }
 
-// linkBatchSize is the number of nodes saved per transaction.
+// linkBatchSize is the number of nodes whose connection state SaveLinks stores in one transaction.
 const linkBatchSize = 500
 
 // SaveLinks saves which nodes are connected and emits events for those that

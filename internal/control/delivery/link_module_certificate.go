@@ -29,7 +29,8 @@ SELECT node_id, takeovers, taken_over_at FROM nodes WHERE takeovers > 0 AND take
 // LinkModuleCertificate issues a certificate of a module's CA to a placement of that module, or of a module
 // that depends on it. It stores nothing, because the blueprint already says who may have a certificate.
 func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (none api.ModuleCertificate, err error) {
-	// A restored database may have lost the expunge of the calling node.
+	// Refuse during the recovery from a backup. The calling node may have been expunged after the
+	// backup was taken, and the restored database would not show that.
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return none, err
 	}
@@ -39,6 +40,7 @@ func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCert
 		if subject, err = op.findModuleSubject(tx, r); err != nil {
 			return err
 		}
+		// A placement of the CA's own module is a TLS server. It needs the revocation list to check its clients.
 		if subject.Serves {
 			revoked, err = op.findRevocations(tx)
 		}
@@ -87,8 +89,9 @@ func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateR
 		r.Module, r.Placement)
 }
 
-// findRevocations returns the holders whose module certificates are revoked: nodes that have left the fleet,
-// machines whose node another machine has taken over, and, temporarily, disabled nodes.
+// findRevocations returns the machines whose certificates from modules' CAs are revoked: those whose
+// node has left the fleet, those whose node a replacement machine has taken over, and, temporarily,
+// disabled ones.
 func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err error) {
 	now := s.Now()
 	record, err := store.FindClockRecord(from)
@@ -97,8 +100,8 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 	}
 	since := []any{now.Add(-pki.RevocationTTL)}
 	if !record.AllowsExpiry(now) {
-		// The control plane's clock may be ahead, in which case the nodes still accept old certificates. So
-		// list old revocations too.
+		// Old revocations are normally left out, because their certificates have expired. But the control
+		// plane's clock may now be ahead of the nodes', which would still accept those certificates.
 		since[0] = int64(0)
 	}
 	if err := from.Each(departedNodesQuery, since, func(scan db.Scan) error {
@@ -115,6 +118,7 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 		var takeovers int64
 		var at time.Time
 		err := scan(&id, &takeovers, &at)
+		// A machine is identified by the node's count of takeovers in its time. Revoke every earlier count.
 		for earlier := range takeovers {
 			all = append(all, pki.Revocation{Holder: pki.Holder{NodeID: id, Takeovers: earlier}, At: at})
 		}

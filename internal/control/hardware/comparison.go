@@ -36,7 +36,7 @@ const (
 )
 
 // maxPlanDifferences limits the differences that a setup plan lists. A machine with another BIOS profile
-// than its peers differs in dozens of settings.
+// than the others of its model differs in dozens of settings.
 const maxPlanDifferences = 5
 
 func (s *Service) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
@@ -58,8 +58,8 @@ func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.Machin
 		if err != nil {
 			return target, err
 		}
-		// An operator with a selector may name a former node of theirs, whose machine has since become a
-		// node that they may not see.
+		// An operator who is limited to certain nodes may name a former node of theirs, whose machine
+		// has since become a node that they may not see.
 		if !db.LimitOf(ctx).Allows(n.ID) {
 			return target, api.Problemf(api.CodeNotFound, "%s has left the fleet", target.title)
 		}
@@ -95,8 +95,9 @@ func (s *Service) DescribeDifferences(ctx context.Context, uuid string) ([]strin
 	return all, nil
 }
 
-// AcceptDifferences records that some of a machine's differences from its peers are intended, and
-// withdraws earlier acceptances. Each accepted value must be the one that the machine has now.
+// AcceptDifferences records that some of a machine's differences from the others of its model are
+// intended (c.Accept), and withdraws the earlier acceptances in c.Withdraw. Each accepted value must be
+// the one that the machine has now.
 func (op Operations) AcceptDifferences(ctx context.Context, nodeID string, c api.AcceptanceChange) error {
 	if len(c.Accept)+len(c.Withdraw) == 0 {
 		return api.Invalid("accept", "name a property to accept or to withdraw")
@@ -207,7 +208,8 @@ func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h 
 	return saveMissingParts(t, m, h, missing)
 }
 
-// findMissingParts returns the parts that have disappeared since the machine became its present node.
+// findMissingParts returns the parts that have disappeared from the machine with the given UUID since
+// it joined the fleet as the node nodeID.
 func findMissingParts(from db.Querier, uuid, nodeID string) ([]comparison.Part, error) {
 	var storedNodeID, document string
 	if _, err := from.Get(missingPartsQuery, []any{uuid}, &storedNodeID, &document); err != nil {

@@ -25,7 +25,8 @@ func bindReady(a *API, o *api.Operation) {
 		}
 		if err := a.svc.Ready(ctx); err != nil {
 			a.log.Warn("not ready", "error", err)
-			// Unlike other errors, such a problem has a message that is safe to show to anyone.
+			// Anyone may call this endpoint. The message of a CodeUnavailable problem is safe to show;
+			// any other error is replaced by a fixed text.
 			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUnavailable {
 				return healthResponse{}, p
 			}

@@ -16,8 +16,9 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// Blobs are stored outside the database, so no transaction covers both a manifest and its
-// blobs. A lease per blob keeps its deletion from racing with an upload.
+// Blobs (the files of images and packages) are stored outside the database, so no transaction covers
+// both an image's manifest and its blobs. To keep a deletion from racing with an upload, each takes a
+// lease on the blob first: a row that expires, and says either "keep" or "deleting".
 var (
 	expireBlobLeasesQuery = db.Define("blob-leases/expire", `DELETE FROM blob_leases WHERE expires_at <= $1`)
 	keepBlobQuery         = db.Define("blob-leases/keep", `
@@ -35,7 +36,7 @@ DELETE FROM blob_leases WHERE digest = $1 AND deleting AND expires_at = $2`)
 // the request's idempotency key stays available for the request's main transaction.
 func (s *Service) writeBlobLeases(ctx context.Context, name string, now time.Time, f func(*db.Tx) error) error {
 	return s.DB.Write(ctx, name, now, api.SystemCaller, func(t *db.Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = true // leases are mere bookkeeping, so the commit must not wake the planner
 		if _, err := t.Exec(expireBlobLeasesQuery, now); err != nil {
 			return err
 		}
@@ -65,7 +66,7 @@ func (s *Service) LeaseBlob(ctx context.Context, now, until time.Time, digest st
 // blob already has a lease.
 func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, digest string) (allowed bool, err error) {
 	err = s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
-		allowed = false
+		allowed = false    // the transaction may be run more than once
 		t.Essential = true // deleting must work when the disk is full
 		usedByImages, err := ImageBlobs(t)
 		if err != nil {
@@ -220,8 +221,9 @@ func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFil
 	return missing, nil
 }
 
-// whileKept returns a context in which a write fails unless all files still have the lease that keepBlob
-// gave them. A file loses that lease when the last image or package that used it is removed.
+// whileKept returns a context in which a write fails unless all the given files still have the
+// lease with which keepBlob protected them from deletion.
+// A file loses that lease when the last image or package that used it is removed.
 func whileKept(ctx context.Context, files ...api.ImageFile) context.Context {
 	return store.WithGuard(ctx, func(t *store.Tx) error {
 		for _, f := range files {
@@ -260,11 +262,13 @@ func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) erro
 	if err := remove(); err != nil {
 		return err
 	}
-	// In recovery mode all blobs stay, because images that the restored database has lost may need them.
+	// Delete no blobs during the recovery from a backup. A blob that seems unused may belong to an
+	// image that was added after the backup was taken.
 	err = s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		if err := s.deleteNewlyUnused(ctx, before); err != nil {
 			return err
 		}
+		// Also delete any older unused blobs, if the clock can be trusted to tell their age.
 		if err := s.IfMayExpire(s.CollectBlobs)(ctx); err != nil {
 			s.Log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
 		}
@@ -336,12 +340,14 @@ func (s *Service) deleteUnusedBlob(ctx context.Context, digest string) error {
 	if !allowed {
 		return nil
 	}
-	// If this process was paused meanwhile, the lease may have expired and the blob be in use again.
+	// If this process was paused after it took the lease, the lease may have expired and the blob may
+	// be in use again.
 	if s.Now().Sub(now) > blobDeletionTimeout {
 		return context.DeadlineExceeded
 	}
 	if err := s.Blobs.Images.Remove(ctx, digest); err != nil {
-		// The request may still reach the storage later, so the lease is kept until it expires.
+		// The failed delete request may still take effect later. Keeping the lease until it expires
+		// prevents a new upload of the blob in that time.
 		return err
 	}
 	s.Log.Info("deleted an unreferenced blob", "blob", digest)

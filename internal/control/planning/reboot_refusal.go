@@ -12,8 +12,9 @@ import (
 
 var nodeHeldQuery = db.Define("node-holds/is-held", `SELECT 1 FROM node_holds WHERE node_id = $1 AND generation >= 0`)
 
-// findRollbackHolds reports, by node ID, which nodes are held because they have a declaration that a
-// restored database has lost. Their agents receive nothing until an admin accepts the rollback.
+// findRollbackHolds reports, by node ID, which nodes run a declaration that the database lost when it
+// was restored from a backup. Such nodes are held: their agents receive nothing until an admin accepts
+// that they go back to the restored configuration.
 func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 	held := map[string]bool{}
 	err := from.Each(fleetHoldsQuery, nil, func(scan db.Scan) error {
@@ -27,7 +28,8 @@ func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 }
 
 // whyUnreachable returns why a node's agent receives no commands until an operator acts, or "" if it
-// receives them. held is set if the node is held after a restore of the database.
+// receives them. The argument held says that nothing is sent to the node because it runs a
+// declaration that the database lost in a restore; see findRollbackHolds.
 func whyUnreachable(n *api.Node, held bool) string {
 	switch {
 	case n.Held != "":
@@ -54,9 +56,10 @@ func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
 }
 
-// whyNoTurn returns why a rollout cannot reboot a node, or "" if no reason is known. held is set if the node
-// is held after a restore, and obstacle is other work on its machine. Being disconnected is no reason,
-// because the node may come back by itself; the rollout postpones such a node.
+// whyNoTurn returns why a rollout cannot reboot a node, or "" if no reason is known. The argument held
+// is as for whyUnreachable, and obstacle is any other operation on the machine that conflicts with a
+// reboot. Being disconnected is no reason, because the node may come back by itself; the rollout
+// postpones such a node.
 func whyNoTurn(n *api.Node, held bool, obstacle work.Obstacle) string {
 	if reason := whyUnreachable(n, held); reason != "" {
 		return reason
@@ -106,7 +109,7 @@ func checkAllRebootable(t *store.Tx, requested []string, drainable map[string]ap
 	if err != nil {
 		return err
 	}
-	// The same kinds of work block a patch as a reboot.
+	// Asking about work.Reboot serves patch rollouts too, because the same operations block both.
 	obstacles, err := store.FindTurnObstacles(t, work.Reboot)
 	if err != nil {
 		return err

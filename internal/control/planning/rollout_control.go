@@ -14,16 +14,16 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// ChangeRollouts lets edit change the rollouts, and stores the result as the new target blueprint, whether
-// or not planning is enabled. A plan that was computed before the change loses its compare-and-swap, so
-// the change takes effect at once.
+// ChangeRollouts lets the function edit change the rollouts, and stores the result as the new target
+// blueprint, whether or not planning is enabled. The change takes effect at once: a plan that is being
+// computed from the previous target is discarded, because a plan can replace only its own parent.
 //
-// edit receives a child of the target, which is empty if there is no target yet. It may modify the slice
-// b.Rollouts and should set b.Reason; everything else is shared with the target. edit runs inside the
+// edit receives a shallow copy of the target, or an empty blueprint if there is no target yet. It may
+// modify the slice b.Rollouts and should set b.Reason, but must change nothing else. edit runs inside the
 // transaction, and again if that is retried. If it changes no rollout, no blueprint is created.
 //
-// A rollback changes a module's desired version, so it is refused if that has an impact on a module that
-// is not in confirm.
+// A rollback changes a module's desired version, which can cause disruption or loss (an api.Impact).
+// It is then refused, unless the argument confirm names each affected module.
 func (s *Service) ChangeRollouts(
 	ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error,
 ) error {
@@ -68,7 +68,8 @@ func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.T
 }
 
 // acknowledgeRollback records in b that an operator has selected version v after a rollback, so that the
-// fleet status stops reporting the rollback. Access that the failed version revoked stays revoked.
+// fleet status stops reporting the rollback. SSH keys and other access that the failed version took away
+// stay revoked.
 func acknowledgeRollback(b *api.Blueprint, v api.ModuleVersion, by api.Caller) {
 	i := slices.IndexFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == v.Name })
 	if i < 0 {
@@ -157,11 +158,11 @@ type rolloutTransition struct {
 	event         api.Event
 	verb, past    string // for messages, such as "pause" and "paused"
 	reason        string
-	confirm       []string // modules whose impact from an undo is accepted
+	confirm       []string // the modules for which the operator accepts the impact of an undo
 	force         bool
-	override      Override // the impact of force
+	override      Override // what ignoring the disruption budget would do, and the operator's confirmation of that
 	ignoreWindows bool
-	accept        []string // codes of the lists of services whose loss is accepted; see acceptDifferences
+	accept        []string // the DifferenceCode of each node whose lost services the operator accepts; see acceptDifferences
 }
 
 // transitionRollout applies an operator's request to pause, resume or undo the rollout that ref names, and
@@ -186,8 +187,9 @@ func (s *Service) transitionRollout(
 			r = b.Rollouts[i]
 		}
 
-		// Anything but a plain reboot within the budget needs the permission to change the plan. The
-		// nodes' images are examined, because a rollback has no image of its own.
+		// Anything but a plain reboot within the budget needs the permission to change the plan. To see
+		// whether images change, look at each node's entry: r.Image is empty in a rollback, which
+		// returns each node to its own previous image.
 		changesImage := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" })
 		onlyReboots := r.Kind == api.RolloutReboot && !changesImage
 		overridesBudget := c.force || r.Forced || c.ignoreWindows
@@ -241,6 +243,7 @@ func (s *Service) transitionRollout(
 			}
 		}
 		if c.event == lifecycle.UndoRollout {
+			// In a dry run, describe what the undo would do.
 			if err := assumeUndo(ctx, t, r); err != nil {
 				return err
 			}
@@ -262,13 +265,16 @@ func (s *Service) transitionRollout(
 	return r, err
 }
 
-// changesMoreThanState reports whether c gives r a new override, or accepts the loss of services.
+// changesMoreThanState reports whether c has an effect even if r stays in its state: it newly
+// exempts r from the disruption budget or the maintenance windows, or accepts the loss of services on
+// some of r's nodes.
 func (c rolloutTransition) changesMoreThanState(r api.Rollout) bool {
 	forces, exempts := c.force && !r.Forced, c.ignoreWindows && !r.IgnoresWindows
 	return forces || exempts || len(c.accept) > 0
 }
 
-// hasUnverified reports whether any placement of the module in b is marked as unverified.
+// hasUnverified reports whether any placement of the module in b has not yet stayed healthy for the
+// minimum time since it was started or restarted.
 func hasUnverified(b *api.Blueprint, module string) bool {
 	return slices.ContainsFunc(b.Nodes, func(n api.BlueprintNode) bool {
 		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
@@ -309,7 +315,7 @@ const maxStartAttempts = 3
 
 // startNextRollout makes sure that the rollout of a module's desired version has started, if ref names a
 // module. If the planning loop has not yet reacted to a change of the module, it runs the planner itself.
-// It returns the planner's input. unstarted is the rollout if it still has not started, and otherwise nil.
+// It returns the planner's input and, if the rollout still has not started, that rollout.
 func (s *Service) startNextRollout(ctx context.Context, ref string) (in planner.Input, unstarted *api.Rollout, err error) {
 	// Planning is the control plane's own work, and must not become part of the caller's dry run. The new
 	// context therefore inherits only the cancellation of ctx, and not its values.

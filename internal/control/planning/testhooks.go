@@ -16,16 +16,17 @@ func (s *Service) LoopForTest() *planLoop { return s.loop }
 // SetReportForTest replaces the report of the last plan.
 func (s *Service) SetReportForTest(r api.PlanReport) { s.loop.setReport(r) }
 
-// StepForTest runs the planner's background task once. now replaces the monotonic clock, which decides
-// whether another replica's pass is overdue.
+// StepForTest runs the planner's background task once. The argument now stands in for the monotonic
+// clock, by which the task decides whether the replica that does the planning has taken too long.
 func (s *Service) StepForTest(ctx context.Context, now time.Time) error {
 	return s.loop.runOrFollow(ctx, now)
 }
 
-// IsReplacedForTest reports whether the running pass has noticed that another replica has taken over.
+// IsReplacedForTest reports whether this replica has noticed, while running the planner, that another
+// replica has taken over the planning.
 func (s *Service) IsReplacedForTest() bool { return s.loop.replaced.Load() }
 
-// InputForTest returns what a pass would give the planner for a state of the fleet.
+// InputForTest returns the input that the planning loop would give the planner for a state of the fleet.
 func (s *Service) InputForTest(state FleetState) planner.Input { return s.loop.buildInput(state) }
 
 // Counts holds the values of the service's counters.

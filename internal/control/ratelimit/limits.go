@@ -15,8 +15,9 @@ const (
 	HandshakeQueueTimeout = 4 * time.Second
 )
 
-// FleetSlots is how many reports and polls of nodes are handled at once. That is enough for them to share
-// commits, and few enough that operators and the planner never wait long for the CPU or the database.
+// FleetSlots is how many reports and polls of nodes are handled at once. That is enough for the database
+// to commit their writes in batches, and few enough that operators and the planner never wait long for
+// the CPU or the database.
 const FleetSlots = 32
 
 // Limits on one connection.
@@ -33,12 +34,13 @@ const (
 	BooterShare      = 24 << 20  // each booter key
 	OperatorShare    = 256 << 20 // each operator and each other API key
 
-	// Added to ConnectingBudget and AnonymousBudget for each node that is not connected.
+	// ConnectingBudget and AnonymousBudget grow by these amounts for each node that is not connected,
+	// so that there is room for the absent nodes to reconnect together.
 	ConnectingReserve = 12 << 10
 	AnonymousReserve  = 32 << 10
 
-	// UnauthenticatedFileDivisor limits unauthenticated connections to this fraction of the
-	// limit on open files.
+	// UnauthenticatedFileDivisor divides the process's limit on open files to give the maximum number
+	// of unauthenticated connections.
 	UnauthenticatedFileDivisor = 2
 )
 
@@ -49,7 +51,7 @@ var (
 )
 
 // Budgets for audit entries; see AuditLimiter. RepeatedAuditRate counts entries. The others
-// count an entry once for each started AuditUnit of its detail.
+// count a large entry several times: the size of its detail divided by AuditUnit, rounded up.
 var (
 	RepeatedAuditRate  = Rate{Interval: time.Minute, Burst: 100} // one action of one caller on one subject
 	NodeAuditRate      = Rate{Interval: 30 * time.Second, Burst: 5_000}
@@ -61,7 +63,7 @@ var (
 // AuditUnit is the number of bytes of an audit entry's detail that count as one more entry.
 const AuditUnit = 1 << 10
 
-// Budgets for the stored bytes of machines that nobody has approved.
+// Budgets, in bytes, for what the database stores about machines that nobody has approved.
 const (
 	SourceStorage    = 16 << 20  // each anonymous source
 	AnonymousStorage = 128 << 20 // all anonymous sources together
@@ -70,8 +72,8 @@ const (
 	// also limit the number of machines, so that neither anonymous clients nor a single booter can use
 	// up the fleet's limit on unapproved machines.
 	MinMachineStorage = 16 << 10
-	// A machine above LargeMachineStorage is stored only if it fits in the first quarter of a
-	// budget, so that a few padded reports cannot keep ordinary machines out.
+	// A machine whose report is larger than LargeMachineStorage is stored only if no more than a
+	// quarter of the budget is then in use. A few inflated reports thus cannot keep ordinary machines out.
 	LargeMachineStorage = 128 << 10
 )
 

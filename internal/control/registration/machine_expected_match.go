@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// matchKnownMachines binds an imported row to a machine that registered before the
-// import. It rejects a row that partly matches another machine.
+// matchKnownMachines links x, a row of an import of machines, to the machine that it describes, if that
+// machine has already registered. If the row matches only some identifiers of a known machine, it
+// records a refusal in step. shared holds the identifiers that many machines have, which prove nothing.
 func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.ImportStep, shared *inventory.Shared) error {
 	type known struct{ MachineID, ServerUUID string }
 	all, err := db.Select[known](t, machinesMatchingExpectedQuery, x.ID)
@@ -29,8 +30,9 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.Imp
 		if r == nil {
 			return nil
 		}
-		// If a node already matched the row before this edit and is not bound to it, the node reported
-		// the matching values only after its approval. Editing the row must not accept them.
+		// The import may be editing an existing row (step.Old). If a node matched the old row too, but
+		// was not linked to it, the node began to report the matching identifiers only after it was
+		// approved. Nobody has checked those identifiers, so the edit must not link the node to the row.
 		if step.Old != nil && r.NodeID != "" {
 			if inventory.MatchExpected(step.Old.ExpectedRow, shared.EvidenceOf(r.Registration)).Outcome == inventory.Same {
 				continue
@@ -61,7 +63,8 @@ func identifyingColumn(x api.ExpectedMachine) string {
 }
 
 // resolveImportMismatch applies an operator's decision about a machine that partly matches imported rows.
-// With accept, the machine is bound to one of those rows. It is marked as separate from all the others.
+// If accept is set, the machine is linked to one of those rows. Every other row is recorded as
+// describing a different machine.
 func resolveImportMismatch(t *store.Tx, hw *api.Machine, accept bool) error {
 	rows, err := store.FindExpectedByEvidence(t, hw.ID)
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 	"muster.internal/internal/control/replicas"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service handles the registration of machines on one replica of the control plane. It is safe for
+// concurrent use.
 type Service struct {
 	*core.Core
 	replicas *replicas.Service
@@ -26,7 +27,7 @@ type Service struct {
 
 	heartbeatInterval time.Duration
 
-	approverSources  ratelimit.KnownSources    // addresses from which operators have approved approval codes
+	approverSources  ratelimit.KnownSources    // addresses from which operators have entered valid approval codes
 	codeLimiter      *ratelimit.FailureLimiter // limits wrong approval codes
 	pollTokenLimiter *ratelimit.FailureLimiter // limits unknown poll tokens
 	enrollLimiter    *ratelimit.FailureLimiter // limits invalid enrollment tokens
@@ -40,7 +41,8 @@ func New(
 ) *Service {
 	s := &Service{Core: c, replicas: replicas, keys: keys, images: images, netboot: netboot, hardware: hardware}
 	s.heartbeatInterval = heartbeatInterval
-	// An approval code has 30 random bits and lasts an hour. This allows about 3,650 guesses in that time.
+	// An approval code has 30 random bits and lasts an hour. The second rate, which applies to all
+	// sources together, allows about 3,650 guesses in that time.
 	s.codeLimiter = ratelimit.NewFailureLimiter("wrong approval codes",
 		ratelimit.Rate{Interval: 30 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second, Burst: 50}).Strict()
 	s.pollTokenLimiter = ratelimit.NewFailureLimiter("unknown poll tokens",

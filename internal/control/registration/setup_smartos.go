@@ -12,9 +12,10 @@ const smartOSWarning = "SmartOS has no key to encrypt to, so the node's credenti
 	"the node stays initializing until you install muster-host on it"
 
 // checkUnsealed returns nil only if a machine that announced no public key may receive
-// its secrets unencrypted. That depends on the image that an operator chose and a booter
-// served, never on what the machine reports: otherwise, removing the key from an
-// announcement would turn off the encryption for muster's own image.
+// its secrets unencrypted. It may if the enrollment image is SmartOS, which cannot decrypt them, and a
+// booter last served the machine that image. The machine's own word about its OS does not count.
+// Otherwise an attacker could turn off the encryption for any machine, by removing the key from its
+// announcement.
 func (s *Service) checkUnsealed(ctx context.Context, in SetupInputs, enrollment api.Image) error {
 	const refusal = "cannot approve the setup of machine %s: it announced no public key, " +
 		"so its credential cannot be encrypted on the boot network; "
@@ -35,8 +36,8 @@ func (s *Service) checkUnsealed(ctx context.Context, in SetupInputs, enrollment 
 	return nil
 }
 
-// lastImageServed returns the latest download of a boot script or an image file. DHCP
-// does not count, because its source cannot be checked.
+// lastImageServed returns the latest download of a boot script or an image file in traces. DHCP
+// requests do not count, because their sender cannot be verified.
 func lastImageServed(traces []api.BootTrace) (last api.BootStep) {
 	for _, t := range traces {
 		for _, step := range t.Steps {
@@ -60,8 +61,9 @@ func checkSmartOSOptions(q api.SetupRequest) error {
 	return nil
 }
 
-// packBundle returns the setup script and the environment variables that deliver the order o and the
-// secrets b to a machine. It encrypts b to publicKey, which is empty only for SmartOS; see checkUnsealed.
+// packBundle returns the setup script and the environment variables that deliver the setup instructions
+// o and the secrets b to a machine. It encrypts b with the machine's publicKey. A SmartOS machine has
+// no key, and gets the secrets unencrypted; see checkUnsealed.
 func packBundle(o setup.Order, b setup.Bundle, publicKey string) (taken api.TakenBundle, err error) {
 	taken.Attempt = o.Attempt
 	if publicKey == "" {

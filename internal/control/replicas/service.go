@@ -1,5 +1,5 @@
 // Package replicas keeps the list of the replicas that share a database, so that clients can learn all
-// addresses from any of them. The list also shows whether a node runs the last replica.
+// addresses from any of them. The list also shows whether a node runs the only remaining replica.
 package replicas
 
 import (
@@ -7,7 +7,8 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service maintains one replica's entry in the list, and its view of the others. It is safe for concurrent use.
+// A Service maintains this replica's entry in the database's list of replicas, and a copy of the other
+// entries. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 
@@ -21,7 +22,7 @@ func New(c *core.Core) *Service {
 	if s.Shared() {
 		s.Tasks.Add(task.Task{
 			Name: "replicas", Interval: task.Tick, Run: s.syncReplicas, AtStart: true,
-			DuringRecovery: true, // admins must find the replicas
+			DuringRecovery: true, // admins need the replicas' addresses during the recovery from a backup too
 			Failure:        "cannot update the list of replicas; will retry",
 		})
 	}

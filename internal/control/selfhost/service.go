@@ -2,7 +2,8 @@
 //
 // Guard keeps an operator from removing the last replica or the database. Service chooses the
 // nodes that may run a replica, gives each the master key and a database login, revokes that
-// login when the node leaves, and follows the database's module to new nodes.
+// login when the node leaves, and updates the database's addresses when the module that runs the
+// database moves to other nodes.
 package selfhost
 
 import (
@@ -18,7 +19,7 @@ type Config struct {
 	Store string // the configured location of the database
 }
 
-// A Service manages the nodes that run musterd, from one replica. It is safe for concurrent use.
+// A Service manages the nodes that run musterd. Each replica has one. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	cfg      Config

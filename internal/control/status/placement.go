@@ -67,6 +67,7 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		if err != nil {
 			return d, err
 		}
+		// If the BMC has seen the machine powered off, the health that its agent last reported is void.
 		if err := op.applyPower(ctx, &n.Node, h.Placements); err != nil {
 			return d, err
 		}
@@ -105,7 +106,8 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		d.Target.Inputs = planning.HideValues(d.Target.Inputs)
 	}
 	if d.Target != nil && op.by.Selector != "" {
-		// The inputs include addresses of other nodes, which an operator with a selector must not see.
+		// The inputs include addresses of other nodes, which an operator who is limited to certain nodes
+		// must not see.
 		d.Target.Inputs = nil
 	}
 	return d, nil
@@ -136,19 +138,19 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[ap
 	return page, nil
 }
 
-// BlueprintDiff returns the differences between two blueprints. If from is empty, it compares the blueprint
-// to with its parent.
-func (s *Service) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
-	newer, err := s.planning.LoadBlueprint(ctx, to)
+// BlueprintDiff returns the differences between the blueprints with the IDs fromID and toID. If fromID
+// is empty, it stands for the parent of the blueprint toID.
+func (s *Service) BlueprintDiff(ctx context.Context, fromID, toID string) (api.BlueprintDiff, error) {
+	newer, err := s.planning.LoadBlueprint(ctx, toID)
 	if err != nil {
 		return api.BlueprintDiff{}, err
 	}
 	older := api.BlueprintDetail{}
-	if from == "" {
-		from = newer.Parent
+	if fromID == "" {
+		fromID = newer.Parent
 	}
-	if from != "" {
-		if older, err = s.planning.LoadBlueprint(ctx, from); err != nil {
+	if fromID != "" {
+		if older, err = s.planning.LoadBlueprint(ctx, fromID); err != nil {
 			return api.BlueprintDiff{}, err
 		}
 	}

@@ -16,11 +16,13 @@ import (
 var (
 	settingSetQuery    = db.Define("setting-sets/get", `SELECT document FROM setting_sets WHERE set_id = $1`)
 	addSettingSetQuery = db.Define("setting-sets/add", `INSERT INTO setting_sets (set_id, document) VALUES ($1, $2)`)
-	// dropSettingSetQuery deletes a shared set of settings, unless a machine still uses it.
+	// dropSettingSetQuery deletes a baseline of settings that several machines can share (see
+	// SaveSettings), unless a machine still uses it.
 	dropSettingSetQuery = db.Define("setting-sets/drop", `
 DELETE FROM setting_sets WHERE set_id = $1 AND NOT EXISTS (SELECT 1 FROM machine_settings m WHERE m.set_id = $1)`)
 
-	// settingsDigestQuery selects no row for a machine without a registration.
+	// settingsDigestQuery selects the ID of the baseline and the digest of a machine's settings of one
+	// kind. It selects no row for a machine without a registration.
 	settingsDigestQuery = db.Define("machine-settings/get", `
 SELECT COALESCE(m.set_id, ''), COALESCE(m.digest, '') FROM registrations r
 LEFT JOIN machine_settings m ON m.server_uuid = r.server_uuid AND m.kind = $2 WHERE r.server_uuid = $1`)
@@ -49,8 +51,9 @@ func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware 
 // SaveSettings replaces a machine's settings of one kind, such as its BIOS settings. values must have
 // passed inventory.CleanSettings.
 //
-// To save space, machines whose settings have the same names share one set, which holds the values of
-// the first such machine. Each machine stores only the values in which it differs from that set.
+// To save space, machines whose settings have the same names share one baseline (a row of
+// setting_sets), which holds the values of the first such machine. Each machine stores only the values
+// in which it differs from that baseline.
 // Sharing only identical settings would save nothing, because most contain a serial number.
 func (t *Tx) SaveSettings(uuid string, kind comparison.Source, values map[string]string) error {
 	var previousSet, previousDigest string
@@ -76,8 +79,8 @@ func (t *Tx) SaveSettings(uuid string, kind comparison.Source, values map[string
 	return err
 }
 
-// putSettings stores a machine's settings as their differences from the shared set that has the same
-// names. It creates that set if there is none.
+// putSettings stores a machine's settings as their differences from the baseline that all machines
+// with the same setting names share. If there is no such baseline yet, these settings become it.
 func (t *Tx) putSettings(uuid string, kind comparison.Source, digest string, values map[string]string) error {
 	id := digestOfJSON(slices.Sorted(maps.Keys(values)))
 	shared, err := FindSettingSet(t, id)
@@ -103,7 +106,8 @@ func SettingsDiffer(from db.Querier, uuid string, kind comparison.Source, values
 	return registered && digest != settingsDigest(values), err
 }
 
-// FindSettingSet returns the values of a shared set, or nil if there is no such set.
+// FindSettingSet returns the baseline of settings with the given ID, or nil if there is none. Machines
+// store only their differences from such a baseline; see SaveSettings.
 func FindSettingSet(from db.Querier, id string) (values map[string]string, err error) {
 	var document string
 	found, err := from.Get(settingSetQuery, []any{id}, &document)

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// SelectBurnIns begins a query for ScanBurnIn.
+// SelectBurnIns is a query without a WHERE clause whose rows ScanBurnIn can read.
 const SelectBurnIns = `SELECT document, execution, parts,
  EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid AND r.state = 'approved'),
  COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
@@ -31,10 +31,10 @@ ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds =
  requested_at = $7, deadline = $8, execution = $9, document = $10, parts = $11`)
 )
 
-// A BurnIn is a machine's newest burn-in.
+// A BurnIn is the stored record of a machine's newest burn-in, a stress test of its hardware.
 type BurnIn struct {
 	api.BurnIn
-	Execution string // identifies the run on the machine, as given in its first report
+	Execution string // the ID by which the machine identified this run of the test in its first report
 	Parts     string // the burnin.Parts.Digest of the tested parts, as of the last report
 	Approved  bool   // the machine is approved now; derived when reading, and not saved
 }
@@ -73,8 +73,9 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 	return err
 }
 
-// RewindBurnIns corrects the times of the open burn-ins that were stored while the control plane's
-// clock was ahead by lead. Each burn-in keeps the running time that it has accumulated.
+// RewindBurnIns corrects the times of the unfinished burn-ins that were stored while the control
+// plane's clock was ahead. The argument lead is how far ahead it was.
+// Each burn-in keeps the running time that it has accumulated.
 func (t *Tx) RewindBurnIns(lead time.Duration) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
 	if err != nil {
@@ -85,6 +86,7 @@ func (t *Tx) RewindBurnIns(lead time.Duration) error {
 		if requestedInFuture {
 			b.RequestedAt = b.RequestedAt.Add(-max(lead, b.RequestedAt.Sub(t.Now)))
 		}
+		// Saving also sets a new deadline, so save if the stored deadline is later than a new one would be.
 		if requestedInFuture || clock.IsFuture(*b.Deadline, *burnin.Deadline(&b.BurnIn, t.Now)) {
 			if err := t.PutBurnIn(b); err != nil {
 				return err
@@ -111,7 +113,8 @@ func (t *Tx) AuditBurnIn(action string, b *BurnIn) (err error) {
 	return err
 }
 
-// EndBurnIn ends b with the event e, if b is open, and updates its machine's conditions. b may be nil.
+// EndBurnIn ends the burn-in b with the event e, and updates its machine's conditions. It does nothing
+// if b is nil or has already ended.
 func (t *Tx) EndBurnIn(b *BurnIn, e api.Event, problem string) error {
 	if b == nil || !b.State.IsOpen() {
 		return nil
@@ -120,7 +123,7 @@ func (t *Tx) EndBurnIn(b *BurnIn, e api.Event, problem string) error {
 	if err != nil {
 		return err
 	}
-	// A result is attributed to whoever requested the burn-in, but a cancellation is not.
+	// The audit log attributes a result to whoever requested the burn-in, but not a cancellation.
 	if e != lifecycle.CancelBurnIn && e != lifecycle.WithdrawBurnIn {
 		defer t.ActFor(api.Cause{By: b.RequestedBy})()
 	}
@@ -145,7 +148,7 @@ func FindBurnInParts(from db.Querier, r *Registration) (burnin.Parts, error) {
 		return burnin.Parts{}, err
 	}
 	h, err := last.Hardware()
-	disks := r.Disks // from the survey, which is more exact than an announcement
+	disks := r.Disks // from the inspection of the disks before setup, which is more exact than the machine's first report
 	if r.State == api.Approved && last.Source == api.SourceHost {
 		disks = nil
 		for _, d := range h.Disks {
@@ -156,7 +159,7 @@ func FindBurnInParts(from db.Querier, r *Registration) (burnin.Parts, error) {
 }
 
 // ForgetOutdatedBurnIn deletes a machine's passed burn-in if the machine's parts have changed since.
-// Call it after a survey of the machine.
+// Call it after the machine's disks have been inspected for setup (the survey).
 func (t *Tx) ForgetOutdatedBurnIn(r *Registration) error {
 	b, err := FindBurnIn(t, r.ServerUUID)
 	if err != nil {
@@ -188,7 +191,8 @@ func IsIdle(s lifecycle.State) bool {
 	return s.Registration == api.AwaitingSetup || isDrained
 }
 
-// syncBurnIn ends a machine's burn-in when the machine stops being idle. If the machine is reset or
+// syncBurnIn updates a machine's burn-in when its lifecycle state changes from old to next. It ends the
+// burn-in if the machine no longer awaits setup or is no longer drained. If the machine is reset or
 // deleted, it also deletes the result, so that the boot policy asks for a new burn-in.
 func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
 	// A machine that awaits setup again after a failed setup has not been reset.
@@ -219,7 +223,7 @@ func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
 	return err
 }
 
-// withdrawBurnIn ends a machine's open burn-in.
+// withdrawBurnIn ends a machine's unfinished burn-in, if it has one. problem says why.
 func (t *Tx) withdrawBurnIn(uuid, problem string) error {
 	b, err := FindBurnIn(t, uuid)
 	if err != nil {
@@ -228,8 +232,8 @@ func (t *Tx) withdrawBurnIn(uuid, problem string) error {
 	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
 }
 
-// WithdrawBurnIns ends every open burn-in. If the boot policy had started a burn-in and it has found
-// no fault, it is also deleted, so that the policy starts it again.
+// WithdrawBurnIns ends every unfinished burn-in; problem says why. A burn-in that the boot policy
+// started and that has found no fault is also deleted, so that the policy starts another.
 func (t *Tx) WithdrawBurnIns(problem string) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
 	if err != nil {

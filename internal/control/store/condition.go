@@ -56,9 +56,9 @@ ON CONFLICT (server_uuid, source) DO UPDATE SET checked_at = $3, unchecked = $4`
 // ConditionSubject returns the audit subject of a machine's conditions.
 func ConditionSubject(uuid string) string { return "condition/" + uuid }
 
-// ReportConditions replaces a machine's conditions from one source, and audits each condition that
-// begins, gets worse or ends. It writes nothing if the report changes nothing, or if the machine has
-// no registration.
+// ReportConditions replaces the conditions (faults and warnings) that one source, such as a burn-in,
+// reports about a machine. It audits each condition that begins, gets worse or ends. It writes nothing
+// if the report changes nothing, or if the machine has no registration.
 func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
 	r.Deliberate = t.Caller.Operator != ""
 	u, err := findConditionUpdate(t, uuid, r, t.Now)
@@ -123,8 +123,8 @@ func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
 
 // endNodeConditions updates the conditions of a machine that leaves the fleet. It ends those about
 // disks, the first boot and missing parts, because only the node's agent could otherwise end them. The
-// other conditions stay with the hardware. Lasting ones lose their acknowledgements, so that whoever
-// enrolls the machine again decides anew whether to accept them.
+// other conditions stay with the hardware. Those that describe an ongoing fault, not a past event, lose
+// their acknowledgements, so that whoever enrolls the machine again decides anew whether to accept them.
 func (t *Tx) endNodeConditions(uuid string) error {
 	if err := t.ForgetConditions(uuid, api.SourceDisk, api.SourceInstall, api.SourceComparison); err != nil {
 		return err

@@ -18,7 +18,7 @@ WHERE verdict IN ('failing', 'warning') AND (verdict = 'failing' OR EXISTS (
 SELECT 1 FROM disks d WHERE d.node_id = h.node_id AND d.identity = h.identity AND d.state = 'in_service'))`)
 )
 
-// A DiskKey identifies a disk of a node, whether or not it is adopted.
+// A DiskKey identifies a disk of a node, whether or not muster manages (has adopted) the disk.
 type DiskKey struct{ NodeID, Identity string }
 
 // A DiskHealthRow is a disk's health and the slot in which it was last seen.
@@ -50,7 +50,7 @@ func (all DiskHealthRows) Of(nodeID string, d api.Disk) DiskHealthRow {
 	return DiskHealthRow{DiskHealth: api.DiskHealth{Condition: api.DiskUnknown, Reason: "its agent has not reported it"}}
 }
 
-// FindDiskHealth returns the rows of a node's disks.
+// FindDiskHealth returns the stored health of a node's disks.
 func FindDiskHealth(from db.Querier, nodeID string) (DiskHealthRows, error) {
 	all := DiskHealthRows{}
 	return all, from.Each(diskHealthQuery, []any{nodeID}, all.add)
@@ -62,7 +62,7 @@ func FindDiskHealthOf(from *db.ReadTx, nodeIDs []any) (DiskHealthRows, error) {
 	return all, from.EachBatch(diskHealthOfQuery, nodeIDs, all.add)
 }
 
-// FindFailingDisks returns the rows of the fleet's failing disks.
+// FindFailingDisks returns the stored health of all disks in the fleet that are failing.
 func FindFailingDisks(from db.Querier) (DiskHealthRows, error) {
 	all := DiskHealthRows{}
 	return all, from.Each(failingDisksQuery, nil, all.add)

@@ -10,15 +10,15 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// FindPoolMembers returns the current and former members of a node's pool.
+// FindPoolMembers returns the disks that are, or once were, in a node's storage pool.
 func FindPoolMembers(from db.Querier, nodeID string) (all []api.NodeDisk, err error) {
 	all, err = FindNodeDisks(from, nodeID)
 	return slices.DeleteFunc(all, func(d api.NodeDisk) bool { return !d.Member }), err
 }
 
 // poolMembershipResources returns the resources that declare which disks leave a node's pool and which
-// disks replace them. A completed replacement is no longer declared, because the agent could then
-// overwrite the new disk whenever the pool loses that disk.
+// disks replace them. A completed replacement is no longer declared. If it were, and the new disk ever
+// dropped out of the pool, the agent could repeat the replacement and overwrite that disk.
 func poolMembershipResources(from db.Querier, nodeID string) ([]resource.Resource, error) {
 	disks, err := FindPoolMembers(from, nodeID)
 	if err != nil {
@@ -66,9 +66,9 @@ func poolMembershipResources(from db.Querier, nodeID string) ([]resource.Resourc
 }
 
 // formerMembers returns the disks that must be out of the storage pool, one per disk
-// identity. A disk with a workload claim is omitted until the claim ends. A
-// decommissioned disk stays out unless it was adopted again, in which case the new
-// row's policy applies.
+// identity. A disk that an external scheduler still needs (see api.Claim) is not returned until that
+// claim ends. A decommissioned disk is returned, unless it was adopted again; then the policy of its
+// new row decides.
 func formerMembers(disks []api.NodeDisk, claims []api.Claim, isBeingReplaced func(api.NodeDisk) bool) (out []api.NodeDisk) {
 	// A disk that was adopted several times has several rows. The row in service decides, or else a
 	// row that is being replaced, or else the first.

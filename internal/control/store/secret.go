@@ -95,13 +95,13 @@ func (t *Tx) PruneSecretVersions() error {
 	})
 }
 
-// PruneSecretVersionsFor is PruneSecretVersions for a transaction that makes b the target.
+// PruneSecretVersionsFor is PruneSecretVersions for a transaction that makes b the target blueprint.
 func (t *Tx) PruneSecretVersionsFor(b *api.Blueprint) error {
 	return t.pruneSecretVersions(func() (*api.Blueprint, error) { return b, nil })
 }
 
-// pruneSecretVersions implements PruneSecretVersions. It calls target only if there may be something
-// to delete.
+// pruneSecretVersions implements PruneSecretVersions. The function target returns the target
+// blueprint, and is called only if there may be something to delete.
 func (t *Tx) pruneSecretVersions(target func() (*api.Blueprint, error)) error {
 	unused, err := FindSecretVersions(t, unpinnedSecretVersionsQuery)
 	if err != nil {
@@ -126,8 +126,9 @@ func (t *Tx) pruneSecretVersions(target func() (*api.Blueprint, error)) error {
 	return nil
 }
 
-// saveSecretUses records the secrets that a node's latest declaration refers to, and the
-// versions that it pins.
+// saveSecretUses records the secrets that a node's latest declaration d refers to. Where d asks for a
+// specific version of a secret, it also records a pin, which keeps that version from being deleted.
+// If d drops a pin, the old versions that nothing needs any longer are deleted.
 func (t *Tx) saveSecretUses(nodeID string, d *resource.Declaration) error {
 	if _, err := t.Exec(dropSecretUsesQuery, nodeID); err != nil {
 		return err

@@ -97,7 +97,8 @@ func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
 	if m.Registration.Install() == nil {
 		return t.ResetFirstBoot(m)
 	}
-	// An agent in rescue mode reports no first boot either. That must not replace a known outcome.
+	// b is also nil when the agent runs in the rescue image. Such an empty report must not replace a
+	// known outcome of the first boot.
 	if b == nil {
 		hasOutcome, err := hasFirstBootOutcome(t, m.UUID)
 		if err != nil {
@@ -145,7 +146,8 @@ func (t *Tx) updateFirstBootWait(uuid string, isDone bool) error {
 	return err
 }
 
-// MustWait reports whether an automatic transition of a node waits for its first boot or for its quorum.
+// MustWait reports whether the automatic lifecycle event e must be postponed for the node n: until the
+// first boot of its cloud image has succeeded, or until it has joined or left its trust quorum.
 func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	entersService := (e == lifecycle.Confirm && n.State == api.NodeInitializing) || e == lifecycle.Resumed
 	if entersService {
@@ -160,8 +162,8 @@ func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	return awaitsQuorum(from, n, e)
 }
 
-// CheckAssignable returns an invalid problem for field if the machine's disks rule out
-// booting image.
+// CheckAssignable returns a CodeInvalid problem if what is on the machine's disks keeps it from booting
+// the given image. field names the field of the request that chose the image.
 func (m *Machine) CheckAssignable(field string, image api.Image) error {
 	name := cmp.Or(m.Registration.Serial, m.UUID)
 	switch installed := m.Registration.Install() != nil; {

@@ -1,6 +1,7 @@
-// Package store holds the machine aggregate and the rows that several features change in one
-// transaction. SQL that belongs to one feature is in that feature. A function that takes a Tx
-// or a db.Querier works inside the caller's transaction.
+// Package store reads and writes a machine's related rows as one unit (the type Machine), and the other
+// rows that several feature packages change in one transaction. SQL that only one feature uses is in
+// that feature's package. A function that takes a Tx or a db.Querier works inside the caller's
+// transaction.
 //
 // The store does not decide what may happen to a machine. Tx.LoadMachine reads the
 // state that package lifecycle needs, Machine.Transition applies an event, and
@@ -36,7 +37,8 @@ type Options struct {
 	// keys the hash of approval codes.
 	MasterKey []byte
 	// LoadMasterKeys, if set, replaces MasterKey. It returns one or more keys, oldest first. It
-	// is called once the database is open, and again whenever a key is missing.
+	// is called once the database is open, and again whenever the database needs a key that has not
+	// been loaded.
 	LoadMasterKeys func(databaseHasKey bool) ([][]byte, error)
 	// Rand is the source of randomness for secrets and IDs. If nil, crypto/rand is
 	// used.
@@ -50,6 +52,7 @@ type Options struct {
 	// AuditLimiter limits the audit entries of machines and anonymous clients. It may be nil.
 	AuditLimiter *ratelimit.AuditLimiter
 
+	// Self identifies the musterd replica that opens the store. It is zero for other users of the store.
 	Self Self
 
 	Importing          bool // the caller is restoring the database; see db.Import
@@ -63,7 +66,8 @@ type Store struct {
 	Vault *Vault
 	// Signer signs checkpoints of the audit log. It is nil with Options.SkipMasterKeyCheck.
 	Signer *checkpoint.Signer
-	// QuorumKey signs the epochs of trust quorums. It is nil if Signer is.
+	// QuorumKey signs each new configuration (epoch) of a trust quorum, a group of nodes that together
+	// unlock their encrypted disks. It is nil with Options.SkipMasterKeyCheck.
 	QuorumKey ed25519.PrivateKey
 
 	InitialBudget api.Budget // see Options
@@ -75,7 +79,7 @@ type Store struct {
 	rand   io.Reader
 	randMu sync.Mutex
 
-	passed atomic.Pointer[passedTime] // see CredentialTime
+	passed atomic.Pointer[passedTime] // a time that is known to have passed, in case the clock jumps back; see CredentialTime
 
 	Seen LastSeenBuffer
 	// CachedTarget caches the most recent target blueprint.
@@ -104,14 +108,14 @@ func Open(ctx context.Context, o Options, guard ControlPlaneGuard) (*Store, erro
 	return s, nil
 }
 
-// A Tx is a write transaction with access to the machine aggregate.
+// A Tx is a write transaction that can also load and save a Machine.
 type Tx struct {
 	*db.Tx
 	Store *Store
 	// Booter is the booter on whose behalf the transaction runs, or nil.
 	Booter *Booter
 
-	ring     *keyring   // see keyring
+	ring     *keyring   // the master keys, cached by the method keyring
 	newNodes []api.Node // nodes created in this transaction
 	loaded   *Machine   // the last result of LoadMachine, or nil
 
@@ -128,7 +132,8 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if by.IsMachine() {
 			t.LimitAudit()
 		}
-		// Check the booter again here, so that a request in flight cannot undo its booter's removal.
+		// If the caller is a booter, check inside the transaction that it still exists. Otherwise a
+		// request that was authenticated before the booter's removal could undo that removal.
 		booter, err := FindCallingBooter(t, by)
 		if err != nil {
 			return err
@@ -159,8 +164,9 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 
 type guardContextKey struct{}
 
-// WithGuard returns a context in which a write fails if guard does. guard runs in the same transaction
-// and sees the state before the change. It is for checks that need evidence from outside the database.
+// WithGuard returns a context in which Store.Write fails if the function guard returns an error. guard
+// runs in the same transaction and sees the state before the change. It is for checks that compare the
+// database with something that the caller has learned outside the transaction.
 func WithGuard(ctx context.Context, guard func(*Tx) error) context.Context {
 	return context.WithValue(ctx, guardContextKey{}, guard)
 }
@@ -173,7 +179,7 @@ func guarded(ctx context.Context, f func(*Tx) error) func(*Tx) error {
 	}
 	return func(t *Tx) error {
 		refusal := guard(t)
-		// f's own error takes precedence, because satisfying the guard would not help with it.
+		// f's own error takes precedence, because the write would still fail if the guard were satisfied.
 		if err := f(t); err != nil {
 			return err
 		}

@@ -93,6 +93,7 @@ func argFault(arg string) argRefusal {
 func hasDestructiveWord(s string) bool {
 	var buf [256]byte
 	text := buf[:copy(buf[:], s)]
+	// Decode until the text stops shrinking, which means that no escapes are left.
 	for {
 		decoded := percentDecode(text)
 		if len(decoded) == len(text) {
@@ -149,7 +150,7 @@ func hexDigit(b []byte, i int) int {
 	return -1
 }
 
-// HarmsPools reports whether an image's argument would destroy or import pools.
+// HarmsPools reports whether a kernel argument of an image would destroy or import storage pools.
 func HarmsPools(arg string) bool {
 	reason := argFault(arg)
 	return reason == reasonDestroysPools || reason == reasonImportsPools

@@ -7,7 +7,8 @@ import (
 	"slices"
 )
 
-// roles holds the disks by role, each list sorted by size and then name.
+// roles holds the disks by their role in a ZFS pool: data, intent log or read cache. Each list is sorted
+// by size and then name.
 type roles struct{ storage, logs, cache []Device }
 
 // A bucket holds disks with the same transport, rounded size and media type.
@@ -51,7 +52,7 @@ func roundedGB(size int64) float64 {
 }
 
 // assignRoles groups the disks into buckets, merges similar buckets, and gives each a
-// role. It adds each disk that gets no role to unused, by name and with the reason.
+// role. For each disk that gets no role, it stores the reason in the map unused, under the disk's name.
 func assignRoles(q Request, unused map[string]string) (roles, error) {
 	all := mergeBuckets(makeBuckets(q, unused))
 	switch len(all) {
@@ -107,7 +108,8 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 
 func tooSmall(size int64) string { return fmt.Sprintf("too small (%d bytes)", size) }
 
-// makeBuckets sorts the request's disks into buckets. It adds the disks that cannot be used to unused.
+// makeBuckets sorts the request's disks into buckets. For each disk that cannot be used, it stores the
+// reason in the map unused, under the disk's name.
 func makeBuckets(q Request, unused map[string]string) []*bucket {
 	var all []*bucket
 	for _, d := range q.Disks {

@@ -10,7 +10,8 @@ import (
 	"muster.internal/api"
 )
 
-// DMI holds what a machine's firmware says about it. A source fills in the fields that it has.
+// DMI holds what a machine's firmware says about it. System, Board and Chassis are the SMBIOS
+// structures of those names. Fields that were not reported are empty.
 type DMI struct{ System, Board, Chassis Nameplate }
 
 // A Nameplate names a machine, or one of its parts.
@@ -18,7 +19,7 @@ type Nameplate struct{ Vendor, Product, Serial string }
 
 // Identify decides a machine's vendor, product and serial number. An unknown value is empty.
 //
-// Where the system's fields hold only placeholders, it uses the board's. It never uses the serial number
+// Where d.System holds only placeholders, it uses the values in d.Board. It never uses the serial number
 // of the chassis, because blades share that, and firmware does not say reliably that a machine is a blade.
 func Identify(d DMI) Nameplate {
 	system, board := d.System.withoutPlaceholders(), d.Board.withoutPlaceholders()
@@ -65,7 +66,8 @@ func VendorKey(vendor string) string {
 	return cmp.Or(vendorAliases[key], key)
 }
 
-// genericName matches the folded names that stand for no particular vendor or product.
+// genericName matches the names that stand for no particular vendor or product, after fold has reduced
+// them to lowercase letters and digits.
 var genericName = regexp.MustCompile(`^(superserver|server|allseries|generic|nodimm|badindex|` +
 	`(type\d)?(system|board|baseboard|chassis)?(manufacturer?|vendor|product)(name)?\d?)$`)
 
@@ -77,12 +79,13 @@ func RealName(name string) string {
 	return strings.Join(strings.Fields(name), " ")
 }
 
-// templateText matches, after fold, the default values that vendors leave in their firmware, such as
-// "To Be Filled By O.E.M.", in their many variants.
+// templateText matches the many variants of the default values that vendors leave in their firmware,
+// such as "To Be Filled By O.E.M.", after fold has reduced them to lowercase letters and digits.
 var templateText = regexp.MustCompile(`^$|^tobefilled|^defaultstring|serialnumber$|^(system|board|chassis)serial$|` +
 	`^(sys|mb|[sbc]sn)?0?1234567890|^0123456789`)
 
-// placeholders holds the built-in shared serial numbers, folded. Firmware uses them in any field.
+// placeholders holds the texts that firmware is known to report in place of a serial number, reduced by
+// fold. Firmware uses the same texts in other fields too.
 var placeholders = func() map[string]bool {
 	all := map[string]bool{}
 	for value := range builtin.values[api.SharedSerial] {

@@ -40,7 +40,8 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	d.compareField("machine", "the machine", "product", a.Product, b.Product)
 	d.compareField("machine", "the machine", "serial", a.Serial, b.Serial)
 	d.compareField("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
-	// An empty value was not read. That a newer agent starts to report it is not a change of the hardware.
+	// An empty value means that the agent did not read it. If a newer agent begins to report the
+	// value, the hardware has not changed.
 	if a.BIOS.SecureBoot != "" && b.BIOS.SecureBoot != "" {
 		d.compareField("bios", "the firmware", "Secure Boot", string(a.BIOS.SecureBoot), string(b.BIOS.SecureBoot))
 	}
@@ -72,8 +73,8 @@ func DiffCollections(from, to api.Collection) []api.HardwareChange {
 	return DiffHardware(a, b)
 }
 
-// commonView returns a and b without the data that only one of them has.
-// contentsScanned is true if both sources inspected disk contents.
+// commonView takes two descriptions of one machine from different sources, and returns them without
+// the data that only one of them has. contentsScanned is true if both sources inspected disk contents.
 func commonView(a, b api.Hardware, contentsScanned bool) (x, y api.Hardware) {
 	x, y = a, b
 	clearStringsIfUnknown(&x.Vendor, &y.Vendor)
@@ -107,7 +108,8 @@ func commonView(a, b api.Hardware, contentsScanned bool) (x, y api.Hardware) {
 		clearCountsIfUnknown(&p.Size, &q.Size)
 		clearStringsIfUnknown(&p.Slot, &q.Slot)
 		if p.Slot == "" {
-			// Without slots, a disk's place would be its device path, which depends on the running OS.
+			// Without slots, disks would be compared by device path. That depends on the running OS, so a
+			// disk could wrongly appear to have moved.
 			p.Path, q.Path = "", ""
 		}
 		if !contentsScanned {
@@ -173,7 +175,7 @@ func (d *differ) compareField(part, name, field, from, to string) {
 	}
 }
 
-// A part describes a processor, DIMM, PCI device, NIC, disk or foreign workload in the common form in
+// A part describes a processor, DIMM, PCI device, NIC, disk or unmanaged workload in the common form in
 // which they are compared.
 type part struct {
 	kind string // the value of api.HardwareChange.Part
@@ -182,7 +184,7 @@ type part struct {
 	place    string // the socket, slot or address, if the part has one
 	name     string
 	serial   string
-	identity string      // only for disks
+	identity string      // the result of api.Disk.Identity; empty for other kinds of part
 	fields   []partField // the values whose changes are reported; the same names for all parts of a kind
 }
 
@@ -299,7 +301,7 @@ func diffParts[T any](d *differ, earlier, current []T, partOf func(T) part) {
 	for _, p := range earlierParts {
 		if left := unmatched[p.id()]; len(left) > 0 {
 			unmatched[p.id()] = left[1:]
-			d.all = append(d.all, p.change("removed", p.place, ""))
+			d.all = append(d.all, p.change("removed", p.place, "")) // no current part has matched it
 		}
 	}
 	d.all = append(d.all, changes...)

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	maxBytes = 5 << 20 // the most that a stock SmartOS agent may send
+	maxBytes = 5 << 20 // the size of the largest JSON document that an unmodified SmartOS agent may send
 	maxDepth = 32
 )
 
@@ -90,7 +90,8 @@ func EscapeControls(b []byte) []byte {
 	return append(out, b[copied:]...)
 }
 
-// isSoundText reports whether a decoded string had neither NUL nor invalid UTF-8.
+// isSoundText reports whether a decoded string contains neither NUL nor U+FFFD, which the parser puts in
+// place of invalid UTF-8.
 func isSoundText(s string) bool {
 	return !strings.ContainsRune(s, 0) && !strings.ContainsRune(s, utf8.RuneError)
 }
@@ -256,8 +257,8 @@ func (r *reader) readObject(key string) *reader {
 	return c
 }
 
-// readInto decodes the value at key into the value that into points to, and reports
-// whether there was a usable one. It does not clean the result.
+// readInto decodes the value at key and stores it through the pointer into. It reports whether the
+// stored value is not zero. It neither shortens strings nor removes unprintable characters from them.
 func (r *reader) readInto(key string, into any) bool {
 	if r.object[key] == nil {
 		return false

@@ -9,12 +9,13 @@ import (
 )
 
 // TruncateWorkloads returns at most as many unmanaged workloads as CleanHardware
-// accepts. A longer list would get the whole report rejected, and then no workload
-// would block a factory reset.
+// accepts. The control plane refuses a factory reset of a machine that reports such workloads. A longer
+// list would get the whole report rejected, and the machine would lose that protection.
 func TruncateWorkloads(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
 
-// readCollectionFields reads the agent's fields that are only used for inventory
-// collections. They are validated like a connected agent's hardware report.
+// readCollectionFields reads the fields "foreign" (unmanaged workloads) and "revisions" of a machine's
+// report, from which its hardware snapshot is made. They are validated like a connected agent's
+// hardware report.
 func (f *Facts) readCollectionFields(m *reader) error {
 	earlierWarnings := m.warnings.count
 	if m.readInto("foreign", &f.Foreign) {
@@ -22,8 +23,8 @@ func (f *Facts) readCollectionFields(m *reader) error {
 			return api.Invalid(m.path("foreign"), "%v", err)
 		}
 		if m.warnings.count > earlierWarnings {
-			// The list is incomplete. Treat the machine as not scanned, because a workload that is missing from
-			// the list would no longer block a factory reset.
+			// A new warning means that the list may be incomplete. Treat the machine as not scanned for
+			// workloads, because a workload that is missing from the list would not block a factory reset.
 			f.Foreign = nil
 		}
 		m.warnings.cleanValue(m.path("foreign"), reflect.ValueOf(f.Foreign))
@@ -56,7 +57,7 @@ type Revisions struct {
 	// WithoutDriver lists the controllers that the running system cannot use.
 	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
 
-	// These are as in api.Hardware.
+	// The following fields mean the same as the fields with these names in api.Hardware.
 	CPUs        []api.CPU         `json:"cpus,omitempty"`
 	DIMMs       []api.DIMM        `json:"dimms,omitempty"`
 	PCI         []api.PCIDevice   `json:"pci,omitempty"`

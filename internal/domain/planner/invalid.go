@@ -14,8 +14,8 @@ import (
 )
 
 // Limits on replanning after invalid declarations. From attempt excludeModuleAfter on,
-// an offending module is excluded from all nodes. Otherwise a module that is invalid
-// everywhere would be tried on each node in turn.
+// a module that makes one node's declaration invalid is excluded from all nodes. Otherwise a module that
+// is invalid everywhere would be tried on each node in turn.
 const (
 	maxAttempts        = 10
 	excludeModuleAfter = 5
@@ -36,7 +36,7 @@ func newInvalidDeclarations() *invalidDeclarations {
 // A fallback is how much of its previous declaration a node keeps when the new one
 // would be invalid, and why.
 type fallback struct {
-	level   int             // one of the levels below
+	level   int             // fallbackNone, fallbackModules, fallbackPlacements or fallbackWithhold
 	modules map[string]bool // modules that are neither placed nor updated on the node
 	reason  string
 }
@@ -53,8 +53,8 @@ const (
 )
 
 // escalate returns a node's next fallback level after its declaration failed
-// validation. It excludes the offending modules if there are any, and otherwise raises
-// the level.
+// validation. The argument offending names the modules that caused the failure, which are then
+// excluded from the node. If it is empty, the level is raised instead.
 func (f fallback) escalate(offending []string, reason error) fallback {
 	if f.reason == "" {
 		f.reason = reason.Error()
@@ -78,8 +78,8 @@ func (f fallback) escalate(offending []string, reason error) fallback {
 }
 
 // A Planner plans like the function Plan, but remembers the invalid declarations that it has found.
-// While the relevant input is unchanged, it then needs only one attempt. The zero value is ready to
-// use.
+// While the input that caused them is unchanged, it avoids them from the start instead of finding
+// them again by repeated attempts. The zero value is ready to use.
 type Planner struct {
 	cached *invalidDeclarations
 	digest [sha256.Size]byte // digest of the input that the cache is valid for
@@ -133,6 +133,8 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 		parent = in.Parent.ID
 	}
 	_ = encoder.Encode([]any{parent, in.Seed, in.Modules}) // writing to a hash cannot fail
+	// Of what each agent reports (Seen), hash only the hardware. Also leave out whether the node is
+	// connected, and its generation numbers (Floor and Planned).
 	for _, n := range in.Nodes {
 		entry := node{Node: n}
 		if s := n.Seen; s != nil {
@@ -196,8 +198,8 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	return found
 }
 
-// ownConflict returns a conflict between the node's own resources and one of its new or
-// updated placements, or nil.
+// ownConflict returns a conflict between one of the node's new or updated placements and the resources
+// that are declared directly on the node, not by a module. It returns nil if there is none.
 func (p *plan) ownConflict(r *blueprint.Renderer, n *node) *blueprint.Conflict {
 	if n.input == nil || len(n.input.Own) == 0 {
 		return nil
@@ -237,8 +239,8 @@ func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []strin
 	return modules
 }
 
-// newPlacements returns the node's declared placements that are new or have a new
-// version.
+// newPlacements returns the placements in the node's planned declaration that the parent blueprint
+// did not declare, or declared with another version.
 func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
 	was := p.parentNode(n.planned.ID)
 	for at := range n.planned.Placements {

@@ -12,10 +12,11 @@ import (
 
 // This file follows a node's turn in a reboot rollout, from its drain until it is verified.
 
-// followNodes advances every unfinished node of the rollout, and cancels the drains that must not go on.
+// followNodes advances every unfinished node of the rollout. It cancels the drains in progress if the
+// rollout is no longer running, or if the maintenance window has closed.
 func (rr *rebootRollout) followNodes() {
-	// A failure halts a rollout that is not forced. If it is running and has a failed node, it was
-	// resumed since.
+	// A failed node halts a rollout that is not forced. So if such a rollout is running and has a failed
+	// node, an operator has resumed it, and the node gets another attempt.
 	wasResumed := rr.rollout.State.Running() && !rr.rollout.Forced
 	for i := range rr.rollout.Nodes {
 		entry := &rr.rollout.Nodes[i]
@@ -52,8 +53,8 @@ func (rr *rebootRollout) followNode(entry *api.RolloutNode, n *node) {
 			rr.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
 			return
 		}
-		// The node has not come back from that restart yet. Its reboot command is canceled, but it must keep
-		// its share of the budget until it returns.
+		// The node has not come back from that restart yet. Its reboot command is canceled, but the node
+		// must count against the disruption budget until it returns.
 		if entry.Step == api.RebootDraining {
 			rr.setStep(entry, api.RebootRebooting, "")
 		}
@@ -74,7 +75,8 @@ func (rr *rebootRollout) followReboot(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// awaitRebootDelivery waits for a draining node to receive its reboot command.
+// awaitRebootDelivery moves a draining node to the step RebootRebooting once it has received its reboot
+// command. Until then, it reports what the node is waiting for.
 func (rr *rebootRollout) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 	boot := &n.input.Boot
 	if boot.Delivered || boot.Completed > entry.Reboots {
@@ -101,12 +103,14 @@ func (rr *rebootRollout) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// endLostDrain ends the turn of a draining node whose command was canceled, or that has disconnected.
-// It reports whether it did.
+// endLostDrain skips a draining node whose reboot or patch command was canceled, and postpones one that
+// has disconnected. It reports whether the node has left the step RebootDraining.
 func (rr *rebootRollout) endLostDrain(entry *api.RolloutNode, n *node) bool {
 	hasCommand := n.input.Boot.Queued || rr.commandOf(entry, n).ID != ""
 	switch {
-	case !hasCommand && rr.isStored(entry.StepAt): // the command is queued only when the step is stored
+	// The command is queued only when the plan that begins the drain is stored. Before that, a missing
+	// command does not mean a cancellation.
+	case !hasCommand && rr.isStored(entry.StepAt):
 		rr.setStep(entry, api.RebootSkipped, "its drain was canceled")
 	case !n.isReachable():
 		rr.deferNode(entry, api.DeferredDrainInterrupted)
@@ -125,13 +129,13 @@ func (rr *rebootRollout) wasRestartedInstead(entry *api.RolloutNode, boot *Boot)
 	return onlyReboots && waits && restarted
 }
 
-// hasReturned reports whether a rebooting node has connected from a new boot. If not, it reports the
-// wait, or fails the node once it is overdue.
+// hasReturned reports whether a rebooting node has connected from a new boot. If not, it adds the wait
+// to the plan's report, or marks the node as failed once it is overdue.
 func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 	boot := &n.input.Boot
 	returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID
 	switch {
-	case boot.Queued && !boot.Delivered && rr.isOverdue(entry): // a patched node reaches this step before it gets the command
+	case boot.Queued && !boot.Delivered && rr.isOverdue(entry): // in a patch rollout, this step begins before the reboot command is delivered
 		rr.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s",
 			rr.rollout.Deadline(), entry.ID)
 	case !returned && rr.isOverdue(entry):
@@ -157,9 +161,9 @@ func (rr *rebootRollout) checkImage(entry *api.RolloutNode, boot *Boot) {
 	}
 }
 
-// verifyNode finishes a node's turn once the node has stayed healthy for the minimum time, or fails
-// it. The placements that the drain stopped have their own verification. This one also covers the
-// node's other resources and services.
+// verifyNode finishes a node's turn once the node has stayed healthy for the minimum time, or marks
+// the node as failed. It waits until the placements that the drain stopped have been verified, which
+// happens elsewhere, and it also checks the node's other resources and services.
 func (rr *rebootRollout) verifyNode(entry *api.RolloutNode, n *node) {
 	problem, unverified := n.rebootProblem(entry)
 	change := rr.turnOf(entry).change
@@ -224,6 +228,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 		shouldRestart := pl.IsSuspended() && !drained && !n.isStoppedByOperator(pl)
 		switch {
 		case !pl.Declared() && !shouldRestart, slices.Contains(entry.AlreadyDown, pl.ID):
+			// The placement is not meant to run, or was down before the reboot.
 		case !n.up[at]:
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):

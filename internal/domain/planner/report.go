@@ -36,14 +36,15 @@ func (p *plan) reportDone(about subject, format string, args ...any) {
 	p.report.Done = append(p.report.Done, about.planLine(format, args))
 }
 
-// reportWait reports a change that cannot happen yet, and continues by itself.
+// reportWait reports a change that cannot happen yet, but will happen later without an operator's help.
 func (p *plan) reportWait(about subject, format string, args ...any) {
 	p.report.Waits = append(p.report.Waits, about.planLine(format, args))
 }
 
 // reportNeed reports a wait that needs a person, which the fleet status lists as an item of the
-// given kind. command lacks the leading "muster". It is appended to the text after a colon, so
-// the text should end with what it is for, as in "...; to give up the data".
+// given kind. The argument command is what that person should run, without the leading "muster". It is
+// appended to the text after a colon, so the text should end with the command's purpose, as
+// in "...; to give up the data".
 func (p *plan) reportNeed(about subject, kind api.AttentionKind, command, format string, args ...any) {
 	p.report.Waits = append(p.report.Waits, about.needLine(kind, command, format, args))
 }
@@ -67,7 +68,7 @@ func (p *plan) reportRefusal(about subject, format string, args ...any) {
 	p.report.Refused = append(p.report.Refused, about.planLine(format, args))
 }
 
-// refuseGuest reports a refusal that leaves g lost, or unable to move.
+// refuseGuest is like reportRefusal, for a refusal that leaves the virtual machine g lost or unable to move.
 func (p *plan) refuseGuest(g *api.Guest, about subject, format string, args ...any) {
 	line := about.planLine(format, args)
 	line.Guest = g.Name
@@ -79,7 +80,8 @@ func (p *plan) reportNote(about subject, format string, args ...any) {
 	p.report.Notes = append(p.report.Notes, about.planLine(format, args))
 }
 
-// forecast gives the last of lines an alternative text, which the impact preview shows in its place.
+// forecast gives the last of the given report lines a second text. A preview of a change's impact shows
+// that text instead of the line's normal one.
 func forecast(lines []api.PlanLine, format string, args ...any) {
 	lines[len(lines)-1].Forecast = fmt.Sprintf(format, args...)
 }

@@ -19,7 +19,8 @@ type spreadOptions struct {
 	nodes  int      // the number of those nodes
 }
 
-// reportLostSpread reports each module whose replicas are more crowded than the fleet requires.
+// reportLostSpread reports each module whose replicas could be spread more evenly over the fleet's
+// nodes, or over the values of the module's spread label, such as racks.
 func (p *plan) reportLostSpread() {
 	cache := map[string]*spreadOptions{}
 	for _, mod := range p.order {
@@ -92,8 +93,8 @@ func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[s
 			usedNodes++
 		}
 	}
-	// mostBy returns the replica that is most crowded by primary, then by secondary, and then has the
-	// highest number.
+	// mostBy returns the replica for which the function primary counts the most replicas in the same
+	// place. Ties are broken by the function secondary, and then by the highest placement number.
 	mostBy := func(primary, secondary func(placementRef) int) placementRef {
 		return slices.MaxFunc(staying, func(a, b placementRef) int {
 			_, first := p.resolve(a)
@@ -108,7 +109,8 @@ func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[s
 		return
 	}
 
-	// Finding the most crowded replica is costly, so the counts alone decide whether the spread is lost.
+	// Finding the most crowded replica is costly, so do it only after the counts have shown that the
+	// spread is uneven.
 	var crowded placementRef
 	var text string
 	emptiest := slices.MinFunc(options.values, func(a, b string) int { return inGroup[a] - inGroup[b] })
@@ -126,6 +128,7 @@ func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[s
 	hasUnused := slices.ContainsFunc(options.values, func(v string) bool { return inGroup[v] == 0 })
 	n, pl := p.resolve(crowded)
 	others := slices.DeleteFunc(slices.Clone(staying), func(r placementRef) bool { return r == crowded })
+	// Advise a move only if the planner, placing that replica anew, would pick a less crowded node.
 	if p.newChooser(mod, mod.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
 		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "module move "+pl.Name,
 			"%s has lost its spread: %s; to move one within the disruption budget", mod.name, text)

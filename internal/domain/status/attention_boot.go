@@ -6,7 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// checkBootLimits adds items for the boot networks and discovery quotas that turn new machines away.
+// checkBootLimits adds to l an item for each boot network, and each quota on unapproved machines, that
+// is turning new machines away.
 func (f *Fleet) checkBootLimits(l *itemList) {
 	for _, n := range f.Networks {
 		if n.Note != "" {

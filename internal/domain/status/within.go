@@ -7,8 +7,8 @@ import (
 )
 
 // Within returns the part of the snapshot that an operator who is limited to the given node IDs may see. Of the
-// facts about the fleet as a whole, it keeps only the rollouts that involve no other nodes, and the items that
-// say why nothing is being planned or delivered.
+// facts about the fleet as a whole, it keeps only the rollouts that involve no other nodes, and the attention
+// items that say why nothing is being planned or delivered.
 func (s *Snapshot) Within(nodes map[string]bool) *Snapshot {
 	part := &Snapshot{facts: s.facts.within(nodes), sorted: map[api.MachineSort][]*entry{}, totals: newTotals()}
 	for by, order := range s.sorted {

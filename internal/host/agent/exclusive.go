@@ -7,16 +7,18 @@ import (
 	"muster.internal/api/resource"
 )
 
-// An exclusive placement must never run on two nodes at once. While a machine was off, it may have
-// been fenced and its exclusive placements started elsewhere. Such placements therefore start only
-// after the control plane has accepted the node's credential in the current boot. Apply enforces this
-// for every caller: it starts only the exclusive placements that Declaration.MayStart lists.
+// An exclusive placement must never run on two nodes at once. While a machine was off, the control
+// plane may have declared it dead, and started its exclusive placements elsewhere. Such placements
+// therefore start only after the control plane has accepted the node's credential in the current boot.
+// Apply enforces this for every caller: it starts only the exclusive placements that
+// Declaration.MayStart lists.
 
 const reasonMayBeReplaced = "not started: it must not run twice, and the control plane has not confirmed " +
 	"that it still belongs on this machine; to start it anyway: muster-host reconcile --allow-second-copy"
 
-// ToApply returns the saved declaration, or nil if there is none. If exclusive placements were
-// allowed to start in the boot with the given ID, it returns a copy whose MayStart lists them all.
+// ToApply returns the saved declaration, or nil if there is none. The argument boot is the kernel's
+// current boot ID. If the control plane has accepted the node's credential during this boot, and the
+// machine is not expunged, the result is a copy whose MayStart lists all exclusive placements.
 func (h PersistedState) ToApply(boot string) *resource.Declaration {
 	mayStartExclusive := h.CutOff == "" && boot != "" && h.MemberBoot == boot
 	if h.Declaration == nil || !mayStartExclusive {
@@ -38,7 +40,8 @@ func (n *node) exclusiveMustWait() bool {
 }
 
 // declarationToApply returns the saved declaration, with the exclusive placements that may start. Once
-// the control plane has accepted the credential, it saves that permission for the rest of this boot.
+// the control plane has accepted the node's credential, the method saves the current boot ID, so that
+// those placements may start for the rest of this boot even if the agent restarts.
 func (n *node) declarationToApply() *resource.Declaration {
 	h, boot := n.state, n.link.Moment().Boot
 	if n.credentialAccepted && len(h.Declaration.Exclusive) > 0 {
@@ -57,8 +60,9 @@ func (n *node) markCredentialAccepted() {
 	n.credentialAccepted = true
 }
 
-// startExclusive asks the control plane to accept the credential if exclusive placements are waiting
-// for that, and then starts them. Otherwise they would wait until a long poll returns.
+// startExclusive starts the exclusive placements that are waiting for the control plane to accept the
+// node's credential. It has the credential checked at once, because the next long poll may not return
+// for a long time.
 func (n *node) startExclusive() {
 	if n.exclusiveMustWait() && n.state.CutOff == "" && n.link.CheckCredential() == nil {
 		n.markCredentialAccepted()
@@ -98,10 +102,12 @@ func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Re
 		return a.applyResource(r, dirs)
 	}
 	o, known := a.ledger.Get(r.Ref())
+	// The agent may change the workload's settings, unless it merely found the workload as declared,
+	// or an operator has yet to resolve a conflict about it.
 	managed := known && o.Origin != resource.OriginFound && !a.awaitsResolution(r, o)
 	if managed {
 		if a.Trigger == triggerStart && !o.Halted && a.isDownAfterBoot(r) {
-			o.Halted = true // so that starting the workload is not mistaken for reverting drift
+			o.Halted = true // record the stop as the agent's own, so that the next start does not count as repairing drift
 			if err := a.record(o); err != nil {
 				return resource.Line{}, err
 			}
@@ -114,8 +120,8 @@ func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Re
 	if !managed || r.Container == nil || o.Applied[resource.FieldRestart] == neverRestart {
 		return unknownLine(reasonMayBeReplaced), nil
 	}
-	// The container has a restart policy, so its runtime may have started it at boot. Stop it as if
-	// a dependency had failed.
+	// The container has a restart policy, so its runtime may have started it at boot. Stop it in the
+	// way that is used when a dependency has failed, with the agent's service as the dependency.
 	line, err := a.haltDependent(r, agentService)
 	if line.Outcome == resource.OutcomeUnknown {
 		line.Reason = reasonMayBeReplaced

@@ -8,9 +8,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// confirmTimeout returns how long the agent has to reach the control plane after replacing the
-// declaration before with d, or zero if d needs no confirmation. Any change to the network resource
-// needs one, and so does its removal.
+// confirmTimeout returns how long the agent has to reach the control plane after it has replaced the
+// previous declaration (before) with d. If it does not succeed in time, it reverts the change. The
+// result is zero if d needs no such confirmation. Changing or removing the network resource always does.
 func confirmTimeout(d, before *resource.Declaration) time.Duration {
 	if d.ChangesNetwork(before) {
 		return cmp.Or(d.ConfirmTimeout(), resource.NetworkConfirm)
@@ -18,10 +18,11 @@ func confirmTimeout(d, before *resource.Declaration) time.Duration {
 	return d.ConfirmTimeout()
 }
 
-// unappliedNetwork reports whether the unconfirmed declaration changes the network and the apply r did
-// not complete that change. If so, it also returns a line with the reason. Such a change must be
-// reverted even if the network was failing before: reaching the control plane now would not test the
-// change, and a later apply could disconnect the node with no revert pending.
+// unappliedNetwork reports whether the declaration that awaits confirmation changes the network, and the
+// report r of its apply shows that the change was not completed. If so, it also returns a report line
+// with the reason. Such a change must be reverted even if the network resource was failing before.
+// Otherwise reaching the control plane would confirm an untested change, and a later apply could
+// complete the change and disconnect the node with no revert pending.
 func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool) {
 	if !h.Declaration.ChangesNetwork(h.PendingConfirm.Before) {
 		return resource.Line{}, false

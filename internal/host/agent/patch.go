@@ -7,7 +7,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// TriggerPatch means that a patch has just run package scripts.
+// TriggerPatch is the reason for an apply that follows the installation of package updates, whose
+// scripts may have changed declared resources.
 const TriggerPatch = "patch"
 
 // A PatchBaseline records the state of the machine before a patch first ran package scripts. The apply
@@ -29,7 +30,7 @@ func FaultyResources(r resource.Report) (refs []resource.Ref) {
 	return refs
 }
 
-// Check returns an error if the apply r, which follows a patch, has found a faulty resource that was
+// Check returns an error if r, the report of the apply after a patch, shows a faulty resource that was
 // not faulty before the patch. It ignores crashed workloads: whether those keep running is checked
 // later, at the end of the node's turn in the rollout.
 func (b PatchBaseline) Check(r resource.Report) error {
@@ -42,8 +43,8 @@ func (b PatchBaseline) Check(r resource.Report) error {
 	return nil
 }
 
-// markUpdatedPackages finds the declared packages that a patch has updated, and marks the workloads that
-// have them as triggers for a restart or reload.
+// markUpdatedPackages finds the declared packages that a patch has updated, and schedules a restart or
+// reload of each workload that is declared to restart or reload when one of those packages changes.
 func (a *applier) markUpdatedPackages() error {
 	if a.AfterPatch == nil {
 		return nil
@@ -73,7 +74,8 @@ func (a *applier) markUpdatedPackages() error {
 const maxFormerServices = 200
 
 // FormerServices returns the names of the services that the agent once kept running and that d does
-// not declare, oldest first. known is the previous result, and owned holds the ledger's entries.
+// not declare, oldest first. The argument known is the previous result, and owned is the agent's record
+// of the resources that it manages.
 func FormerServices(known []string, owned []resource.Owned, d *resource.Declaration) []string {
 	names := slices.Clone(known)
 	for _, o := range owned {

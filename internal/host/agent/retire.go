@@ -54,16 +54,20 @@ func findDeferred(undeclared []resource.Owned) map[resource.Ref]bool {
 	return deferred
 }
 
-// mayDisconnect reports whether releasing o can cut the machine off from the control plane.
+// mayDisconnect reports whether releasing the resource o, that is, removing it or restoring its
+// original state, can cut the machine off from the control plane.
 func mayDisconnect(o resource.Owned) bool {
 	triggers := slices.Concat(o.RestartOn, o.ReloadOn)
 	if isRestoredLast(o) && slices.ContainsFunc(triggers, isResolverFile) {
-		return true // the workload keeps running, and must load the resolver file once that is restored
+		// The workload keeps running after its release, and must reload the restored resolver file. That
+		// file is released only after the final report, so the workload has to wait too.
+		return true
 	}
 	return isResolverFile(o.Ref) || configuresNetwork(o.Ref) || slices.ContainsFunc(triggers, configuresNetwork)
 }
 
-// mayNeed reports whether the deferred workload o may depend on ref while it runs.
+// mayNeed reports whether the workload o, whose release has to wait for the final report of a
+// retirement, may need the resource ref for as long as it runs.
 func mayNeed(o resource.Owned, ref resource.Ref) bool {
 	switch {
 	case ref.Kind() == resource.KindDisk:

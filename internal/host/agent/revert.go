@@ -12,28 +12,30 @@ import (
 )
 
 // This file decides which parts of a declaration are reverted. A part holds the resources of one
-// placement, or the node's own resources. A reverted part keeps its earlier content, even in later
-// declarations, until the control plane changes that part again. One mistake therefore does not hold up
-// the node's other changes.
+// placement, or those that are declared directly on the node. A reverted part keeps its earlier
+// content, even in later declarations, until the control plane changes that part again. One mistake
+// therefore does not hold up the node's other changes.
 //
 // The agent never retries by itself a change that restarts a running placement. Only the planner knows
 // the disruption budget, so the agent waits until the planner starts that placement anew.
 
-// A RevertedPart records that one part of a declaration was reverted, and which change that undid.
+// A RevertedPart records that the agent reverted one part of a declaration, such as the resources of one
+// placement. It also identifies the change that was undone.
 type RevertedPart struct {
 	resource.Revert
 	// Change is the changeDigest of the reverted change.
 	Change string `json:"change"`
-	// Since is the generation that started the placement with that change.
+	// Since is the generation of the declaration that started or restarted the part's placement with
+	// the reverted change.
 	Since int64 `json:"since,omitempty"`
 }
 
 // Sent returns the newest declaration as the control plane sent it, or nil.
 func (h PersistedState) Sent() *resource.Declaration { return cmp.Or(h.Delivered, h.Declaration) }
 
-// withDeclaration returns h with the declaration sent in effect. Reverted parts keep the content that
-// they have in before, and revoked SSH keys, groups and accounts are left out. Every declaration takes
-// effect through this method.
+// withDeclaration returns h with a declaration from the control plane (the argument sent) in effect.
+// Reverted parts keep the content that they have in the earlier declaration (the argument before), and
+// revoked SSH keys, groups and accounts are left out. Every declaration takes effect through this method.
 func (h PersistedState) withDeclaration(sent, before *resource.Declaration) PersistedState {
 	d := sent
 	if len(h.Reverts) > 0 {
@@ -52,9 +54,9 @@ func (h PersistedState) withDeclaration(sent, before *resource.Declaration) Pers
 	return h
 }
 
-// keepStopped keeps a revert from restarting a paused placement. d is the declaration sent with some
-// parts reverted. In each placement that sent pauses, the workloads that the revert would run again are
-// marked as stopped in d.
+// keepStopped keeps a revert from restarting a paused placement. The argument sent is the control
+// plane's declaration, and d is the same with some parts reverted. In each placement that the control
+// plane has paused, the workloads that the revert would run again are marked as stopped in d.
 func keepStopped(d, sent *resource.Declaration) {
 	sentParts := sent.Split()
 	for id, part := range d.Split() {
@@ -71,9 +73,10 @@ func keepStopped(d, sent *resource.Declaration) {
 
 func isDeclaredStopped(r *resource.Resource) bool { return r.Stopped }
 
-// changeDigest returns a hash of what the declaration sent asks of the part with the given ID, so that
-// a reverted change is recognized in later declarations. If sent removes the part, the hash covers
-// which of the part's resources in inEffect stay declared by other parts.
+// changeDigest returns a hash of the part with the given ID in the control plane's declaration (the
+// argument sent), so that a reverted change is recognized in later declarations. If that declaration
+// removes the part, the hash is based on the part's resources in the declaration in effect. It then
+// covers which of those resources other parts still declare.
 func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 	var hashed []any
 	if part := sent.Split()[id]; part != nil {
@@ -94,7 +97,8 @@ func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 	return resource.Hash(string(text))
 }
 
-// startOf returns the generation that last started a part of d, or 0.
+// startOf returns the generation of the declaration that last started or restarted the placement with
+// the given ID. It returns 0 if d has no such part.
 func startOf(d *resource.Declaration, id string) int64 {
 	if c := d.Split()[id]; c != nil {
 		return c.Since
@@ -102,8 +106,9 @@ func startOf(d *resource.Declaration, id string) int64 {
 	return 0
 }
 
-// restartsPlacement reports whether replacing the declaration inEffect with sent restarts the running
-// placement with the given ID. Such a restart needs the planner's permission.
+// restartsPlacement reports whether going from the declaration in effect to the one that the control
+// plane sent restarts the running placement with the given ID.
+// Such a restart needs the planner's permission.
 func restartsPlacement(inEffect, sent *resource.Declaration, id string) bool {
 	before, after := inEffect.Split()[id], sent.Split()[id]
 	runs := func(c *resource.Contents) bool { return c != nil && !c.Has(isDeclaredStopped) }
@@ -143,7 +148,7 @@ type change struct{ before, after *resource.Contents }
 
 func (c change) part() resource.Part { return cmp.Or(c.after, c.before).Part }
 
-// has reports whether the part has a matching resource before or after the change.
+// has reports whether the part has a resource for which match returns true, before or after the change.
 func (c change) has(match func(*resource.Resource) bool) bool {
 	return c.after.Has(match) || c.before.Has(match)
 }
@@ -160,10 +165,10 @@ func (c change) stops() bool {
 // confirmation, or configures the network.
 func (c change) isProtected() bool { return c.part().Confirm != "" || c.has(isNetwork) }
 
-// revertibleChanges returns the changes from the declaration before, which may be nil, to d. Removed
-// parts come last. It leaves out changes to placements of virtual machines, and changes that stop a
-// placement or remove an exclusive one. Reverting those could start work that the control plane has
-// since started on another node.
+// revertibleChanges returns the parts that differ between the previous declaration (before, which may
+// be nil) and d. Removed parts come last. It leaves out changes to placements of virtual machines, and
+// changes that stop a placement or remove an exclusive one (one that must not run twice). Reverting
+// those could start work that the control plane has since started on another node.
 func revertibleChanges(before, d *resource.Declaration) (all []change) {
 	before = cmp.Or(before, &resource.Declaration{})
 	oldParts, newParts := before.Split(), d.Split()
@@ -230,11 +235,13 @@ func (h PersistedState) revertsForLostConnection() (all []resource.Revert) {
 }
 
 // revertsForFailures returns the reverts of the unconfirmed changes that failed in the apply r. A part
-// that asks for confirmation is reverted if one of its resources fails, unless that resource is in
-// failedBefore. A change to the network is reverted whenever it was not completed.
+// that asks for confirmation (Part.Confirm) is reverted if one of its resources fails, unless
+// failedBefore shows that the resource was already failing.
+// A change to the network is reverted whenever it was not completed.
 func (h PersistedState) revertsForFailures(r resource.Report, failedBefore []resource.Ref) (all []resource.Revert) {
 	networkLine, networkFailed := h.unappliedNetwork(r)
 	for _, c := range h.unconfirmed() {
+		// Find the first failure in the report for which this change is to blame.
 		i := slices.IndexFunc(r.Lines, func(l resource.Line) bool {
 			if c.part().Confirm == "" || l.Outcome != resource.OutcomeFailed {
 				return false

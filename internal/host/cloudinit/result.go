@@ -16,15 +16,18 @@ import (
 )
 
 const (
-	// Either of these files shows that muster installed the system. The seed's hook writes both: booterFile
-	// before it starts the agent, and installedFile where it survives the deletion of the agent's state.
+	// Either of these files shows that muster installed the system. A script that muster gives to
+	// cloud-init writes both. It writes booterFile before it starts the agent. installedFile lies outside
+	// the agent's state directory, so that it survives the deletion of that directory.
 	booterFile    = "var/lib/muster-host/booter-url"
 	installedFile = "var/lib/muster-host.installed"
 
-	// firstBootFile holds the ID of the boot in which the first run began. The seed's hook writes it.
+	// firstBootFile holds the ID of the boot in which cloud-init's first run began. A script that muster
+	// gives to cloud-init writes it.
 	firstBootFile = "var/lib/cloud/instance/muster-first-boot"
 	bootIDFile    = "proc/sys/kernel/random/boot_id"
-	// lastResultFile outlasts a reboot only if cloud-init does not run again, as when the user data disables it.
+	// lastResultFile is cloud-init's result on disk. After a reboot, it still describes the first run
+	// only if cloud-init does not run again, as when the user data disables it.
 	lastResultFile = "var/lib/cloud/data/result.json"
 
 	resultFile = "run/cloud-init/result.json"
@@ -63,7 +66,7 @@ func Result(root string) *api.FirstBoot {
 	}
 	var result struct{ V1 *struct{ Errors []string } }
 	json.Unmarshal(text, &result) // a missing or partial file leaves V1 nil
-	if result.V1 == nil {
+	if result.V1 == nil {         // cloud-init has not finished; the whole seconds of uptime tell whether it is overdue
 		uptime, _, _ := strings.Cut(string(read("proc/uptime")), ".")
 		if seconds, _ := strconv.Atoi(uptime); time.Duration(seconds)*time.Second > deadline {
 			return &api.FirstBoot{CloudInit: api.CloudInitOverdue}

@@ -16,9 +16,10 @@ import (
 // ErrDiskNotFound is returned by FindExactDisk if no attached disk has the identity.
 var ErrDiskNotFound = errors.New("the disk is not attached")
 
-// FindExactDisk returns the only attached disk that matches want, and the other disks of its
-// physical device. It is stricter than the lookup of a data disk: every identifier of want and
-// its size must match, and several paths to one disk count as several disks.
+// FindExactDisk returns the only attached disk that matches the description want, and the other disks
+// on the same physical device. It is stricter than the lookup of a data disk: the size and every
+// identifier in the description must match, and a disk that is visible under several paths is refused
+// as ambiguous.
 func (m *System) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, err error) {
 	if want.Identity() == "" {
 		return d, nil, errors.New("the disk has no serial number or WWN that identifies it")
@@ -73,6 +74,7 @@ func (m *System) DeviceUse(dir string) (c api.Content, used bool) {
 	users := readDeviceUsers(m.Proc)
 	number := ReadAttribute(m.Sys, path.Join(dir, "dev"))
 	mapperName := ReadAttribute(m.Sys, path.Join(dir, "dm/name"))
+	// A device may be listed by its number, its kernel name or its device-mapper name.
 	for _, key := range []string{number, path.Base(dir), mapperName} {
 		if c, ok := users[key]; ok {
 			return c, true

@@ -85,7 +85,7 @@ func modulesAbove(sys fs.FS, link string) (modules []string) {
 		if name == "shpchp" {
 			continue // this hot-plug driver binds to bridges, which work without it
 		}
-		isLoadable := Exists(sys, path.Join("module", name, "initstate"))
+		isLoadable := Exists(sys, path.Join("module", name, "initstate")) // a built-in module has no initstate
 		if isLoadable && !slices.Contains(modules, name) {
 			modules = append(modules, name)
 		}

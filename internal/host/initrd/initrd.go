@@ -38,7 +38,8 @@ func PrepareInitrd() error {
 			return fmt.Errorf("mounting %s: %w", m.on, err)
 		}
 	}
-	// This fails on a BIOS machine. The kernel loads the module by itself.
+	// The error is ignored, because a machine that boots by BIOS has no EFI variables. The kernel loads
+	// the efivarfs module on demand.
 	unix.Mount("efivarfs", "/sys/firmware/efi/efivars", "efivarfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 	return openConsole()
 }
@@ -61,18 +62,18 @@ func openConsole() error {
 	return nil
 }
 
-// WriteHostID writes the host ID that pools are marked with. It is derived from the
-// UUID, so it is unique and the same on every boot.
+// WriteHostID writes /etc/hostid, with which ZFS marks the pools that this machine uses. The ID is
+// derived from the machine's UUID, so it is unique and the same on every boot.
 func WriteHostID(uuid string) error {
 	sum := sha256.Sum256([]byte("muster hostid\n" + uuid))
-	sum[0] |= 1 // zero means no host ID
+	sum[0] |= 1 // avoid the value zero, which means no host ID
 	return os.WriteFile("/etc/hostid", sum[:4], 0o644)
 }
 
 // Supervise is the main loop of PID 1. It restarts a program whenever it exits, and
-// reaps orphans. It returns when the program exits with status done, which means that
+// reaps orphans. It returns when the program exits with doneStatus, which means that
 // its work in the initrd is finished.
-func Supervise(argv []string, done int, logf func(string)) error {
+func Supervise(argv []string, doneStatus int, logf func(string)) error {
 	start := func() (int, error) {
 		return syscall.ForkExec(argv[0], argv, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
 	}
@@ -86,7 +87,7 @@ func Supervise(argv []string, done int, logf func(string)) error {
 		if err != nil {
 			return err
 		}
-		if status.Exited() && status.ExitStatus() == done {
+		if status.Exited() && status.ExitStatus() == doneStatus {
 			return nil
 		}
 		logf(fmt.Sprintf("the agent exited (%s); restarting it", describeExit(status)))

@@ -18,7 +18,8 @@ func Address() string {
 	}
 	links, _ := net.Interfaces() // on error, fall back to loopback
 	for _, link := range links {
-		// Skip tunnels. The overlay, for example, needs this address as its own endpoint.
+		// Skip tunnels. The result serves as the outer endpoint of the overlay network's tunnel, so it
+		// must not be an address inside a tunnel.
 		if link.Flags&net.FlagPointToPoint != 0 {
 			continue
 		}

@@ -1,9 +1,9 @@
 // Package proxy holds the node's HTTP proxy setting: the variables http_proxy, https_proxy and
 // no_proxy, from the environment or else from a file in the state directory.
 //
-// Like the environment, the setting belongs to the process. The file is read at every use, so
-// a running agent follows enrollment and edits. Errors must never quote a value, because a
-// proxy's URL may contain a password.
+// Like the environment, the setting is global to the process. The file is read at every use, so a
+// running agent notices when an enrollment or an operator changes it. Errors must never quote a value,
+// because a proxy's URL may contain a password.
 package proxy
 
 import (
@@ -27,7 +27,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// File returns the path of the setting in a state directory. It is also a systemd environment file.
+// File returns the path of the file that holds the proxy setting in the given state directory. The file
+// has the format of a systemd environment file.
 func File(state string) string { return filepath.Join(state, "proxy.env") }
 
 var stateDir atomic.Value // string

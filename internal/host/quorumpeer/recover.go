@@ -14,7 +14,8 @@ import (
 	"muster.internal/internal/domain/quorum"
 )
 
-// encrypt encrypts an epoch's secret to the recovery key.
+// encrypt encrypts the secret of a quorum's epoch, so that the holder of the recovery key can read it.
+// recipient is the public half of that key, as an age recipient.
 func encrypt(recipient string, secret quorum.Secret) ([]byte, error) {
 	recipients, err := age.ParseRecipients(strings.NewReader(recipient))
 	if err != nil {
@@ -30,7 +31,8 @@ func encrypt(recipient string, secret quorum.Secret) ([]byte, error) {
 	return encrypted.Bytes(), err
 }
 
-// decrypt returns the secret of c. recoveryKey is the content of an age identity file.
+// decrypt returns the secret of the epoch that the certificate c describes, from the encrypted copy in c.
+// recoveryKey is the content of an age identity file.
 func decrypt(c *quorum.Certificate, recoveryKey []byte) ([]byte, error) {
 	identities, err := age.ParseIdentities(bytes.NewReader(recoveryKey))
 	if err != nil { // the error is not passed on, because it could quote the key
@@ -58,9 +60,10 @@ func Unlock(c *quorum.Certificate, recoveryKey []byte) (*Keys, error) {
 	return &Keys{Quorum: c.Quorum, ring: ring}, nil
 }
 
-// Recover unlocks the running member whose files are in s, and returns its certificate. It connects
-// to the member's listener with the member's own key, so the caller must be able to read that key.
-// The member receives the epoch's secret, but not the recovery key.
+// Recover uses the recovery key to unlock the quorum member that runs on this machine, and returns the
+// certificate of the member's epoch. s holds the member's files. Recover connects to the member's
+// listener with the member's own key, so the caller must be able to read that key. The member receives
+// the epoch's secret, but not the recovery key.
 func Recover(ctx context.Context, s Store, network Network, recoveryKey []byte) (*quorum.Certificate, error) {
 	r, self, m, err := readState(s)
 	switch {
@@ -103,7 +106,7 @@ func (p *Peer) recover(secret []byte) (refusal string) {
 	}
 	p.cfg.Log("the recovery key was used to unlock the trust quorum")
 	p.apply(out)
-	notify(p.tickNow) // now that it is unlocked, the member may be able to deal the shares of a proposed epoch
+	notify(p.tickNow) // once unlocked, the member may be able to hand out the shares of a proposed epoch's secret
 	if p.unsaved {
 		return "cannot unlock: " + p.problem()
 	}

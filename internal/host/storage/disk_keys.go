@@ -23,7 +23,7 @@ type KeySource struct {
 // use. An error says why the keys are not available yet. Its text must change only when that reason changes,
 // because DiskAvailability treats a new text as a change.
 type DiskKeys interface {
-	// Newest returns the source of the keys that this node's disks should have.
+	// Newest returns the quorum, epoch and node from which the keys of this node's disks should now be derived.
 	Newest() (KeySource, error)
 	// Key returns the key of the disk with this ID. The caller may overwrite the returned bytes.
 	Key(from KeySource, disk string) ([]byte, error)
@@ -49,7 +49,7 @@ func (m *DataDisks) DiskKeySources(all []resource.DataDisk) map[string]KeySource
 			continue
 		}
 		if h, err := readLUKSHeader(v.file, k.ID); err == nil && len(h.slots()) > 0 {
-			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource
+			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource // the slots are sorted oldest first
 		}
 		v.file.Close()
 	}

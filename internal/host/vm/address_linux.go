@@ -23,8 +23,9 @@ const (
 	// maxAddresses is how many addresses are remembered for a guest.
 	maxAddresses = 4
 	// addressTurnover is the least time between two replacements of a guest's oldest address, once it has
-	// maxAddresses. Each change causes a new health report, after which the planner waits before it relies on
-	// a recent start. The limit keeps a guest from prolonging that wait by announcing ever new addresses.
+	// maxAddresses. Each change of the addresses causes a new health report, and each such report makes
+	// the planner wait longer before it counts a recently started placement as healthy. The limit keeps a
+	// guest from prolonging that wait by announcing ever new addresses.
 	addressTurnover = time.Hour
 )
 

@@ -37,8 +37,8 @@ type Properties struct {
 	ClusterID       string
 }
 
-// JSON holds the properties of every message on the boot bus. SmartOS's stock agent
-// ignores messages without this content type.
+// JSON holds the properties of every message between a booter and the machines that it boots. SmartOS's
+// stock agent ignores messages without this content type.
 var JSON = Properties{Flags: HasContentType, ContentType: "application/json"}
 
 // A ContentHeader precedes a message's body.
@@ -48,6 +48,7 @@ type ContentHeader struct {
 	Properties
 }
 
+// codeFields encodes or decodes the fields of h, depending on the direction of c.
 func (h *ContentHeader) codeFields(c *coder) {
 	var weight uint16
 	c.short(&h.Class)
@@ -99,6 +100,7 @@ func ParseHeader(payload []byte) (ContentHeader, error) {
 // bytes, including overhead.
 func AppendContent(dst []byte, channel uint16, p Properties, body []byte, frameMax int) []byte {
 	c := coder{b: make([]byte, 0, 64), writing: true}
+	// The constant basic has the ID of the AMQP class Basic in its upper 16 bits.
 	h := ContentHeader{Class: basic >> 16, Size: uint64(len(body)), Properties: p}
 	h.codeFields(&c)
 	dst = AppendFrame(dst, Frame{Type: FrameHeader, Channel: channel, Payload: c.b})

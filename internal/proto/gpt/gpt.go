@@ -18,7 +18,7 @@ var le = binary.LittleEndian
 
 const signature = "EFI PART"
 
-// Offsets in a header.
+// Byte offsets of the fields in a GPT header, and the header's minimum size.
 const (
 	headerSize, headerCRC                             = 12, 16
 	headerSelf, headerOther                           = 24, 32
@@ -28,7 +28,7 @@ const (
 	minHeaderSize                                     = 92
 )
 
-// Offsets in an entry.
+// Byte offsets of the fields in a partition entry, and the entry's minimum size.
 const entryID, entryFirst, entryLast, entryName, minEntrySize = 16, 32, 40, 56, 128
 
 // These limit the entries that an untrusted header can make Read load: their number, the size of
@@ -209,8 +209,9 @@ func (t *Table) Add(p Partition) bool {
 // SetLast changes the last sector of an existing partition.
 func (t *Table) SetLast(number int, last uint64) { le.PutUint64(t.entry(number)[entryLast:], last) }
 
-// Encode returns the table for a disk with this many sectors. header is sector 1, entries belongs
-// at EntriesExtent, and backup fills the last sectors of the disk. The table must be new or intact.
+// Encode returns the table for a disk with this many sectors. Write the result header to sector 1,
+// entries at the offset from EntriesExtent, and backup to the last sectors of the disk. The table must
+// come from New, or have valid checksums.
 func (t *Table) Encode(sectors uint64) (header, entries, backup []byte) {
 	entrySectors := (int64(len(t.entries)) + t.SectorSize - 1) / t.SectorSize
 	backupStart := sectors - 1 - uint64(entrySectors)
@@ -232,7 +233,8 @@ func (t *Table) Encode(sectors uint64) (header, entries, backup []byte) {
 	return header, entries, backup
 }
 
-// ProtectiveMBR returns the first sector of a disk that has a GPT and this many sectors.
+// ProtectiveMBR returns the first sector of a GPT disk with the given number of sectors. It holds an MBR
+// that makes the disk look fully used to tools that do not know GPT.
 func ProtectiveMBR(sectorSize int64, sectors uint64) []byte {
 	mbr := make([]byte, sectorSize)
 	// The only partition has type 0xee, starts at sector 1, and covers as much of the disk as it can.

@@ -19,7 +19,7 @@ import (
 // A containerInfo is a container as described by its runtime.
 type containerInfo struct{ container.InspectResponse }
 
-// isAnonymous reports whether m is an anonymous volume. The runtime creates one for each volume that
+// isAnonymous reports whether m mounts an anonymous volume. The runtime creates one for each volume that
 // an image requests, and names it with 64 hex digits.
 func isAnonymous(m container.MountPoint) bool {
 	return m.Type == mounttypes.TypeVolume && len(m.Name) == 64 && strings.Trim(m.Name, "0123456789abcdef") == ""
