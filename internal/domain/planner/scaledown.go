@@ -109,7 +109,7 @@ func (s *replicaSet) replacesUpdated(pl *api.BlueprintPlacement) bool {
 
 // A replica's worth ranks it for a scale-down: replicas of the lowest worth are removed first.
 const (
-	worthAbandoned     = iota // an operator has given up its data
+	worthAbandoned     = iota // an operator has allowed it to end without a copy of its data
 	worthEvacuating           // its data is being moved off; removing another replica would move data twice
 	worthWithdrawnDown        // an earlier plan took it out of DNS for removal, and it is not serving
 	worthNeverUp
