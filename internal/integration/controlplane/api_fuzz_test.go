@@ -184,8 +184,9 @@ func (f *apiFuzzer) addFleet() {
 		defer c.Close()
 		return Must[api.BooterKeys](p)(clientfile.JoinBooter(p.Context(), owner, c, "fuzzer"+f.next(), network()...))
 	}
-	add(api.Caller{KeyID: "k", Scope: api.ScopeBooter}, func() string { return join().Booter })
-	add(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, func() string { return join().Enroll })
+	// Only booter b1 may speak for the machines above, so the fuzzer uses its keys until it has revoked them.
+	add(api.Caller{KeyID: "k", Scope: api.ScopeBooter}, func() string { return join().Booter }).token = p.BooterKey()
+	add(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, func() string { return join().Enroll }).token = p.EnrollKey
 	add(api.Caller{KeyID: "k", Scope: api.ScopeJoin}, func() string {
 		token, err := enrolltoken.Decode(Must[api.BooterToken](p)(owner.IssueBooterToken(p.Context(), api.BooterNetworks{Networks: network()})).Token)
 		p.OK(err)
