@@ -14,7 +14,8 @@ import (
 	"muster.internal/api"
 )
 
-// A caFollower is a transport that follows rotations of the control plane's CA.
+// A caFollower is an HTTP transport that notices when the control plane replaces its CA, and then
+// fetches and trusts the new CA.
 type caFollower struct {
 	trust    Trust
 	template *http.Transport // only cloned and never used, so that its clones share no connections
@@ -28,8 +29,9 @@ type trustedTransport struct {
 	digest string // the api.CADigest of those CAs
 }
 
-// follow wraps transport in a caFollower if t has OnChange. With AnyTime it does not, because an
-// expired certificate must not be enough to introduce a new CA.
+// follow wraps transport in a caFollower if t.OnChange is set. It returns transport unchanged if
+// t.AnyTime is set, because the client then accepts expired certificates, and a server with an
+// expired certificate must not be able to introduce a new CA.
 func (t Trust) follow(transport *http.Transport) http.RoundTripper {
 	if t.OnChange == nil || t.AnyTime {
 		return transport
@@ -41,8 +43,8 @@ func (t Trust) follow(transport *http.Transport) http.RoundTripper {
 	return f
 }
 
-// use switches to a new transport that trusts the PEM certificates in learned. If learned is empty,
-// the transport trusts the configured CA or fingerprint.
+// use switches to a new transport that trusts the given PEM certificates. If none are given, the
+// transport trusts the CA or fingerprint that the client was configured with.
 func (f *caFollower) use(learned []byte) error {
 	t := f.trust
 	t.Learned = learned
@@ -73,8 +75,8 @@ func (f *caFollower) RoundTrip(r *http.Request) (*http.Response, error) {
 	if digest == "" || digest == transport.digest || resp.TLS == nil {
 		return resp, nil
 	}
-	// A server that presents a certificate from the site's own CA also announces muster's CA. The
-	// client must not switch to muster's CA then, because that CA did not sign the certificate.
+	// The server announces muster's CA even if its TLS certificate comes from some other CA. The client
+	// must not switch to muster's CA in that case, or it could no longer verify the server.
 	issuer := resp.TLS.PeerCertificates[0].Issuer.CommonName
 	if !strings.HasPrefix(issuer, api.CANamePrefix) {
 		return resp, nil

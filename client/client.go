@@ -1,7 +1,7 @@
 // Package client is the Go client of muster's HTTPS API. A [Client] implements
 // [api.Fleet], [api.OperatorService], [api.SSOService], [api.BooterService],
 // [api.AgentService] and [api.LinkService]; its methods are documented on those interfaces.
-// Most are generated from the declarations there; see [api.Operation].
+// Most of the methods are generated from those interfaces; see [api.Operation].
 //
 // An error response is returned as an [*api.Problem], and a call that got no response as an
 // [*Unreachable]. Each attempt times out after 30 seconds or its operation's Timeout, plus any
@@ -43,10 +43,11 @@ type Client struct {
 	timeouts       failoverTimeouts
 	token          string
 	hasCertificate bool // the client presents a node's certificate
-	// learnsAddresses is set if servers are verified by the control plane's own CA. With the
-	// system roots, an advertised address could lead the token to any public server.
+	// learnsAddresses means that the client also uses the addresses that the control plane advertises.
+	// It is set only if servers are verified by the control plane's own CA. A client that trusts the
+	// system's root CAs could be made to send its token to any public server.
 	learnsAddresses   bool
-	tracesConnections bool // the transport calls httptrace's GotConn, which a custom one may not
+	tracesConnections bool // the transport calls httptrace's GotConn hook; a custom transport might not
 	http              *http.Client
 	keys              *keySupport
 	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
@@ -167,7 +168,7 @@ func (e *Unreachable) Error() string {
 func (e *Unreachable) Unwrap() error { return e.Err }
 
 // unreachable wraps err in an *Unreachable. It strips net/http's wrapper, whose text
-// includes the query and so may include a poll token.
+// includes the URL's query string, which may contain a secret token.
 func unreachable(address string, err error) *Unreachable {
 	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// streamIdleTimeout is how long an event stream may be idle. The server sends a
-	// checkpoint every 15 seconds.
+	// streamIdleTimeout is how long the client waits for data before it gives up on an event stream.
+	// A working server sends at least an event without data (a checkpoint) every 15 seconds.
 	streamIdleTimeout = 50 * time.Second
 	// maxEventLine is the maximum length of a line in an event stream, in bytes.
 	maxEventLine = 8 << 20

@@ -6,11 +6,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A DiskRole says which of a placement's two disks is meant.
+// A DiskRole selects one of the two disks that a placement can request: durable or transient.
 type DiskRole int
 
 const (
-	DurableDisk DiskRole = iota // also the disk of an each_disk placement
+	DurableDisk DiskRole = iota // also used if the module runs one placement per disk (each_disk)
 	TransientDisk
 )
 
@@ -30,6 +30,7 @@ func (m *Module) DiskUse(role DiskRole) (use DiskUse) {
 	if m == nil {
 		return use
 	}
+	// The disk resource for this role is the one whose identity uses the role's template variable.
 	variable := "disk.identity"
 	use.MiB = m.Requests.DurableMiB
 	if role == TransientDisk {
@@ -40,15 +41,17 @@ func (m *Module) DiskUse(role DiskRole) (use DiskUse) {
 		if disk == nil || !strings.Contains(disk.Identity, variable) {
 			continue
 		}
-		path, _ := fillText(disk.Path, m.sampleValues(m.Name+"-1", "1"), false) // validated by Parse
+		// Fill the path's variables with made-up values. Parse has checked the template, so this cannot fail.
+		path, _ := fillText(disk.Path, m.sampleValues(m.Name+"-1", "1"), false)
 		use.Mount = disk.Filesystem + " at " + path
 		use.Whole = disk.Filesystem == resource.BlueStore || strings.Contains(disk.Path, "placement.")
 	}
 	return use
 }
 
-// Excludes reports whether two placements cannot have the same disk. A disk has one file system, and
-// the agent mounts it in one place.
+// Excludes reports whether two placements that use a disk as u and other cannot share that disk.
+// They cannot if either needs the whole disk, or if they declare different mounts, because a disk
+// has one file system and the agent mounts it in one place.
 func (u DiskUse) Excludes(other DiskUse) bool {
 	mountsDiffer := u.Mount != "" && other.Mount != "" && u.Mount != other.Mount
 	return u.Whole || other.Whole || mountsDiffer

@@ -9,8 +9,8 @@ import (
 
 // Guest returns the module's virtual machine with its variables unfilled, or nil. m may be nil.
 func (m *Module) Guest() *resource.VM {
-	// Validate requires moves: live for a virtual machine. Testing that first spares the planner a
-	// search of the resources for each of its placements.
+	// A valid module with a virtual machine always sets "moves: live". The planner calls Guest for
+	// every placement, so this cheap test comes before the search through the resources.
 	if m == nil || m.Moves != Live {
 		return nil
 	}
@@ -22,8 +22,8 @@ func (m *Module) Guest() *resource.VM {
 	return nil
 }
 
-// Demand returns the capacity that a placement occupies: its requests, raised to the size of
-// its guest.
+// Demand returns the capacity that a placement of m occupies on its node. For CPU, memory and disk
+// space, that is the amount that m requests or that m's virtual machine needs, whichever is greater.
 func (m *Module) Demand() Capacity {
 	demand, guest := m.Requests, m.Guest()
 	if guest == nil {
@@ -111,7 +111,7 @@ func (m *Module) checkGuestIdentity(report reportFunc) {
 			"other than placement.name, placement.number and placement.module", err)
 		return
 	}
-	second, _ := m.GuestOf(2)
+	second, _ := m.GuestOf(2) // cannot fail: it fills the same variables as for replica 1
 	shared := ""
 	for i, d := range first.Disks {
 		if isSameCephImage(d.Ceph, second.Disks[i].Ceph) {
@@ -136,9 +136,9 @@ func isSameCephImage(a, b *resource.CephDisk) bool {
 	return a.Pool == b.Pool && a.Image == b.Image
 }
 
-// GuestChange describes a change from version old to m that would cost a guest its identity or its
-// data, such as "removes a disk". It returns "" if there is no such change. Both versions must have
-// a guest.
+// GuestChange compares m with an older version of the same module. It describes a change that
+// would cost the module's virtual machine its identity or its data, such as "removes a disk", or
+// returns "" if there is none. Both versions must declare a virtual machine.
 func (m *Module) GuestChange(old *Module) string {
 	before, err := old.GuestOf(1)
 	if err != nil {

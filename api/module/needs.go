@@ -6,13 +6,14 @@ import (
 	"strings"
 )
 
-// Needs maps fields of a node's profile (see NeedNames) to their acceptable values.
+// Needs lists what a module requires of a node. It maps fields of the node's profile, such as "os"
+// or "arch" (see NeedNames), to their acceptable values.
 type Needs map[string]Alternatives
 
 // Alternatives is a list of acceptable values. In JSON and YAML, a single value needs no list.
 type Alternatives []string
 
-// Any matches every non-empty value.
+// Any, as an element of Alternatives, accepts every non-empty value of the profile field.
 const Any = "any"
 
 // NeedNames lists the profile fields that a module can require. Booleans are "true" or

@@ -8,8 +8,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// IsConfirmed reports whether a node reverts a change of m that cuts it off from the control plane.
-// That is so if m sets Confirm, and always if m declares the node's network.
+// IsConfirmed reports whether a node must reach the control plane after it applies a change of m,
+// and otherwise reverts the change. This applies if m sets Confirm or declares the node's network.
 func (m *Module) IsConfirmed() bool { return m.Confirm != "" || m.HasNetwork() }
 
 // HasNetwork reports whether m declares its nodes' network.
@@ -20,6 +20,7 @@ func (m *Module) HasNetwork() bool {
 // useNetworkSamples replaces each field of n that contains valid template variables with a sample
 // value, so that the rest of n can be validated. The real values are validated later, for each node.
 func useNetworkSamples(n *resource.Network, value Value) {
+	// A field with an invalid template is not replaced, so it does not count as having variables.
 	hasVariables := func(text string) bool {
 		_, err := fillText(text, value, false)
 		return err == nil && strings.Contains(text, "{{")

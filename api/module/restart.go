@@ -16,7 +16,8 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 	sample := m.sampleValues("sample-1", "1")
 	var restarting []resource.Resource
 	for _, list := range m.ResourceLists() {
-		filled, _ := Fill(list, sample) // checked by Validate
+		// Resources are matched by their Refs, which may contain variables, so fill in sample values.
+		filled, _ := Fill(list, sample) // cannot fail for a module that has passed Validate
 		var triggers []resource.Ref
 		for i := range filled {
 			triggers = append(triggers, filled[i].Triggers()...)
@@ -29,6 +30,7 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 			}
 		}
 	}
+	// A module with only those resources yields their variables (Names) and their secrets.
 	part := Module{Resources: restarting}
 	return slices.DeleteFunc(part.Names(), isFixedForPlacement), part.Secrets()
 }
@@ -76,5 +78,6 @@ func (m *Module) SameWorkload(o *Module) bool {
 		}
 		return w
 	}
+	// A module that uses the variable placement.version renders differently in every version.
 	return workload(m).Equal(workload(o)) && maps.Equal(m.Values, o.Values) && !slices.Contains(m.Names(), "placement.version")
 }

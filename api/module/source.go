@@ -20,8 +20,8 @@ const DirectoryFile = "module.yaml"
 // must not follow a symbolic link out of dir.
 type SourceReader func(dir, name string) ([]byte, error)
 
-// inlineSources replaces each file's source and template_source with the content of the file
-// that it names.
+// inlineSources replaces the source or template_source field of each file resource in m with the
+// content of the file that the field names.
 func (m *Module) inlineSources(read SourceReader) (errs []resource.FieldError) {
 	size := 0
 	for i, list := range m.ResourceLists() {
@@ -77,8 +77,9 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 	return len(text), nil
 }
 
-// readSource reads only within module directories, so that adding someone else's module
-// cannot upload the operator's own files.
+// readSource returns the content of the named file, which must be in the module's directory or in
+// a sibling directory that also holds a module. Without this limit, someone else's module could
+// name an operator's private file, and adding the module would upload that file.
 func readSource(name string, read SourceReader) ([]byte, error) {
 	errOutside := errors.New("the path must be below the module's directory, or be ../NAME/FILE in another module's")
 	// On Windows, a backslash or a drive letter could lead out of the directory.

@@ -21,7 +21,8 @@ type Archive struct {
 	Group           string `json:"group,omitempty"`
 }
 
-// FilesIntact is the FieldFiles of an archive whose files are as they were unpacked.
+// FilesIntact is the value of FieldFiles in the State of an archive whose files have not changed
+// since they were unpacked.
 const FilesIntact = "as unpacked"
 
 // systemDirectories lists directories that many programs share. An archive replaces its
@@ -63,7 +64,8 @@ func (a *Archive) validate(_ scope, report reportFunc) {
 	}
 }
 
-// desiredState omits the URL, so that a change of mirror downloads nothing.
+// desiredState identifies the archive by its checksum and omits the URL, so that the agent does not
+// download the same archive again when only the URL changes.
 func (a *Archive) desiredState(map[string]string) (State, error) {
 	s := pathState(KindArchive, "", a.Owner, a.Group, ChecksumHash(a.SHA256))
 	s[FieldStripComponents] = strconv.Itoa(a.StripComponents)

@@ -54,7 +54,7 @@ func (r Report) Briefing() Briefing {
 	return b
 }
 
-// Text formats the apply summary for a terminal.
+// Text formats b for a terminal: each resource with its differences, and then the totals.
 func (b Briefing) Text() string {
 	t := new(strings.Builder)
 	for _, l := range b.Lines {
@@ -75,10 +75,10 @@ func (b Briefing) summaryLine() string {
 		b.Sum[OutcomeUnknown], b.Sum[OutcomeFailed], generation, b.Finished.Local().Format(time.DateTime))
 }
 
-// maxNoteLines is the number of resources that the login note lists.
+// maxNoteLines is the maximum number of resources that the login note lists.
 const maxNoteLines = 10
 
-// LoginNote formats the apply summary for the login banner. It lists the resources that
+// LoginNote formats b for the machine's login banner. It lists the resources that
 // are not ok, but omits reasons and differences, which may concern files that the user
 // cannot read.
 func (b Briefing) LoginNote() string {
@@ -102,10 +102,11 @@ func (b Briefing) LoginNote() string {
 	return note
 }
 
-// maxSummaryLines is the number of resources that a log line lists.
+// maxSummaryLines is the maximum number of resources that Report.Summary lists.
 const maxSummaryLines = 5
 
-// Summary returns a one-line summary for the log, or "" if every resource is ok or kept.
+// Summary describes the apply in one line for the log. It returns "" if no resource was changed,
+// failed or has an unknown outcome.
 func (r Report) Summary() string {
 	sum := r.CountOutcomes()
 	var counts []string

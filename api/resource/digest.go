@@ -9,19 +9,21 @@ import (
 
 // Digests returns hashes by which two declarations can be compared. The keys are the Ref of each
 // resource, "value:NAME" for each value, and "evacuation:NAME" for each placement that is
-// evacuating. The hashes allow testing guesses of secrets, so treat them as secrets.
+// evacuating. Anyone who sees the hashes can check a guess of a secret in d against them, so the
+// hashes must be kept secret too.
 func (d Declaration) Digests() map[string]string {
 	all := make(map[string]string, len(d.Resources)+len(d.Values))
 	for i := range d.Resources {
-		text, _ := json.Marshal(d.Resources[i]) // a declaration was decoded from JSON
+		text, _ := json.Marshal(d.Resources[i]) // cannot fail, because d was decoded from JSON
 		digest := Hash(string(text))
 		if d.Resources[i].IsWorkload() && !d.Resources[i].KeepsRunning() {
 			digest = stoppedPrefix + digest
 		}
 		all[string(d.Resources[i].Ref())] = digest
 	}
-	// Evacuations are included so that a comparison finds one that a restored database no longer
-	// knows about. Nothing would ever cancel it otherwise.
+	// After the control plane's database is restored from a backup, a node may still be evacuating a
+	// placement although the database has no record of that. The evacuation must show up as a
+	// difference between the declarations, or nothing would ever cancel it.
 	for _, c := range d.Commands {
 		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskEvacuate }) {
 			all["evacuation:"+c.Name] = Hash(c.ID)

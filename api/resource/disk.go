@@ -11,8 +11,8 @@ const KindDisk Kind = "disk"
 // StoreDisk is the Store.Type of a DataDisk. The Store.Name is the disk's ID.
 const StoreDisk = "disk"
 
-// BlueStore is the Filesystem of a disk that a Ceph OSD uses directly. The agent only labels such a
-// disk with its ID, and provides the device as the file "block" in Path.
+// BlueStore is the DataDisk.Filesystem of a disk that a Ceph OSD uses as a raw device. The agent
+// only labels the disk with DataDisk.ID, and provides the device as the file "block" in DataDisk.Path.
 const BlueStore = "bluestore"
 
 var filesystems = []string{"xfs", "ext4", "btrfs", BlueStore}
@@ -26,7 +26,8 @@ type DataDisk struct {
 	Path       string `json:"path"` // mount point
 	Filesystem string `json:"filesystem"`
 	// Encrypted puts the file system in a LUKS2 volume whose key comes from the node's trust
-	// quorum. It cannot be changed once the disk is formatted.
+	// quorum, a group of nodes that each hold a share of a secret. The field cannot be changed once
+	// the disk is formatted.
 	Encrypted bool `json:"encrypted,omitempty"`
 	// Disposable tells the planner that a module can do without the disk's contents.
 	Disposable bool `json:"disposable,omitempty"`
@@ -35,7 +36,8 @@ type DataDisk struct {
 func (*DataDisk) traits() traits {
 	return traits{
 		kind: KindDisk, class: classMount, keyField: "path",
-		// The file system's ID proves that the disk is muster's, so it is unmounted whatever its origin.
+		// The file system's ID proves that muster formatted the disk. A disk that is no longer
+		// declared is therefore unmounted even if the agent found it already mounted.
 		removal:       removals{created: RemovalUnmount, adopted: RemovalUnmount, found: RemovalUnmount},
 		whyNotAdopted: "disks cannot be adopted; a disk is recognized by its file system ID",
 	}

@@ -16,12 +16,12 @@ type spec interface {
 	traits() traits
 	// key returns the path or name that identifies the resource among those of its kind.
 	key() string
-	// validate reports each invalid field, by its name within the kind.
+	// validate reports each invalid field, by its name without the kind: "path", not "file.path".
 	validate(in scope, report reportFunc)
 	// desiredState returns the state that the agent must find on the machine after an apply. names
 	// maps the variables of file templates to their values.
 	desiredState(names map[string]string) (State, error)
-	// cloneInto sets the kind's field of r to a deep copy.
+	// cloneInto stores a deep copy of the receiver in the field of r for this kind, such as r.File.
 	cloneInto(r *Resource)
 	// eachText visits the fields in which a module may use variables.
 	eachText(visit visitFunc)
@@ -31,16 +31,17 @@ type spec interface {
 	stores() []Store
 }
 
-// A restartable is a spec that reacts when other resources change.
+// A restartable is a spec that is restarted or reloaded when certain other resources change.
 type restartable interface {
 	triggers() (restartOn, reloadOn []Ref)
 }
 
-// traits describes a kind, for code that may have only a Ref.
+// traits holds the properties that all resources of one kind share. They can be looked up by Kind,
+// so code that has only a Ref can use them.
 type traits struct {
 	kind     Kind
 	class    class
-	keyField string // the name in JSON of the field that key returns
+	keyField string // the JSON name of the field that identifies a resource, such as "path"
 	// removal is what happens to a resource that is no longer declared.
 	removal     removals
 	canBeAbsent bool
@@ -53,21 +54,22 @@ type class int
 
 const (
 	classOther    class = iota
-	classLeaf           // a path with nothing below it
-	classTree           // a path with other paths below it
-	classMount          // a file system on a path
-	classWorkload       // runs, and honors Resource.Stopped
+	classLeaf           // a file or symbolic link, which can have no paths below it
+	classTree           // a directory or archive, which can have paths below it
+	classMount          // a disk that is mounted at a path
+	classWorkload       // a service, container or virtual machine; Resource.Stopped applies to it
 	classAccount
-	classPoolMembership // only the control plane declares it
+	classPoolMembership // a disk's membership in the node's pool; only the control plane declares it
 )
 
-// removals gives the Removal for each Origin. An empty field means RemovalForget.
+// removals says what the agent does with a resource that is no longer declared, depending on how
+// the agent came to own the resource (see Origin). An empty field means RemovalForget.
 type removals struct{ created, adopted, found Removal }
 
 // A scope is the context in which a spec is validated.
 type scope struct {
 	values map[string]string // the declaration's Values
-	absent bool              // the resource's Absent
+	absent bool              // the resource is declared as absent (Resource.Absent)
 }
 
 // A visitFunc receives the name of a field and a pointer to its text, which it may modify.

@@ -15,8 +15,9 @@ const (
 	hexDigits = digits + "abcdef"
 )
 
-// A namePattern describes a valid name. The name starts with a character from first, and continues
-// with characters from first or rest. minLength must be at least 1.
+// A namePattern describes a valid name. The field first lists the characters that are allowed
+// anywhere in the name, and the field rest lists further characters that are allowed except at the
+// start. minLength must be at least 1.
 type namePattern struct {
 	first, rest          string
 	minLength, maxLength int
@@ -75,8 +76,9 @@ func isHash(text string) bool {
 	return found && len(sum) == 64 && consistsOf(sum, hexDigits)
 }
 
-// The parts of a credential (grant) that templates can use, as in {{ grant_PROVIDER_PART }}. No part
-// ends in an underscore followed by another part, so such a name can be split in only one way.
+// These are the parts of a grant, a credential for a service such as a database, that templates can
+// use as {{ grant_PROVIDER_PART }}. No part ends in an underscore followed by another part, so a
+// variable's name can be split into provider and part in only one way.
 var (
 	grantParts = []string{
 		"user", "password", "host", "port", "database", "hosts", "vhost", "url",
@@ -97,8 +99,8 @@ func splitGrantValue(name string) (provider, part string) {
 	return "", ""
 }
 
-// isGrantValue reports whether name refers to a part of a credential (grant), which the
-// control plane fills in on delivery.
+// isGrantValue reports whether a template variable has the form grant_PROVIDER_PART. It then stands
+// for a part of a credential, which the control plane fills in when it delivers the declaration.
 func isGrantValue(name string) bool {
 	_, part := splitGrantValue(name)
 	return part != ""

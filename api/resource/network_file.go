@@ -18,7 +18,8 @@ import (
 const unsupportedLinkKeys = `activation-mode critical hairpin ignore-carrier ipv6-address-generation ipv6-address-token
 	ipv6-mtu neigh-suppress networkmanager openvswitch optional-addresses port-mac-learning ra-overrides renderer `
 
-// unsupportedKeys lists the keys that netplan 1.2 has and these types lack. Any other unknown key is a typo.
+// unsupportedKeys lists, for each Go type of a network resource, the keys that netplan 1.2 accepts
+// there but that the type has no field for. Any other unknown key is taken for a typo.
 var unsupportedKeys = map[reflect.Type]string{
 	reflect.TypeFor[Network](): `dummy-devices modems nm-devices openvswitch tunnels virtual-ethernets vrfs wifis`,
 	reflect.TypeFor[Ethernet](): unsupportedLinkKeys + `auth delay-virtual-functions-rebind embedded-switch-mode
@@ -34,8 +35,8 @@ var unsupportedKeys = map[reflect.Type]string{
 	reflect.TypeFor[BridgeParameters](): `ageing-time aging-time hello-time max-age path-cost port-priority priority`,
 }
 
-// unsupportedForm matches the path and the JSON type of the two values for which netplan has a
-// second form that muster lacks: an address with options, and a list of drivers.
+// unsupportedForm matches "PATH: JSON-TYPE" for the two values that netplan accepts in a form that
+// muster does not: an address written as an object with options, and match.driver written as a list.
 var unsupportedForm = regexp.MustCompile(
 	`(^|\.)(ethernets|bonds|vlans|bridges)\..+\.(addresses\[\d+\]: object|match\.driver: array)$`)
 
@@ -60,16 +61,17 @@ func unsupportedReason(flaw *strictjson.Error) string {
 type NetworkFile struct {
 	// Network is the part that muster understands.
 	*Network
-	// Unchecked lists the netplan keys that Network lacks. The method Netplan writes them unchanged.
+	// Unchecked lists the valid netplan keys in the file that Network has no field for. muster does
+	// not validate their values, and the method Netplan writes them out unchanged.
 	Unchecked []FieldError
 	// Unsupported lists the values in Network that netplan accepts and a network resource does not.
 	Unsupported []FieldError
 
 	original    map[string]any  // the whole file, always below the top-level key "network"
-	isUnchecked map[string]bool // the paths in original of the keys that Unchecked lists
+	isUnchecked map[string]bool // the set of keys that Unchecked lists, by their full paths
 }
 
-// maxUnchecked is the maximum number of unchecked keys in a file. It bounds the work of ParseNetwork.
+// maxUnchecked limits the length of NetworkFile.Unchecked, and so the work of ParseNetwork.
 const maxUnchecked = 2000
 
 // ParseNetwork decodes and validates a netplan file or cloud-init's network-config, with or
@@ -80,7 +82,8 @@ func ParseNetwork(source string, text []byte) (*NetworkFile, error) {
 		return nil, Locate(source, text, []FieldError{ReadError(err)})
 	}
 
-	// A file without the top-level key gets one here. Its errors must not mention that key.
+	// If the file lacks the top-level key "network", add it. The paths in errors must match the file
+	// as it was written, so locate removes the added key from them again.
 	_, hasNetworkKey := original["network"]
 	if !hasNetworkKey {
 		original = map[string]any{"network": original}
@@ -97,7 +100,7 @@ func ParseNetwork(source string, text []byte) (*NetworkFile, error) {
 	f := &NetworkFile{original: original, isUnchecked: map[string]bool{}}
 	errs := f.decode()
 	if f.Version == 1 {
-		errs = nil // version 1 has other fields, and the check below reports the version itself
+		errs = nil // version 1 has different fields; f.check below reports the wrong version instead
 	}
 	var invalid []FieldError
 	appendTo := func(list *[]FieldError) reportFunc {
@@ -135,8 +138,9 @@ func readNetworkObject(text []byte) (object map[string]any, err error) {
 }
 
 // decode sets f.Network and f.Unchecked, and returns the decoding errors that netplan would report
-// too. The decoder limits the number of its errors, so decode repeats the decoding without the
-// unchecked keys that it has found, until it finds no new ones.
+// too. A valid netplan key that Network has no field for is not an error, and goes to f.Unchecked.
+// The decoder reports only a limited number of errors at a time, so decode removes the keys found
+// so far and decodes again, until it finds no new key.
 func (f *NetworkFile) decode() (errs []FieldError) {
 	for {
 		var file struct {
@@ -159,8 +163,8 @@ func (f *NetworkFile) decode() (errs []FieldError) {
 }
 
 // withoutUnchecked returns a copy of value, which is at the given path in the file, without the
-// unchecked keys. An address with options and a list of drivers are reduced to one string instead,
-// which Network can decode.
+// keys listed in f.Unchecked. An address with options and a list of drivers are not dropped, but
+// reduced to one string, which Network can decode.
 func (f *NetworkFile) withoutUnchecked(value any, path string) any {
 	switch value := value.(type) {
 	case map[string]any:
@@ -188,8 +192,9 @@ func (f *NetworkFile) withoutUnchecked(value any, path string) any {
 	return value
 }
 
-// restoreUnchecked undoes withoutUnchecked. It copies the unchecked parts of original to into, and
-// returns the result. Both values are at the given path in the file.
+// restoreUnchecked undoes withoutUnchecked. It copies the keys listed in f.Unchecked from the
+// argument original to the argument into, and returns the result. Both arguments are decoded JSON
+// values at the given path in the file.
 func (f *NetworkFile) restoreUnchecked(into, original any, path string) any {
 	if f.isUnchecked[path] {
 		return original
@@ -215,8 +220,8 @@ func (f *NetworkFile) restoreUnchecked(into, original any, path string) any {
 	return into
 }
 
-// eachUnchecked calls visit for the value of each unchecked key, and for every value nested in it.
-// For an element of a list, key is the key of the list.
+// eachUnchecked calls visit for the value of each key listed in f.Unchecked, and for every value
+// nested in those values. For an element of a list, visit receives the key of the list.
 func (f *NetworkFile) eachUnchecked(visit func(path, key string, value any)) {
 	var walk func(path, key string, value any, inUnchecked bool)
 	walk = func(path, key string, value any, inUnchecked bool) {
@@ -238,7 +243,7 @@ func (f *NetworkFile) eachUnchecked(visit func(path, key string, value any)) {
 	walk("", "", f.original, false)
 }
 
-// otherInterfaces returns the IDs of the interfaces in the unchecked parts of the file, such as
+// otherInterfaces returns the IDs of the interfaces that the file defines but f.Network lacks, such as
 // tunnels and Open vSwitch ports. A bridge or a VLAN may be built on them.
 func (f *NetworkFile) otherInterfaces() (ids []string) {
 	f.eachUnchecked(func(path, key string, value any) {

@@ -32,8 +32,8 @@ type Owned struct {
 	// Pending marks a write-ahead entry: the agent was about to change the resource and
 	// has not recorded the result.
 	Pending bool `json:"begun,omitempty"`
-	// NotCreated marks a pending entry whose resource was absent, and that no attempt to create it
-	// has changed since. There is nothing on the machine for the agent to remove.
+	// NotCreated marks a Pending entry for a resource that did not exist, if the agent's attempts to
+	// create it have had no effect so far. There is nothing for the agent to remove.
 	NotCreated bool `json:"not_created,omitempty"`
 	// GivenUp means that an operator has told the agent to stop waiting for the resource to be
 	// removed or stopped.
@@ -54,22 +54,24 @@ type Owned struct {
 	// Conflict marks an adopted resource that differs from its declaration and awaits a
 	// resolution.
 	Conflict bool `json:"conflict,omitempty"`
-	// Resolved is "keep" if an operator chose, at Generation, to keep the machine's
-	// version.
+	// Resolved is "keep" if an operator settled a conflict by keeping the machine's version of the
+	// resource. Generation is then the generation in which that choice was made.
 	Resolved Resolution `json:"resolved,omitempty"`
-	// Overruled means that a conflict was resolved with "keep" on the machine although
-	// the declaration specified "take". The agent ignores that "take" until it has received a
-	// declaration that does not specify "take" for the resource.
+	// Overruled means that someone on the machine chose to keep the machine's version of the resource
+	// ("keep"), although the declaration said to overwrite it ("take"). The agent ignores "take"
+	// until it has received a declaration that does not specify "take" for the resource.
 	Overruled bool `json:"overruled,omitempty"`
 	// Halted means that the agent stopped the resource, because a disk it depends on is
-	// missing or the machine was expunged.
+	// missing or the machine was permanently removed from the fleet (expunged).
 	Halted bool `json:"halted,omitempty"`
-	// Stopped means that a workload was declared as stopped, and read back as stopped.
+	// Stopped means that a workload was declared as stopped, and the agent has seen that it is stopped.
 	Stopped bool `json:"stopped,omitempty"`
-	// Exclusive is copied from the declaration, for use once the workload is no longer declared.
+	// Exclusive is a copy of Resource.Exclusive: another node may take the workload over, so the
+	// agent must stop the workload once it is no longer declared.
 	Exclusive bool `json:"exclusive,omitempty"`
-	// RevertCount counts how often the agent has reverted the same outside change. Drift is the hash
-	// of the state that this change produces, and RevertedAt is the time of the last revert.
+	// RevertCount counts how often the agent has undone the same change, made to the resource by
+	// a person or another program. Drift is the hash of the state that this change produces, and
+	// RevertedAt is when the agent last undid the change.
 	RevertCount int        `json:"undone,omitempty"`
 	Drift       string     `json:"drift,omitempty"`
 	RevertedAt  *time.Time `json:"undone_at,omitempty"`
@@ -86,7 +88,8 @@ type Owned struct {
 	// when the service or container last loaded them.
 	RestartDigest string `json:"triggers,omitempty"`
 	ReloadDigest  string `json:"reload_digest,omitempty"`
-	// Restarted is the newest Workload.Restart that the agent has handled for this resource.
+	// Restarted is the generation of the newest operator's request for a restart (Workload.Restart)
+	// that the agent has handled for this resource.
 	Restarted int64 `json:"restarted,omitempty"`
 	// OutdatedInstance identifies the run of an unmanaged service or container that has not
 	// loaded its changed configuration.
@@ -102,7 +105,7 @@ const (
 	RemovalStop    Removal = "stop"    // stop the service and keep its unit
 	RemovalForget  Removal = "forget"  // leave the resource in place, unmanaged
 	RemovalUnmount Removal = "unmount" // unmount the disk and keep its data
-	RemovalRejoin  Removal = "rejoin"  // return the disk to the pool, if its slot still exists
+	RemovalRejoin  Removal = "rejoin"  // make a former member of the pool a member again, if its slot in the pool still exists
 )
 
 // OriginText returns the origin, followed by any pending or conflict status.

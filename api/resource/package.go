@@ -68,8 +68,8 @@ func (p *Package) desiredState(map[string]string) (State, error) {
 	return s, nil
 }
 
-// IsPackageName reports whether s is valid as the name of a package. No valid name or version looks
-// like an option or a path.
+// IsPackageName reports whether s is valid as the name of a package. A valid name cannot be
+// mistaken for an option or a path on a package manager's command line.
 func IsPackageName(s string) bool { return packageName.matches(s) }
 
 // IsPackageVersion reports whether s is valid as the version of a package.

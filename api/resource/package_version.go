@@ -22,8 +22,9 @@ func CompareVersions(manager, a, b string) int {
 	return rpm.NewVersion(a).Compare(rpm.NewVersion(b))
 }
 
-// IsBelow reports whether version is older than a bound that a person wrote. Advisories often omit
-// the epoch, so the epoch of version is ignored if the bound has none: 1:3.0.7 is below 3.0.8.
+// IsBelow reports whether a package version is older than bound, a version that a person wrote.
+// Security advisories often omit the epoch (the "1:" in 1:3.0.7), so the package's epoch is
+// ignored if bound has none: 1:3.0.7 is below 3.0.8.
 func IsBelow(manager, version, bound string) bool {
 	if _, rest, hasEpoch := strings.Cut(version, ":"); hasEpoch && !strings.Contains(bound, ":") {
 		version = rest

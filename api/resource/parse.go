@@ -15,7 +15,7 @@ const (
 	MaxBytes = 32 << 20
 	// MaxResources is the maximum number of resources in a declaration.
 	MaxResources = 20_000
-	// maxConfirm is the longest Confirm of a declaration.
+	// maxConfirm is the longest duration that Declaration.Confirm may specify.
 	maxConfirm = time.Hour
 )
 
@@ -25,7 +25,7 @@ const (
 func Parse(source string, text []byte) (Declaration, error) { return parse(source, text, false) }
 
 // ParseRemote is like Parse, but also rejects the resources that the control plane may not deliver:
-// actions, and files with a source.
+// actions, and files whose content comes from a local path (File.Source).
 func ParseRemote(source string, text []byte) (Declaration, error) {
 	return parse(source, text, true)
 }
@@ -101,7 +101,7 @@ func decodeJSON(text []byte, fromProgram bool) (d Declaration, errs []FieldError
 		case fromProgram:
 			in.Value() // skip the unknown field
 		default:
-			in.Value()
+			in.Value() // skip the unknown field's value
 			errs = appendFlaws(errs, "", "", strictjson.Errors{unknownDeclarationField(field)})
 		}
 		return err
@@ -136,7 +136,7 @@ func unknownDeclarationField(name string) *strictjson.Error {
 func (d *Declaration) decodeResources(in *strictjson.Reader, fromProgram bool, errs []FieldError) ([]FieldError, error) {
 	d.Resources = []Resource{} // distinguish an empty list from a missing one
 	if in.Peek() != '[' {
-		in.Value()
+		in.Value() // skip the value
 		return append(errs, FieldError{Field: "resources", Message: "must be a list"}), nil
 	}
 	err := in.Elements(func() error {
@@ -153,7 +153,8 @@ func (d *Declaration) decodeResources(in *strictjson.Reader, fromProgram bool, e
 			errs = appendFlaws(errs, resourcePath(i), d.Resources[i].Ref(), flaws)
 		default:
 			for _, e := range flaws {
-				// A newer version cannot be the cause of other errors, such as a repeated field.
+				// A newer version of muster may add a field or change a field's type. Any other error,
+				// such as a repeated field, means that the text is malformed.
 				if e.Flaw != strictjson.UnknownField && e.Flaw != strictjson.WrongType {
 					e.Field = strictjson.Join(resourcePath(i), e.Field)
 					return e

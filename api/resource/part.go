@@ -6,22 +6,24 @@ import (
 	"slices"
 )
 
-// OwnPart is the ID of the part that holds a node's own resources.
+// OwnPart is the ID of the Part that holds the resources declared directly on a node, not by a module.
 const OwnPart = "own"
 
-// A Part is what one placement, or the node's own declaration, contributes to a declaration. The
-// agent reverts a failed change part by part.
+// A Part is the share of a node's declaration that comes from one placement. One further part,
+// OwnPart, holds the resources declared directly on the node. After a failed change, the agent can
+// revert each part separately.
 type Part struct {
 	ID     string `json:"id"` // placement ID, or OwnPart
 	Module string `json:"module,omitempty"`
-	// Version is the module's version. For OwnPart, it is the time of the node's own declaration in
-	// microseconds, or 0 if an earlier own declaration is back in effect.
+	// Version is the module's version. For OwnPart, it is the time, in microseconds, at which the
+	// resources were declared directly on the node, or 0 if an earlier set of those resources is
+	// back in effect.
 	Version int64 `json:"version,omitempty"`
-	// Since is the generation that last started the placement. When it changes, the agent retries a
-	// change to this part that it had reverted.
+	// Since is the generation of the declaration that last started the placement. If the agent has
+	// reverted a change to this part, a new value of Since makes it try the change again.
 	Since int64 `json:"since,omitempty"`
-	// Confirm is the part's confirmation period, such as "2m". If it is set, the agent also reverts a
-	// change to the part when one of the part's resources fails.
+	// Confirm is a duration such as "2m". If it is set, the agent reverts a change to the part when
+	// it cannot reach the control plane within that time, or when one of the part's resources fails.
 	Confirm string `json:"confirm,omitempty"`
 	// Resources lists the part's resources. It is empty for OwnPart, which implicitly has every
 	// resource that no other part lists.
@@ -30,14 +32,15 @@ type Part struct {
 	Resumable bool `json:"resumable,omitempty"`
 }
 
-// Contents is a part with its resources, in the order of the declaration.
+// Contents is a Part together with its resources, which All lists in the order of the declaration.
 type Contents struct {
 	Part
 	All []*Resource
 }
 
 // Split returns the parts of d, which may be nil, by ID. The result always has an OwnPart. A resource
-// that two placements declare is in both parts. Pool members and former members are in no part.
+// that two placements declare is in both parts. Resources that describe a disk's membership in the
+// node's pool (PoolMember and FormerMember) are in no part.
 // The resources in the result point into d.
 func (d *Declaration) Split() map[string]*Contents {
 	own := &Contents{Part: Part{ID: OwnPart}}
@@ -45,7 +48,7 @@ func (d *Declaration) Split() map[string]*Contents {
 	if d == nil {
 		return parts
 	}
-	if len(d.Parts) == 0 { // without parts, the whole declaration counts as the node's own
+	if len(d.Parts) == 0 { // without parts, every resource belongs to OwnPart
 		own.Version, own.Confirm = d.Generation, d.Confirm
 	}
 	owners := map[Ref][]*Contents{}
@@ -78,8 +81,8 @@ func (c *Contents) Has(match func(*Resource) bool) bool {
 }
 
 // Digest returns a hash of the resources of c, which may be nil, and of the values that their
-// templates use. values is the Values of c's declaration. The hash allows testing guesses of
-// secrets, so treat it as a secret.
+// templates use. values is the Values of c's declaration. Anyone who sees the hash can check a guess
+// of a secret against it, so treat it as a secret.
 func (c *Contents) Digest(values map[string]string) string {
 	var digests []string
 	if c != nil {
@@ -87,7 +90,9 @@ func (c *Contents) Digest(values map[string]string) string {
 			digests = append(digests, digestWithValues(*r, values))
 		}
 	}
-	slices.Sort(digests) // the order of a part's resources can depend on the directories of other parts
+	// The hash must not depend on the order of the resources, because a directory that another part
+	// declares can change that order.
+	slices.Sort(digests)
 	text, _ := json.Marshal(digests)
 	return Hash(string(text))
 }
@@ -113,8 +118,9 @@ func digestWithValues(r Resource, values map[string]string) string {
 }
 
 // Reverting returns a copy of d in which the parts with the given IDs have the content that they had
-// in before, which may be nil. The other parts keep their content from d. So do the values of
-// grants, the tasks of placements, and resources that a part which is not reverted also declares.
+// in an earlier declaration, the argument before, which may be nil. The other parts keep their
+// content from d. Three things come from d even in a reverted part: credentials (the variables
+// grant_PROVIDER_PART), the placement's tasks, and resources that an unreverted part also declares.
 func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration {
 	if before == nil {
 		before = &Declaration{}
@@ -127,7 +133,7 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 	// Find out which parts declare each resource.
 	inKeptPart := map[Ref]bool{}       // in d, a part that is not reverted declares the resource
 	revertedPartOf := map[Ref]string{} // in d, the reverted part with this ID declares the resource
-	isRestored := map[Ref]bool{}       // the resource gets the content that it had in before
+	isRestored := map[Ref]bool{}       // the resource gets its content from the earlier declaration
 	for id, part := range newParts {
 		for _, r := range part.All {
 			if slices.Contains(ids, id) {
@@ -145,8 +151,9 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 		}
 	}
 
-	// A resource that a reverted part has taken over from another part is restored too, instead of
-	// being removed. An exclusive workload is not, because another node may be running it by now.
+	// A reverted part may declare a resource that earlier belonged to another part. That resource gets
+	// its earlier content too, instead of being removed. A workload marked Exclusive is still removed,
+	// because another node may be running it by now.
 	for i := range before.Resources {
 		ref := before.Resources[i].Ref()
 		wasTakenOver := revertedPartOf[ref] != "" && !isRestored[ref] && !inKeptPart[ref]
@@ -163,7 +170,7 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 	})
 
 	// Revert the lists that have an entry for each placement. An ID that names no part belongs to one
-	// of the node's own health checks, whose IDs the operator chooses.
+	// of the health checks declared directly on the node, whose IDs the operator chooses.
 	partOf := func(id string) string {
 		if oldParts[id] == nil && newParts[id] == nil {
 			return OwnPart
@@ -185,8 +192,9 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 	return &out
 }
 
-// revertEntries returns the entries of newer whose part is not reverted, followed by the entries of
-// older whose part is reverted. partOf returns the ID of an entry's part.
+// revertEntries merges two versions of a list whose entries each belong to a Part. It returns the
+// newer list's entries for the parts that are not reverted, followed by the older list's entries
+// for the reverted parts, which are given by ID. partOf returns the ID of an entry's part.
 func revertEntries[T any](newer, older []T, reverted []string, partOf func(T) string) (all []T) {
 	for _, e := range newer {
 		if !slices.Contains(reverted, partOf(e)) {
@@ -204,7 +212,7 @@ func revertEntries[T any](newer, older []T, reverted []string, partOf func(T) st
 // addToPart lists a resource in the part of d that has p's ID, and adds that part if necessary.
 func (d *Declaration) addToPart(p Part, ref Ref) {
 	if p.ID == OwnPart {
-		return // it implicitly has every resource that no other part lists
+		return // OwnPart implicitly has every resource that no other part lists
 	}
 	at := slices.IndexFunc(d.Parts, func(o Part) bool { return o.ID == p.ID })
 	if at < 0 {
@@ -215,12 +223,13 @@ func (d *Declaration) addToPart(p Part, ref Ref) {
 	d.Parts[at].Resources = append(slices.Clip(d.Parts[at].Resources), ref)
 }
 
-// mergeResources merges the resources of d and before. For each Ref, decide says whether to drop the
-// resource of d, and whether to restore the resource of before in its place. Resources from the
-// same declaration keep their order. The values that restored templates need are added to d.
+// mergeResources merges the resources of d with those of an earlier declaration, the argument
+// before. For each Ref, decide says whether to drop d's resource, and whether to restore the earlier
+// resource in its place. Resources from the same declaration keep their order. The values that the
+// templates of restored files need are added to d.Values.
 func (d *Declaration) mergeResources(before *Declaration, decide func(Ref) (drop, restore bool)) []Resource {
 	all := []Resource{}
-	next := 0 // the index of the first resource of before that has not been considered yet
+	next := 0 // the first index of before.Resources that has not been considered yet
 	restoreUpTo := func(end int) {
 		for ; next < end; next++ {
 			if _, restore := decide(before.Resources[next].Ref()); restore {
@@ -235,7 +244,8 @@ func (d *Declaration) mergeResources(before *Declaration, decide func(Ref) (drop
 	for i := range d.Resources {
 		ref := d.Resources[i].Ref()
 		if drop, restore := decide(ref); restore {
-			restoreUpTo(indexAfter[ref]) // earlier resources come too, because this one may depend on them
+			// Also restore the resources that preceded this one, because it may depend on them.
+			restoreUpTo(indexAfter[ref])
 		} else if !drop {
 			all = append(all, d.Resources[i])
 		}
@@ -244,10 +254,10 @@ func (d *Declaration) mergeResources(before *Declaration, decide func(Ref) (drop
 	return all
 }
 
-// withValuesOf prepares r, a resource of before, for use in d. It copies the values that r's template
-// uses from before to d. If d has a different value of the same name, the old value gets the suffix
-// ".old", also in the returned resource's template. The values of grants are not copied, because d
-// may have revoked those credentials.
+// withValuesOf prepares r, a resource of an earlier declaration, for use in d. It copies the values
+// that r's template uses from before.Values to d.Values. If d has a different value of the same
+// name, the copy's name gets the suffix ".old", also in the returned resource's template. Credentials
+// (the variables grant_PROVIDER_PART) are not copied, because they may have been revoked since.
 func (d *Declaration) withValuesOf(before *Declaration, r Resource) Resource {
 	if r.File == nil || r.File.Template == "" {
 		return r
@@ -282,17 +292,18 @@ func (d *Declaration) withValuesOf(before *Declaration, r Resource) Resource {
 type Revert struct {
 	Part       string `json:"part"`
 	Module     string `json:"module,omitempty"`
-	Generation int64  `json:"generation"` // the newest declaration when the change was reverted
+	Generation int64  `json:"generation"` // of the node's newest declaration at the time of the revert
 	Reason     string `json:"reason"`
-	// Retrying means that the agent does not know yet whether this change caused the failure. Such
-	// changes are tried again, one at a time.
+	// Retrying means that the agent does not know yet whether this change caused the failure. It
+	// tries the suspected changes again, one at a time.
 	Retrying bool `json:"retrying,omitempty"`
 	// Requested means that the agent asks the planner for the next attempt. That attempt would
 	// restart a running placement, which only the planner may do, within the disruption budget.
 	Requested bool `json:"requested,omitempty"`
 }
 
-// IsStanding reports whether the revert stays until somebody asks for another attempt.
+// IsStanding reports whether the agent has no further attempt at the reverted change under way, so
+// that the part's earlier content stays in effect until somebody asks for another attempt.
 func (r Revert) IsStanding() bool { return !r.Retrying && !r.Requested }
 
 // String says what was reverted and why.

@@ -20,7 +20,7 @@ const (
 	AsHash
 )
 
-// Hidden is the placeholder of AsHidden.
+// Hidden is the text that AsHidden puts in place of a secret.
 const Hidden = "(hidden)"
 
 // HiddenAdvice is the error for input that contains Hidden.
@@ -60,10 +60,10 @@ func (as Redaction) redact(field, text string) string {
 }
 
 // isHashPlaceholder reports whether the text of a field looks like the result of redacting it with
-// AsHash. That never replaces a file's checksum.
+// AsHash. It is always false for a file's checksum, which AsHash leaves unchanged.
 func isHashPlaceholder(field, text string) bool {
 	if field == urlField {
-		_, text, _ = strings.Cut(text, "#")
+		_, text, _ = strings.Cut(text, "#") // a redacted URL has the hash as its fragment
 	}
 	return field != checksumField && isHash(text)
 }
@@ -142,7 +142,8 @@ func (d Declaration) Unredacted(original *Declaration) Declaration {
 	return d
 }
 
-// restoreText returns original if text is the placeholder for original, and otherwise text.
+// restoreText undoes the redaction of one field. If the argument text is what AsHash makes of the
+// original text, restoreText returns the original. Otherwise it returns text unchanged.
 func restoreText(field, text, original string) string {
 	if text == AsHash.redact(field, original) {
 		return original

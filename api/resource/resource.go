@@ -50,8 +50,9 @@ type Declaration struct {
 	// Confirm is a duration such as "2m". If the agent cannot reach the control plane
 	// within that time after the apply, the agent reverts the changes.
 	Confirm string `json:"confirm,omitempty"`
-	// Parts says which placement each resource belongs to. Revocations lists the access that a
-	// module's version removed before it was rolled back. Only the control plane sets these fields.
+	// Parts says which placement each resource belongs to. Revocations lists access, such as accounts
+	// and keys, that a version of a module removed before that version was rolled back. The rollback
+	// must not grant the access again. Only the control plane sets these fields.
 	Parts       []Part       `json:"parts,omitempty"`
 	Revocations []Revocation `json:"revocations,omitempty"`
 	// Values are template variables, in addition to the node's facts.
@@ -70,14 +71,15 @@ type Declaration struct {
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
 	// it.
 	Commands []PlacementCommands `json:"commands,omitempty"`
-	// MayStart lists the placements in Exclusive that an apply may start. The agent fills this field
+	// MayStart lists those placements from Exclusive that an apply may start. The agent fills this field
 	// in, and it is neither sent nor saved.
 	MayStart []string `json:"-"`
 	// GiveUp lists the resources that an operator has told the agent to stop trying to remove or
 	// stop. The agent fills this field in, and it is neither sent nor saved.
 	GiveUp []Ref `json:"-"`
-	// SecretVersions maps a secret file and the name of a secret in its template to the version to
-	// use. The default is the newest version. Only the control plane sets and reads this field.
+	// SecretVersions says which version of each secret a secret file's template uses. The keys are the
+	// file's Ref and then the secret's name. The default is the newest version. Only the control
+	// plane sets and reads this field.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`
 }
 
@@ -130,7 +132,7 @@ type Resolution string
 const (
 	ResolveTake Resolution = "take" // overwrite the machine's version
 	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
-	// ResolveForget gives up a resource that the agent cannot remove or stop. It is valid only as an
+	// ResolveForget tells the agent to stop trying to remove or stop a resource. It is valid only as an
 	// operator's command, not in a declaration.
 	ResolveForget Resolution = "forget"
 )
@@ -242,9 +244,9 @@ func (r *Resource) Triggers() []Ref { return slices.Concat(r.RestartOn(), r.Relo
 // IsWorkload reports whether r is a service, a container or a virtual machine.
 func (r *Resource) IsWorkload() bool { return r.Kind().IsWorkload() }
 
-// IsStorage reports whether r describes a data disk or pool membership. The agent owns
-// such a resource even if it already matches, and a disk that comes and goes is not
-// drift.
+// IsStorage reports whether r describes a data disk or pool membership. The agent takes ownership of
+// these resources even if the machine already matches them. It does not count a disk that disappears
+// or reappears as drift, that is, as a change made behind its back.
 func (r *Resource) IsStorage() bool {
 	return r.Disk != nil || r.IsPoolMembership()
 }
@@ -265,7 +267,7 @@ func (d *Declaration) Find(ref Ref) *Resource {
 }
 
 // LocalOnly returns the resources that only a setup bundle or a local file may contain:
-// actions, and files with a source.
+// actions, and files whose content comes from a local path (File.Source).
 func (d *Declaration) LocalOnly() []Ref {
 	var all []Ref
 	for i := range d.Resources {

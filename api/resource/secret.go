@@ -14,8 +14,8 @@ import (
 // secrets as ordinary values, so agents of every version can render them.
 const SecretPrefix = "secret_"
 
-// NodeSecretPrefix precedes a secret's name for a value that is derived from the secret and
-// differs on each node. The node does not receive the secret itself.
+// NodeSecretPrefix precedes a secret's name in templates, to ask for a value that is derived from the
+// secret and differs on each node (see NodeSecret). The node does not receive the secret itself.
 const NodeSecretPrefix = "node_secret_"
 
 // NodeSecret derives a node's value from a secret. The result is the HMAC-SHA256 of the node's ID
@@ -41,8 +41,8 @@ func secretOf(variable string) string {
 
 func isSecretValue(name string) bool { return secretOf(name) != "" }
 
-// secretsIn returns the variables of a template that refer to secrets. It skips a variable that
-// values defines, because the declaration's own value then takes the secret's place.
+// secretsIn returns the variables of a template that refer to secrets. The argument values is the
+// declaration's Values. A variable defined there is skipped, because that value takes the secret's place.
 func secretsIn(template string, values map[string]string) (variables []string) {
 	eachVariable(template, func(name string) {
 		if _, given := values[name]; !given && isSecretValue(name) {
@@ -55,7 +55,7 @@ func secretsIn(template string, values map[string]string) (variables []string) {
 // Secrets returns the sorted names of the secrets that d's secret files refer to.
 func (d *Declaration) Secrets() []string { return d.secretsWithPrefix("") }
 
-// SharedSecrets is like Secrets, but lists only the secrets that the node receives themselves. It
+// SharedSecrets is like Secrets, but lists only the secrets whose actual text the node receives. It
 // omits a secret that templates use only with NodeSecretPrefix.
 func (d *Declaration) SharedSecrets() []string { return d.secretsWithPrefix(SecretPrefix) }
 
@@ -103,10 +103,10 @@ type SecretContent struct {
 }
 
 // WithSecrets returns d as a node receives it: with the given secrets among its values
-// and without SecretVersions. If files use several versions of a secret, the highest
-// keeps the secret's name, and the other files' templates are rewritten to refer to
-// NAME.vVERSION. secrets has an entry for each result of SecretUses; a variable whose entry is
-// missing stays undefined.
+// and without SecretVersions. If files use several versions of a secret, the highest version keeps
+// the variable's name, and the templates that use other versions are rewritten to refer to
+// NAME.vVERSION. The argument secrets should have an entry for each result of SecretUses; a variable
+// whose entry is missing stays undefined.
 func (d Declaration) WithSecrets(nodeID string, secrets map[SecretVersion]SecretContent) Declaration {
 	out := d
 	out.SecretVersions = nil

@@ -56,9 +56,9 @@ const (
 	Yes  = "yes"
 	No   = "no"
 	Gone = "gone"
-	// Blocked is the FieldEnabled of a stopped service that nothing can start.
+	// Blocked is the value of FieldEnabled for a stopped service that nothing can start.
 	Blocked = "blocked"
-	// TypeAbsent is the FieldType of a resource that must not exist.
+	// TypeAbsent is the value of FieldType for a resource that must not exist.
 	TypeAbsent = "absent"
 )
 
@@ -102,7 +102,7 @@ type Difference struct {
 }
 
 // Differences compares the actual state with the desired state (want) and returns the differing
-// fields, sorted by name. Fields that want lacks are ignored.
+// fields, sorted by name. Fields that only the actual state has are ignored.
 func Differences(actual, want State) []Difference {
 	var all []Difference
 	for _, f := range slices.Sorted(maps.Keys(want)) {
@@ -113,7 +113,8 @@ func Differences(actual, want State) []Difference {
 	return all
 }
 
-// meets reports whether a field of s has the wanted value. A package's version also meets a minimum.
+// meets reports whether a field of s has the wanted value. For a package's version, the wanted value
+// may also be a minimum, such as ">=1.0-2".
 func (s State) meets(field, want string) bool {
 	if s[field] == want {
 		return true

@@ -32,10 +32,10 @@ func (u *UnknownResource) ref() Ref {
 
 func (u *UnknownResource) traits() traits           { return traits{kind: u.ref().Kind()} }
 func (u *UnknownResource) key() string              { return u.ref().Key() }
-func (u *UnknownResource) cloneInto(r *Resource)    { r.Unknown = clonePointer(u) } // Text never changes
+func (u *UnknownResource) cloneInto(r *Resource)    { r.Unknown = clonePointer(u) } // the copy can share Text, which never changes
 func (*UnknownResource) validate(scope, reportFunc) {}
 func (*UnknownResource) eachText(visitFunc)         {}
-func (*UnknownResource) eachSecret(visitFunc)       {} // Redacted drops all of Text
+func (*UnknownResource) eachSecret(visitFunc)       {} // Declaration.Redacted replaces all of Text instead
 func (*UnknownResource) stores() []Store            { return nil }
 
 // desiredState returns a state that no machine is in.
@@ -94,7 +94,7 @@ func guessKind(fields map[string]json.RawMessage) (kind Kind, known bool) {
 }
 
 // guessKey returns the path or name of a resource, or "". text is the JSON object in its kind field,
-// and known says whether this version knows the kind.
+// and the argument known says whether this version knows the kind.
 func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
 	if kind == KindNetwork {
 		return NetworkRef.Key()
@@ -116,8 +116,8 @@ func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
 	return key
 }
 
-// FirstUnidentified returns the first unknown resource whose target on the machine cannot be
-// identified, or "".
+// FirstUnidentified returns the guessed Ref of the first resource that this version can neither
+// decode nor match to anything on the machine (see UnknownResource.Unidentified), or "".
 func (d *Declaration) FirstUnidentified() Ref {
 	for i := range d.Resources {
 		if u := d.Resources[i].Unknown; u != nil && u.Unidentified {

@@ -89,19 +89,19 @@ const (
 	FieldCloudInit = "cloud_init"
 	FieldTimeouts  = "timeouts"
 	FieldMigration = "migration"
-	// FieldStartPending is Yes if the guest belongs to this node and does not run.
+	// FieldStartPending is Yes if this node is the one that should run the guest, but does not run it.
 	FieldStartPending = "start_pending"
 )
 
-// TypeForeignDomain is the FieldType of a libvirt domain that muster did not create.
+// TypeForeignDomain is the value of FieldType for a libvirt domain that muster did not create.
 const TypeForeignDomain = "foreign domain"
 
-// restartFields lists the fields that a running guest cannot change.
+// restartFields lists the fields of a virtual machine's State that can change only with a restart.
 var restartFields = []string{FieldBridge, FieldCloudInit, FieldCPUModel, FieldCPUs, FieldDirectory, FieldDisks, FieldID, FieldMAC, FieldMemory}
 
 var (
 	vmName     = namePattern{letters + digits, "_.-", 1, 63}
-	vmDiskName = namePattern{letters + digits, "_-", 1, 20} // the length of a virtio serial number
+	vmDiskName = namePattern{letters + digits, "_-", 1, 20} // the name becomes a virtio serial number, which has 20 bytes
 	bridgeName = namePattern{letters + digits, "_.-", 1, 15}
 	cephName   = namePattern{letters + digits + "_", ".-", 1, 128}
 )
@@ -109,7 +109,7 @@ var (
 func (*VM) traits() traits {
 	return traits{
 		kind: KindVM, class: classWorkload, keyField: "name",
-		removal:       removals{created: RemovalRemove}, // its disks stay
+		removal:       removals{created: RemovalRemove}, // removing a guest keeps its disks
 		whyNotAdopted: "virtual machines cannot be adopted; the agent never changes a domain that it did not create",
 	}
 }
@@ -181,6 +181,7 @@ func (v *VM) MACAddress() string {
 		return strings.ToLower(v.MAC)
 	}
 	sum := sha256.Sum256([]byte("muster vm mac " + v.UUID()))
+	// The first byte, 52, marks a locally administered unicast address. "% x" puts spaces between bytes.
 	return strings.ReplaceAll(fmt.Sprintf("52 % x", sum[:5]), " ", ":")
 }
 
@@ -208,8 +209,8 @@ func (v *VM) MigrationDuration() time.Duration {
 	return cmp.Or(d, time.Hour)
 }
 
-// Definition returns the state of a guest that was started as v. It omits what matters only
-// when a disk is created or opened: base images and keys.
+// Definition returns the State of a guest that was started with the settings in v. It omits what
+// matters only when a disk is created or opened: the images that fill new disks, and Ceph keyrings.
 func (v *VM) Definition() State {
 	var disks []string
 	for _, d := range v.Disks {

@@ -32,6 +32,7 @@ func ToJSON(text []byte) ([]byte, error) {
 	}
 	// YAML in flow style also starts with a brace.
 	converted, err := yamlToJSON(text)
+	// A *strictjson.Error means that the text parsed as YAML, but holds something that JSON cannot.
 	if _, isValidYAML := errors.AsType[*strictjson.Error](err); isValidYAML {
 		return nil, err
 	}
@@ -83,8 +84,8 @@ func NodeToJSON(n *yaml.Node) ([]byte, error) {
 	return text, nil
 }
 
-// checkKeys returns an error for the first repeated key in n, whose path is field. The YAML decoder
-// also rejects repeated keys, but its error lacks their path.
+// checkKeys returns an error for the first repeated key in n. The argument field is the path of n in
+// the document. The YAML decoder also rejects repeated keys, but its error lacks their path.
 func checkKeys(n *yaml.Node, field string) error {
 	seen := map[string]bool{}
 	for i, child := range n.Content {
@@ -108,9 +109,9 @@ func checkKeys(n *yaml.Node, field string) error {
 	return nil
 }
 
-// encodeBinary prepares a decoded YAML value, whose path is field, for json.Marshal, which would
-// silently replace binary data with U+FFFD. It moves the binary content of a file resource to
-// content_base64, and returns an error for binary data anywhere else.
+// encodeBinary prepares the decoded YAML value v for json.Marshal, which would silently replace
+// binary data with U+FFFD. It moves the binary content of a file resource to content_base64, and
+// returns an error for binary data anywhere else. The argument field is the path of v in the document.
 func encodeBinary(v any, field string) error {
 	switch v := v.(type) {
 	case string:
@@ -128,6 +129,7 @@ func encodeBinary(v any, field string) error {
 		return &strictjson.Error{Flaw: strictjson.WrongType, Field: field, Message: "must be an object with string keys"}
 	case map[string]any:
 		content, _ := v["content"].(string)
+		// A file resource has a path such as "resources[3].file".
 		if strings.HasSuffix(field, "].file") && !IsText(content) && v["content_base64"] == nil {
 			v["content_base64"] = base64.StdEncoding.EncodeToString([]byte(content))
 			delete(v, "content")
@@ -155,7 +157,7 @@ func JSONToNodes(text []byte) (documents []*yaml.Node, err error) {
 	return documents, in.Err()
 }
 
-// readNode reads the next JSON value as a YAML node. After an error, in.Err returns that error.
+// readNode reads the next JSON value as a YAML node. The caller must check in.Err for errors.
 func readNode(in *strictjson.Reader) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Line: in.Line()}
 	switch in.Peek() {

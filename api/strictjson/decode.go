@@ -12,7 +12,7 @@ import (
 	"sync"
 )
 
-// Unmarshal decodes the JSON text into the value that into points to, as Reader.Decode does. It
+// Unmarshal decodes the JSON text and stores the result in *into, as Reader.Decode does. It
 // returns the first error in the text as an *Error.
 func Unmarshal(text []byte, into any) error { return Options{}.Unmarshal(text, into) }
 
@@ -29,7 +29,7 @@ func (o Options) Unmarshal(text []byte, into any) error {
 	return r.firstError()
 }
 
-// Decode decodes the next JSON value into the value that into points to. It continues after an
+// Decode decodes the next JSON value and stores the result in *into. It continues after an
 // unknown field or a value of the wrong type, and returns up to 100 such errors. The caller can thus
 // use the decoded fields to say which object has an error. An error that stops the Reader is not in
 // the result; see Err.
@@ -65,7 +65,7 @@ func (r *Reader) decode(v reflect.Value) {
 	switch kind := v.Kind(); {
 	case next == '"' && kind == reflect.String:
 		v.SetString(string(r.readString()))
-	case next == '0' && v.CanInt():
+	case next == '0' && v.CanInt(): // Peek returns '0' for every number
 		n, err := strconv.ParseInt(string(r.next()), 10, v.Type().Bits())
 		v.SetInt(n)
 		if err != nil {
@@ -121,7 +121,7 @@ func (r *Reader) decodeMap(v reflect.Value) {
 }
 
 // decodeWhole checks the text of the next value, and then has encoding/json decode it into v. It
-// converts an error to a flaw whose message does not quote the value.
+// records a decoding error in r.flaws, with a message that does not quote the value.
 func (r *Reader) decodeWhole(v reflect.Value) {
 	text := r.checkedText()
 	if r.err != nil {
@@ -208,8 +208,9 @@ func fieldsOf(t reflect.Type) *structFields {
 	return fields
 }
 
-// listFields returns the JSON fields of the struct type t, whose own index is parent. The fields of
-// embedded structs come last, so that a search by name finds the outermost field, as in Go.
+// listFields returns the JSON fields of the struct type t. If t is embedded, the argument parent is
+// its index path in the outermost struct. The fields of embedded structs come last, so that a search
+// by name finds the outermost field, as in Go.
 func listFields(t reflect.Type, parent []int) (own []field) {
 	var embedded []field
 	for i := range t.NumField() {

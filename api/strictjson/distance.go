@@ -1,13 +1,13 @@
 package strictjson
 
-// Nearest returns the name that typed is most likely a misspelling of, or "" if no name is close.
+// Nearest returns the name that the typed word most likely misspells, or "" if no name is close.
 // Among equally close names, it returns the first.
 func Nearest(typed string, names []string) (nearest string) {
 	// Allow one edit for every three bytes, up to two. Otherwise all short names would be close.
 	maxDistance := min(len(typed)/3, 2)
 	for _, name := range names {
 		if len(typed)-len(name) > maxDistance {
-			continue // the lengths rule it out, which saves the comparison if typed is very long
+			continue // the name is too short to be close; this avoids a slow comparison with a very long word
 		}
 		if distance := EditDistance(typed, name); distance <= maxDistance {
 			nearest = name

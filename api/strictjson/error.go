@@ -34,7 +34,8 @@ type Error struct {
 	// Valid lists the valid field names of an object. It is set for UnknownField, and for WrongType if
 	// an object was expected. The slice is shared, and must not be changed.
 	Valid []string
-	// Found is the JSON type that a WrongType error found, such as "object" or "array". It may be empty.
+	// Found is, for a WrongType error, the JSON type of the offending value, such as "object" or
+	// "array". It may be empty.
 	Found string
 	// In is the struct type that lacks the field of an UnknownField error.
 	In reflect.Type

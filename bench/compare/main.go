@@ -1,6 +1,7 @@
 //go:build linux
 
-// Compare benchmarks the comparison of machines. It enrolls simulated nodes of one model, each with
+// Compare benchmarks the report that finds machines whose parts or BIOS settings differ from those
+// of other machines of the same model. It enrolls simulated nodes of one model, each with
 // about 400 BIOS settings, in a control plane on SQLite. Of every hundred nodes, one lacks a DIMM
 // and one has a different BIOS setting. The benchmark measures the CPU time from reading the
 // database to the finished report, including garbage collection.
@@ -116,15 +117,18 @@ type result struct {
 	stored int64   // bytes of BIOS settings in the database
 }
 
-// measureFleet compares the size machines that s holds, and returns the median costs of all rounds.
+// measureFleet times the hardware comparison of all machines in s, and returns the median costs of
+// all rounds. The argument size is the number of machines in s.
 func measureFleet(ctx context.Context, s *store.Store, size, rounds int) (r result, err error) {
-	// A small fleet is compared several times, so that each sample is long enough for the resolution
-	// of the CPU clock not to matter.
+	// The CPU clock is too coarse to time a single comparison of a small fleet, so each sample
+	// repeats the comparison until it covers about 10,000 machines.
 	repeats := max(1, 10_000/size)
 	var first, later []float64
 	for range rounds {
 		now := time.Now()
 		var f *control.Features
+		// The first sample uses a new replica, with empty caches, for each comparison. The later
+		// sample reuses the last of those replicas.
 		for _, samples := range []*[]float64{&first, &later} {
 			usesNewReplica := samples == &first
 			runtime.GC()

@@ -16,7 +16,7 @@ type cluster struct {
 }
 
 // startCluster starts the given number of musterd replicas on a private PostgreSQL server. If
-// replicas is 0, it starts a single musterd with SQLite. program is the path of musterd.
+// that number is 0, it starts a single musterd with SQLite. program is the path of musterd.
 func startCluster(ctx context.Context, program string, replicas int) (_ *cluster, err error) {
 	c, store := new(cluster), ""
 	defer func() {

@@ -20,7 +20,8 @@ import (
 const (
 	maxOperatorCalls = 16 // maximum concurrent operator calls
 	// maxHostCalls limits concurrent calls other than polls. The simulated hosts share
-	// this machine's CPUs, so a higher limit would measure their own timeouts. Polls
+	// this machine's CPUs, so with a higher limit, calls would time out because the hosts
+	// are slow, not because musterd is. Polls
 	// are not limited, so hosts still reconnect all at once.
 	maxHostCalls = 256
 	// maxWait limits every wait. It is long enough for a rollout in a large fleet while musterd gets
@@ -45,7 +46,9 @@ type fleet struct {
 	result  result
 	failing *simulatedHost // the host on which the benchmark makes the service's health check fail
 
-	lentSets atomic.Pointer[map[string]shared.Set] // by name; nil until lendSets is called
+	// lentSets holds, by name, the DNS zones and overlay peer lists that host 0 has downloaded, for
+	// all other hosts to use as their own copies. It is nil until lendSets is called.
+	lentSets atomic.Pointer[map[string]shared.Set]
 
 	lostLinks causes       // why agents lost the control plane in this phase
 	failed    atomic.Int64 // failed calls in this phase, excluding polls
@@ -96,7 +99,7 @@ func timeCall[T any](f *fleet, call func() (T, error)) (T, error) {
 	return v, err
 }
 
-// storeMax atomically raises the value of to, if d is greater.
+// storeMax atomically stores d in *to, if d is greater than the value there.
 func storeMax(to *atomic.Int64, d time.Duration) {
 	for old := to.Load(); int64(d) > old; old = to.Load() {
 		if to.CompareAndSwap(old, int64(d)) {
@@ -134,8 +137,8 @@ func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error)
 	return err
 }
 
-// enrollAll enrolls every host. It starts the operator subprocess after the first host, whose node
-// the operator fetches.
+// enrollAll enrolls every host. It starts the operator subprocess once the first host is enrolled,
+// because that subprocess repeatedly fetches the first host's node.
 func (f *fleet) enrollAll() (err error) {
 	if f.anonymous, err = f.musterd.Client("", client.Trust{CA: f.musterd.CA}); err != nil {
 		return err
@@ -168,7 +171,7 @@ func (f *fleet) start(h *simulatedHost) {
 	})
 }
 
-// resetHosts closes the connections and ends the probes of hosts that are powered off.
+// resetHosts closes the connections and ends the health checks of all hosts, which must be powered off.
 func (f *fleet) resetHosts() {
 	for _, h := range f.hosts {
 		h.boot()
@@ -184,8 +187,8 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// waitUntil calls done at the given interval until it returns true, for at most maxWait. what
-// describes the condition in errors.
+// waitUntil calls done at the given interval until it returns true, for at most maxWait. The
+// argument what describes the condition in errors.
 func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool) error {
 	for start := time.Now(); !done(); {
 		if time.Since(start) > maxWait {

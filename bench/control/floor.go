@@ -21,11 +21,12 @@ import (
 )
 
 const (
-	// floorEnv makes this program run as the bare server. Its value is the CA of the clients.
+	// floorEnv is the environment variable that makes this program run as a bareServer. Its value is
+	// the PEM certificate of the CA that signed the clients' certificates.
 	floorEnv = "MUSTER_BENCH_FLOOR"
 
 	floorRounds     = 5
-	floorAnswerSize = 500 // bytes; about the size of a poll's response with a checkpoint and a small change
+	floorAnswerSize = 500 // bytes; about the size of musterd's response to a poll after a small change
 )
 
 // floors holds lower bounds for musterd's costs. They are measured on a bare server, which only
@@ -39,15 +40,16 @@ type floors struct {
 	Answer time.Duration
 }
 
-// A bareServer is the subprocess on which the floors are measured. It runs runFloor.
+// A bareServer is a subprocess that only accepts TLS connections and answers requests (see
+// runFloor). Its costs are lower bounds for those of musterd.
 type bareServer struct {
 	pid  int
 	to   io.Writer
 	from *bufio.Reader
 }
 
-// measure calls do, and then waits until the server holds a request from every host. It returns the
-// CPU time that the server used meanwhile, and the server's peak memory.
+// measure calls the function do, and then waits until the server has an unanswered request from every
+// host. It returns the CPU time that the server used during both steps, and the server's peak memory.
 func (s bareServer) measure(do func() error) (usage, error) {
 	before, err := readProcessUsage(s.pid)
 	if err != nil {
@@ -56,6 +58,7 @@ func (s bareServer) measure(do func() error) (usage, error) {
 	if err := do(); err != nil {
 		return usage{}, err
 	}
+	// The server prints an empty line once every host has sent a request.
 	if _, err := s.from.ReadString('\n'); err != nil {
 		return usage{}, fmt.Errorf("cannot read from the bare server: %w", err)
 	}
@@ -101,8 +104,8 @@ func (c *bareClient) renew() (err error) {
 	return err
 }
 
-// measureFloors starts a bare server, and measures it under one connection for each host. The hosts
-// must be powered off.
+// measureFloors returns lower bounds for musterd's costs. It starts a bareServer, and measures that
+// server under one connection for each host. The hosts must be powered off.
 func (f *fleet) measureFloors() (all floors, err error) {
 	cmd, err := subprocess(floorEnv + "=" + string(f.musterd.CA))
 	if err != nil {
@@ -196,7 +199,7 @@ func runFloor() error {
 	return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		due := *round.Load()
 		if r.URL.Path == "/first" {
-			w.(http.Flusher).Flush()
+			w.(http.Flusher).Flush() // send the header now, because bareClient.connect waits for it
 		}
 		if requests.Add(1)%hosts == 0 {
 			fmt.Println()

@@ -92,7 +92,8 @@ func (t goalTable) skip(work, need string) {
 func ratio[T ~int64](a, b T) float64 { return float64(a) / float64(b) }
 
 // printGoals prints whether the results, sorted as by addResult, meet each goal. The goals are meant
-// for runs with 1,000 and 10,000 nodes. The smallest and the largest run on SQLite stand in for those.
+// for runs with 1,000 and 10,000 nodes. Whatever their sizes, the smallest and the largest run on
+// SQLite are used in place of those two runs.
 func printGoals(w io.Writer, all []result) error {
 	t := goalTable{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)}
 	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")

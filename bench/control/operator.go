@@ -21,7 +21,7 @@ import (
 	"muster.internal/client"
 )
 
-// operatorEnv makes this program run as the operator subprocess.
+// operatorEnv is the environment variable that makes this program run as the operator subprocess.
 const operatorEnv = "MUSTER_BENCH_OPERATOR"
 
 // An operator repeatedly fetches one node, as a dashboard would. It is a separate
@@ -135,7 +135,8 @@ func runOperator() error {
 	}
 	var l latencyTracker
 	go func() {
-		// More than one request per second would cost musterd more than the small changes that are measured.
+		// Send only one request per second. Otherwise these requests would cost musterd more CPU time
+		// than the small changes whose cost the benchmark measures.
 		for ; ; time.Sleep(time.Second) {
 			began := time.Now().UnixNano()
 			l.since.Store(began)
@@ -155,7 +156,7 @@ func runOperator() error {
 		case msgUp:
 			l.up.Store(time.Now().UnixNano())
 		case msgStats:
-			l.recordWait()
+			l.recordWait() // include a request that is still waiting for its response
 			median, slowest := l.takeWaits()
 			fmt.Println(median, slowest, l.failed.Swap(0))
 		}

@@ -44,7 +44,7 @@ func sampleSoftware(n int, refreshed time.Time) api.Software {
 
 // measurePackages prints how many uploads the hosts make when their packages have not changed. It
 // also compares the time of a package query that matches every node with the time to list all
-// machines. lists is the number of distinct package lists in the fleet.
+// machines. The argument lists is the number of distinct package lists in the fleet.
 func measurePackages(ctx context.Context, s settings, lists int) error {
 	if err := raiseFileLimit(s.hosts); err != nil {
 		return err
@@ -85,7 +85,8 @@ func measurePackages(ctx context.Context, s settings, lists int) error {
 type uploadCount struct{ requests, lists atomic.Int64 }
 
 // reportSoftware simulates a restart of each host's agent, but runs only the step that reports the
-// installed software.
+// installed software. The argument lists is the number of distinct package lists in the fleet, and
+// refreshed is the time to report as RefreshedAt. The uploads are added to count.
 func (f *fleet) reportSoftware(lists int, refreshed time.Time, count *uploadCount) error {
 	return f.forEach(f.hosts, func(h *simulatedHost) error {
 		h.powerCtx = f.ctx

@@ -95,7 +95,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 				r.Slow = append(r.Slow, slices.Min(rates)/middle)
 			}
 			return int(sum >> 10), failed, took, nil // in KiB
-		}, 1<<20)
+		}, 1<<20) // KiB per GiB
 		if err != nil {
 			return all, err
 		}
@@ -117,8 +117,8 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	return all, nil
 }
 
-// dialHTTP connects from machine n's own address, because muster-booter limits
-// connections per address.
+// dialHTTP connects to the server under test from the IP address of simulated machine n. The
+// machines use different addresses because muster-booter limits connections per address.
 func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 0, 1, byte(n%clientAddresses))}}
 	err = b.inLoadNamespace(func() (err error) {

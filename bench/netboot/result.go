@@ -27,8 +27,8 @@ type result struct {
 	Peak   int64     `json:"peak_rss_bytes"`
 	Failed int       `json:"failed"` // failed units of work
 	Lost   int       `json:"lost_rounds,omitempty"`
-	Slow   []float64 `json:"slowest_to_median,omitempty"`
-	P50    []float64 `json:"p50_us,omitempty"` // median latency of sequential requests
+	Slow   []float64 `json:"slowest_to_median,omitempty"` // rate of the slowest connection divided by the median rate
+	P50    []float64 `json:"p50_us,omitempty"`            // median latency of sequential requests
 }
 
 // A goal bounds a ratio of two servers' medians.

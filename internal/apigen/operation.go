@@ -24,7 +24,7 @@ type operation struct {
 	Custom     bool
 	BodySchema string
 
-	bareList bool     // a slice travels as a JSON array, not as {"items": [...]}
+	bareList bool     // a slice result is sent as a JSON array, not as {"items": [...]}
 	literal  ast.Expr // the api.Operation in the source
 }
 
@@ -68,7 +68,7 @@ func (o *operation) placeArguments(route string, params map[string]string) error
 	// body or, if the HTTP method has no body, a filter whose fields have path and query tags.
 	verb, _, _ := strings.Cut(route, " ")
 	for _, a := range o.Args {
-		isBuiltIn := !strings.Contains(a.Type, ".")
+		isBuiltIn := !strings.Contains(a.Type, ".") // named types have a package prefix, such as "api."
 		isVariadic := strings.HasPrefix(a.Type, "...")
 		switch {
 		case a.Place != "":
@@ -114,7 +114,8 @@ func (a *argument) setTag(tag string) bool {
 	return false
 }
 
-// Placed returns the arguments that travel in the given places, in that order.
+// Placed returns the arguments that are sent in the given parts of the request (see argument.Place),
+// grouped in the order in which the parts are given.
 func (o *operation) Placed(places ...string) (args []*argument) {
 	for _, place := range places {
 		for _, a := range o.Args {
@@ -126,7 +127,8 @@ func (o *operation) Placed(places ...string) (args []*argument) {
 	return args
 }
 
-// Item returns the type of the elements of a result that travels as {"items": [...]}, or "".
+// Item returns the element type of the result, if the result is a slice that is sent as
+// {"items": [...]}. Otherwise it returns "".
 func (o *operation) Item() string {
 	if item, isSlice := strings.CutPrefix(o.Result, "[]"); isSlice && !o.bareList {
 		return item

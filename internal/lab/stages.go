@@ -12,7 +12,7 @@ import (
 // Stages records when a machine reached each boot stage, relative to power-on.
 type Stages struct {
 	name []string
-	at   []time.Duration
+	at   []time.Duration // at[i] is when the machine reached the stage name[i]
 }
 
 // Add records a stage.
@@ -72,6 +72,7 @@ func (s *Stages) inOrder() []int {
 // seconds since power-on. A stage that only some machines have is placed before the
 // stage that followed it on the first such machine.
 func StageTable(heads []string, columns []*Stages) string {
+	// Merge the stage names of all machines into one ordered list of rows.
 	var rows []string
 	for _, c := range columns {
 		order := c.inOrder()

@@ -147,8 +147,8 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, asIPXE bool) (lease
 	return lease{}, ErrNoOffer
 }
 
-// exchangeDHCP sends request and returns the reply. A reply to another client, or of another type
-// than want, is treated like no reply at all.
+// exchangeDHCP sends request and returns the reply. A reply that is meant for another client, or does
+// not have the wanted message type, is treated like no reply at all.
 func (f *Firmware) exchangeDHCP(
 	ctx context.Context, w Wire, request *dhcp.Packet, want dhcp.MessageType, wait time.Duration,
 ) (*dhcp.Packet, error) {
@@ -168,6 +168,7 @@ func (f *Firmware) exchangeDHCP(
 	}
 
 	// Many PXE ROMs ignore the length of the boot file option, and read the name up to the next NUL byte.
+	// Unless the request came from iPXE, imitate them by reading the name again from the raw packet.
 	if name := reply.Get(dhcp.OptBootFile); len(name) > 0 && !request.IPXE() {
 		header := []byte{dhcp.OptBootFile, byte(len(name))}
 		if i := bytes.Index(raw, append(header, name...)); i >= 0 {

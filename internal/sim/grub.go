@@ -16,6 +16,7 @@ import (
 // GRUB, and then runs GRUB's configuration file.
 func (f *Firmware) runShim(ctx context.Context, w Wire, l lease) (Boot, error) {
 	dir := path.Dir(l.file)
+	// shim and GRUB ask for some optional files and continue without them, so those results are ignored.
 	for _, optional := range []string{"revocations_sku.efi", "revocations_sbat.efi", "shim_certificate_0.efi"} {
 		w.TFTP(ctx, l.server, dir+"/"+optional)
 	}

@@ -49,7 +49,7 @@ type Machine struct {
 
 	assignedUUID    string        // UUID assigned for this boot; empty to use the SMBIOS UUID
 	clockOffset     time.Duration // error of the system clock in this boot
-	private, public []byte        // the key pair of this boot, to which setup bundles are sealed
+	private, public []byte        // the key pair of this boot; setup bundles are encrypted with the public key
 	effects         int           // number of changes to a disk or the clock in this boot
 	on              bool
 	bootedDisk      bool // the machine has booted the installed cloud image in System
@@ -73,7 +73,8 @@ type Pool struct {
 	imported bool
 }
 
-// A Volume is the header of an encrypted disk: where its key comes from, and the key's hash.
+// A Volume is the header of an encrypted disk. Quorum, Epoch and Node say where the disk's key comes
+// from, and KeyHash is the hash of that key.
 type Volume struct {
 	Quorum  string `json:"quorum"`
 	Epoch   uint64 `json:"epoch"`
@@ -113,7 +114,7 @@ type DiskFault string
 const (
 	DiskFailing  DiskFault = "failing" // the disk works, but SMART predicts its failure
 	DiskRemoved  DiskFault = "removed"
-	DiskWorn     DiskFault = "worn"     // the disk has pending sectors
+	DiskWorn     DiskFault = "worn"     // SMART reports unreadable sectors that await reallocation
 	DiskCorrupt  DiskFault = "corrupt"  // the pool has found and repaired checksum errors on the disk
 	DiskUnusable DiskFault = "unusable" // the disk reports no capacity
 	DiskSlow     DiskFault = "slow"     // the disk is slow, which only a burn-in notices
@@ -158,7 +159,7 @@ func (m *Machine) PowerOff() {
 // On reports whether the machine has power.
 func (m *Machine) On() bool { return m.on }
 
-// AssignUUID overrides the SMBIOS UUID for this boot. An empty uuid removes the
+// AssignUUID overrides the SMBIOS UUID for this boot. An empty string removes the
 // override.
 func (m *Machine) AssignUUID(uuid string) { m.assignedUUID = uuid }
 
@@ -170,11 +171,11 @@ func (m *Machine) EffectiveUUID() string {
 	return m.UUID
 }
 
-// PublicKey returns this boot's public key, encoded as the machine announces it on the
-// boot bus.
+// PublicKey returns this boot's public key, encoded as the machine announces it to its booter.
 func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 
-// Sysinfo returns the sysinfo that the machine announces on the boot bus.
+// Sysinfo returns the JSON description of the machine that its agent announces to the booter. The
+// argument is the agent's version.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
 	f.Version = version
@@ -226,7 +227,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	h.MemoryErrors = m.memoryErrors()
 	pool := m.PoolStatus()
 	for i, d := range disks {
-		// The inventory reports a disk's health in a separate verdict, and not in the disk itself.
+		// The inventory reports a disk's health in h.DiskVerdicts, so move it there from the disk's fields.
 		verdict := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {
 			verdict.Condition, verdict.Reason = api.DiskFailing, d.Failing

@@ -2,13 +2,13 @@ package sim
 
 import "muster.internal/api"
 
-// A MemoryFault is a lasting fault of a DIMM. Its errors return in every boot.
+// A MemoryFault is a lasting fault of a DIMM. The DIMM reports its errors again in every boot.
 type MemoryFault string
 
 const (
 	MemoryCorrected   MemoryFault = "corrected"
 	MemoryUncorrected MemoryFault = "uncorrected"
-	MemoryRemoved     MemoryFault = "removed" // the last DIMM of a machine with Parts is gone
+	MemoryRemoved     MemoryFault = "removed" // the last DIMM in Machine.Parts is missing; no effect if Parts is nil
 )
 
 // MemoryFaults lists every fault.

@@ -10,18 +10,18 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// Packages simulates a node's installed packages, and what its mirror offers. Both lists are sorted
-// by name.
+// Packages simulates a node's installed packages, and the updates that its package repository
+// offers. Both lists are sorted by name.
 type Packages struct {
 	api.PackageList
 	needsReboot bool
-	patch       api.PatchResult // the plan of the latest patch rollout
+	patch       api.PatchResult // the updates that were selected for the latest patch rollout
 }
 
 const simulatedRebootReason = "updates were installed since the last boot"
 
-// NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for,
-// security updates of OpenSSL and sudo.
+// NewPackages returns a small Debian system. Its package repository offers an update of tzdata and,
+// if securityUpdates is set, security updates of OpenSSL and sudo.
 func NewPackages(securityUpdates bool) *Packages {
 	p := new(Packages)
 	for _, k := range []struct{ name, source, version, update string }{
@@ -46,7 +46,7 @@ func NewPackages(securityUpdates bool) *Packages {
 	return p
 }
 
-// Update installs an update that the mirror offers. The node then needs a reboot.
+// Update installs an update that the package repository offers. The node then needs a reboot.
 func (p *Packages) Update(name, version string) error {
 	i := slices.IndexFunc(p.Updates, func(u api.PackageUpdate) bool { return u.Name == name && u.Version == version })
 	if i < 0 {
@@ -65,8 +65,8 @@ func (p *Packages) Update(name, version string) error {
 	return nil
 }
 
-// Collect returns the software report that an agent with the given system profile would send at that
-// moment.
+// Collect returns the software report that an agent with the given system profile would send at the
+// given moment.
 func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Software {
 	s := api.Software{PackageList: p.PackageList, SoftwareSummary: api.SoftwareSummary{
 		OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch, Kernel: system.Kernel, Manager: system.PackageManager,

@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Patch carries out a patch instruction like the real package driver. d may be nil, and image is the
-// name of the node's image or "".
+// Patch carries out one stage of a patch rollout, as the real package driver does. Only the stage
+// api.PatchInstall installs updates. d is the node's declaration or nil, and image is the name of the
+// node's image or "".
 func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
 	if p.patch.ID != i.Rollout { // the updates are selected once per rollout, and all its stages use that list
 		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)

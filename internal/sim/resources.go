@@ -21,12 +21,12 @@ type FakeResources struct {
 	// Faults configures injected faults. The zero value injects none.
 	Faults ResourceFaults
 	// Unwritable names a resource that cannot be changed, and Unreadable a resource that cannot be read.
-	// Unlike Faults, both settings outlast a power cut.
+	// Unlike Faults, both settings stay in effect after a power cut.
 	Unwritable, Unreadable resource.Ref
 	// Changed, if set, is called with the old and new entry on every change.
 	Changed func(ref resource.Ref, was, is Entry)
 	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
-	// mounted disk, which may have been pulled.
+	// disk that is already mounted, to find out whether the disk has been pulled from the machine.
 	Mount func(*resource.DataDisk) error
 	// Pull, if set, returns why a container cannot be created at all, or nil.
 	Pull func(*resource.Container) error
@@ -70,8 +70,8 @@ type Entry struct {
 // Running reports whether the resource is running.
 func (t Entry) Running() bool {
 	if t.From != nil && t.From.VM != nil {
-		// The state of a migrating guest has no running field, so a guest runs unless it is marked as
-		// stopped.
+		// The state of a migrating guest lacks FieldRunning, so a guest counts as running unless that
+		// field is "no".
 		return t.State != nil && t.State[resource.FieldRunning] != "no"
 	}
 	return t.State != nil && t.State[resource.FieldRunning] == resource.Yes
@@ -151,8 +151,9 @@ func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
 	}
 }
 
-// applyEffect sets the entry of ref, subject to the injected faults. A power cut that is due strikes just
-// before an even-numbered change, and just after an odd-numbered change.
+// applyEffect sets the entry of ref to t, subject to the injected faults. If Faults.PowerCutAt selects
+// this change, the power is cut either just before or just after the change takes effect: before if
+// this is an even-numbered change since the last power cut, and otherwise after.
 func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 	if ref == g.Unwritable {
 		return fmt.Errorf("changing %s: input/output error", ref)
@@ -319,7 +320,7 @@ func (g *FakeResources) Pause(ref resource.Ref) error {
 // Restore implements agent.Resources.
 func (g *FakeResources) Restore(o resource.Owned) error {
 	if o.Ref.Kind() == resource.KindUser {
-		// Of a user, restore only the fields that the agent had set.
+		// For a user account, restore only the fields that the agent had set.
 		fields := maps.Clone(o.Found)
 		maps.DeleteFunc(fields, func(field, _ string) bool { return o.Applied[field] == "" })
 		return g.applyEffect(o.Ref, Entry{State: g.userWith(o.Ref, fields)})

@@ -44,8 +44,8 @@ func Listen(t testing.TB) net.Listener {
 	return l
 }
 
-// reservePort binds a socket to a free port on the wildcard address anywhere, and returns the port.
-// The socket stays open on purpose.
+// reservePort binds a socket to a free port on the given wildcard address, and returns the port.
+// The socket is never closed, because it is what keeps the port reserved.
 func reservePort(family int, anywhere syscall.Sockaddr) (port int, err error) {
 	fd, err := syscall.Socket(family, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -21,7 +21,8 @@ func suite() string { return os.Getenv(SuiteVariable) }
 // It is always true while benchmarks run.
 func Thorough() bool { return suite() != "" || benchmarking() }
 
-// Extended skips a test that "make test" leaves to "make test-extended", and so to CI.
+// Extended skips t in a plain "go test" and in "make test". The test runs in "make test-extended",
+// which CI runs.
 func Extended(t testing.TB) {
 	t.Helper()
 	if !Thorough() || suite() == "thorough" {
@@ -30,11 +31,12 @@ func Extended(t testing.TB) {
 }
 
 // Full reports whether a part of "make test-full" is running, so that a test may use bounds that
-// are too large for CI. A test that then takes minutes calls Soak instead.
+// are too large for CI. A test whose larger bounds take minutes calls Soak instead.
 func Full() bool { return !slices.Contains([]string{"", "thorough", "extended", "short"}, suite()) }
 
-// Part declares that t is a system test in the named part of the full suite. It skips t unless that
-// part or the short form is running. A new name makes a new part. scripts/suite finds the call in the
+// Part declares that t is a system test in the named part of the full suite. It skips t unless
+// MUSTER_SUITE is that part's name or "short". Using a new name creates a new part.
+// scripts/suite finds the call in the
 // source, so the call must be in the test function itself, and the name must be a literal. Part also
 // extends the timeout of WaitFor and Poll.
 func Part(t *testing.T, name string) {
@@ -54,10 +56,10 @@ func Alone(t *testing.T, reason string) {
 }
 
 // Soak declares that a test has a long form in the named part, and reports whether to run that
-// form. The call follows the rules of Part.
+// form. As with Part, the call must be in the test function itself, and the name must be a literal.
 func Soak(name string) bool { return suite() == name }
 
-// RunsElsewhere skips a test because another command, which where names, runs it. scripts/suite accepts
+// RunsElsewhere skips a test because the given command runs it instead. scripts/suite accepts
 // such a skip, but counts any other skipped test as a failure.
 func RunsElsewhere(t testing.TB, where string) {
 	t.Helper()

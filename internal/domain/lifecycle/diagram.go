@@ -12,7 +12,8 @@ type edge struct {
 	Events   []api.Event
 }
 
-// edges returns the state graph of the lifecycle, in the order of its documentation.
+// edges returns an edge for each pair of different states that some event connects. The edges are
+// in the order of l.states, first by source and then by destination.
 func (l *lifecycle) edges() (edges []edge) {
 	for _, from := range l.states {
 		for _, to := range l.states {
@@ -32,8 +33,9 @@ func (l *lifecycle) edges() (edges []edge) {
 	return edges
 }
 
-// Accepts reports whether the lifecycle that owns event e can act on it in the given
-// state. Other lifecycles and facts are not considered, so Apply may still refuse.
+// Accepts reports whether event e has a transition from the given state, in the lifecycle that
+// decides whether e is accepted. A row that only lets a repeated event succeed does not count.
+// Accepts ignores other lifecycles and the transition's conditions, so Apply may still refuse e.
 func Accepts[S ~string](e api.Event, state S) bool {
 	handlers := table.handlers[e]
 	if len(handlers) == 0 {

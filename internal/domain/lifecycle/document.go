@@ -10,7 +10,7 @@ import (
 	"muster.internal/api"
 )
 
-// mermaid returns the lifecycle as a Mermaid diagram, omitting rows that do not change
+// mermaid returns the lifecycle as a Mermaid diagram, omitting transitions that do not change
 // the state.
 func (l *lifecycle) mermaid() string {
 	b := new(strings.Builder)
@@ -236,8 +236,8 @@ func formatDuration(d time.Duration) string {
 	return fmt.Sprintf("%d min", d/time.Minute)
 }
 
-// Help returns the operator events on a subject that have a verb, for CLI help and API
-// descriptions.
+// Help returns the events that an operator can raise on a subject, such as nodes, through an API
+// route. CLI help and API descriptions are built from them.
 func Help(on Subject) []Info {
 	var events []Info
 	for _, i := range table.events {

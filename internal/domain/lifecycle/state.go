@@ -4,7 +4,8 @@
 // exhaustively.
 //
 // The package is pure: it uses no clock, randomness or I/O. The caller loads the state,
-// determines the facts, and saves the result in one transaction.
+// evaluates the conditions (facts) that transitions depend on, and saves the result in one
+// transaction.
 package lifecycle
 
 import (
@@ -61,7 +62,7 @@ const (
 	NoDiskPolicy   api.DiskPolicy        = ""
 )
 
-// Code is the approval code of a pending registration.
+// Code tells whether a pending registration has an approval code.
 type Code string
 
 const (
@@ -69,7 +70,7 @@ const (
 	CodeOpen Code = "open" // a code has been issued and can be approved
 )
 
-// Credential is the agent key that is bound to the machine.
+// Credential is the state of the key with which the machine's agent authenticates.
 type Credential string
 
 const (
@@ -89,8 +90,8 @@ const (
 	BundleTaken Bundle = "taken"
 )
 
-// Image records whether an image is assigned, either to a registration (pinned at
-// approval) or to a boot record.
+// Image records whether an image is assigned, either to a registration, when that is approved, or to
+// a boot record.
 type Image string
 
 const (
@@ -98,7 +99,7 @@ const (
 	Assigned Image = "assigned"
 )
 
-// Tombstone marks a machine that was expunged.
+// Tombstone marks a machine that was permanently removed from the fleet (expunged).
 type Tombstone string
 
 const (
@@ -125,7 +126,7 @@ const (
 	BoundOther Binding = "another machine"
 )
 
-// Address is a boot record's reserved address.
+// Address tells whether an IP address is reserved for a boot record.
 type Address string
 
 const (
@@ -133,8 +134,9 @@ const (
 	AddressReserved Address = "reserved"
 )
 
-// Probe is on while the booter serves only the first-stage script, to learn
-// the service tag that the allowlist asks for.
+// Probe tells whether the booter serves a machine only the first-stage boot script. The booter does
+// so to learn the machine's service tag (serial number), if the allowlist needs the tag to decide
+// whether the machine may boot.
 type Probe string
 
 const (

@@ -41,14 +41,15 @@ func (n *nodeTransport) installDeclaredPackages(d *resource.Declaration) error {
 	return n.m.wire.Sleep(n.ctx, n.m.delays.Packages)
 }
 
-// A patchJob is a patch instruction that a node works on while it keeps polling, as the real agent does.
+// A patchJob is an instruction to update packages. A simulated node works on it while it keeps
+// polling, as the real agent does.
 // The zero value means that no patch is in progress.
 type patchJob struct {
 	api.PatchInstruction
 	doneAt time.Time
 }
 
-// advancePatch starts a job for the instruction that a poll has received, unless received is nil. It then
+// advancePatch starts a job for the instruction that a poll has received, if there is one. It then
 // carries out the current job if the job's simulated delay is over. d is the node's declaration, or nil.
 func (n *nodeTransport) advancePatch(received *api.PatchInstruction, d *resource.Declaration) error {
 	if received != nil {

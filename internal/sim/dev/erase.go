@@ -78,15 +78,15 @@ func (e erasingNode) SendInventory(context.Context) {
 	}
 }
 
-// runUntilRebootIsDue calls run. Meanwhile it polls the booter at modeURL for the machine's next boot
-// mode, as described at erasejob.Netboot.AwaitMode. If that mode calls for a reboot, it cancels run
-// and returns busclient.ErrReboot.
+// runUntilRebootIsDue calls the function run. While that function runs, it polls the booter at modeURL
+// for the machine's next boot mode. If that mode calls for a reboot, it cancels the function's context
+// and returns busclient.ErrReboot. See erasejob.Netboot.AwaitMode for the polling and for whyEnroll.
 func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEnroll func() string, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer stop(nil)
-	m.standing.Clear()
+	m.standing.Clear() // forget whether the control plane accepted the credential in the previous boot
 	watching.Go(func() {
 		booter := erasejob.Netboot{HTTP: m.wire.http, URL: modeURL, Interval: eraseStep}
 		if reason, err := booter.AwaitMode(ctx, m.standing.HasLeft.Load, whyEnroll); err == nil {

@@ -17,8 +17,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// guestStepTime is the duration of one step of a simulated migration, which then lasts about five
-// seconds.
+// guestStepTime is the duration of one step of a simulated migration. A whole migration lasts about
+// five seconds.
 const guestStepTime = 500 * time.Millisecond
 
 // A guestHost implements sim.Hypervisor for one boot of a node.
@@ -28,7 +28,7 @@ type guestHost struct {
 	host    atomic.Pointer[hypervisor.Host] // nil until the first declaration
 
 	declared chan struct{} // wakes guestHost.run after each declaration
-	changed  chan struct{} // has a value while the agent has a change to report
+	changed  chan struct{} // holds a value while a change of a guest's status is still unreported
 	stop     func()
 }
 
@@ -52,7 +52,7 @@ func (m *machine) startGuests(ctx context.Context, nodeID func() string) *guestH
 	return g
 }
 
-// run waits for a declaration, steps the node's migrations until none is left, and waits again.
+// run waits for a declaration, advances the node's migrations until none is left, and waits again.
 func (g *guestHost) run(ctx context.Context) {
 	for {
 		select {

@@ -19,13 +19,14 @@ import (
 // cannot boot real hardware.
 const devImage = "simulated-1"
 
-// updatedImage has all updates that the simulated mirror offers.
+// updatedImage names an image that has all updates from the simulated package repository installed.
 const updatedImage = "simulated-2"
 
 // The release of Debian that simulated nodes run.
 const simulatedOSVersion, simulatedCodename = "13", "trixie"
 
-// placeholder replaces the iPXE binaries if they are not installed. Only simulated
+// placeholder is the content of the files that stand in for iPXE's binaries if those are not installed.
+// Only simulated
 // firmware accepts it.
 const placeholder = "muster: a placeholder for iPXE, for simulated firmware only\n"
 
@@ -73,7 +74,7 @@ func simulatedPackages(image string, securityUpdates bool) *sim.Packages {
 	p := sim.NewPackages(securityUpdates)
 	if image == updatedImage {
 		for _, u := range p.Updates {
-			_ = p.Update(u.Name, u.Version) // cannot fail: the mirror offers this update, and nothing blocks it
+			_ = p.Update(u.Name, u.Version) // cannot fail: the simulated repository offers this update, and nothing blocks it
 		}
 	}
 	return p

@@ -37,7 +37,7 @@ type journal struct {
 	declared  resource.Declaration
 	running   []resource.Ref
 	problems  map[resource.Ref]string // why a workload is unhealthy
-	createdTo time.Time               // workloads' lines exist up to this time
+	createdTo time.Time               // the workloads' periodic lines have been generated up to this time
 }
 
 type journalEntry struct {
@@ -73,8 +73,8 @@ func isInJournal(ref resource.Ref) bool {
 	return ref.Kind() != resource.KindContainer && ref.Kind() != resource.KindVM
 }
 
-// addTransition logs that a workload starts or stops: guestText for a virtual machine, and otherwise
-// text.
+// addTransition logs that a workload starts or stops. The message is the argument guestText for a
+// virtual machine, and the argument text for any other workload.
 func (j *journal) addTransition(at time.Time, ref resource.Ref, text, guestText string) {
 	if ref.Kind() == resource.KindVM {
 		text = guestText
@@ -84,7 +84,8 @@ func (j *journal) addTransition(at time.Time, ref resource.Ref, text, guestText 
 
 func programOf(ref resource.Ref) string { return strings.TrimSuffix(ref.Key(), ".service") }
 
-// update creates the workloads' lines up to now, then calls f with the journal locked.
+// update generates the periodic lines that the running workloads would have logged since the last
+// call, at most maxActivity each. It then calls f with the journal locked.
 func (j *journal) update(f func(now time.Time)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -67,8 +67,8 @@ type machine struct {
 	delays          Delays
 	hasStarted      bool            // the machine has been powered on before, so its next start is a restart
 	securityUpdates bool            // see Config
-	netbootDown     string          // the path of netbootDownFile; empty in a Hall
-	mirrorDown      string          // the path of mirrorDownFile; empty in a Hall
+	netbootDown     string          // while a file exists at this path, the booter does not answer; empty in a Hall
+	mirrorDown      string          // while a file exists at this path, packages cannot be fetched; empty in a Hall
 	romTimeouts     []time.Duration // see sim.Firmware
 	progress        *progress       // nil outside a Hall
 
@@ -96,7 +96,7 @@ type machine struct {
 	peers     *quorumpeer.Switch  // shared by all machines
 	guests    *hypervisor.Network // shared by all machines
 	identity  credential.Identity
-	rekeyed   setup.Credential // the new credential, after errRekeyed
+	rekeyed   setup.Credential // the new credential after a key rotation, when runNode returns errRekeyed
 	address   string           // valid for this boot only
 	image     string           // valid for this boot only
 	installer sim.ImageDriver  // valid for this boot only; setUp fills in its Driver field
@@ -104,8 +104,8 @@ type machine struct {
 	standing  erasejob.Standing // whether the control plane has accepted the credential in this boot
 }
 
-// openMachine loads the machine stored in file, or uses fresh if the file does not
-// exist.
+// openMachine loads a machine's simulated hardware from the given file. If the file does not exist,
+// the machine gets the hardware in the argument fresh.
 func openMachine(file string, fresh *sim.Machine) (*machine, error) {
 	m := &machine{file: file, hw: fresh}
 	b, err := os.ReadFile(file)
@@ -210,7 +210,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if slices.Contains(loaded.Args, panicArg) {
 		return errors.New("kernel panic")
 	}
-	if loaded.Modules["boot_archive"] != nil {
+	if loaded.Modules["boot_archive"] != nil { // only SmartOS boots with this module
 		return m.runSmartOS(ctx, loaded)
 	}
 	args, err := agent.ParseArgs(strings.Join(loaded.Args, " "))
@@ -266,8 +266,8 @@ func (m *machine) runLinux(ctx context.Context, args agent.Args) error {
 	return m.runEnrollment(ctx, args)
 }
 
-// runEnrollment announces the machine on the boot bus, and runs the disk surveys, burn-ins and setups
-// that the booter asks for.
+// runEnrollment connects a new machine to its booter and announces the machine. It then runs the disk
+// surveys, burn-ins and setups that the booter asks for.
 func (m *machine) runEnrollment(ctx context.Context, args agent.Args) error {
 	m.installer = sim.ImageDriver{
 		ModeURL: args.ModeURL(),
@@ -296,9 +296,9 @@ func isLoader(_ string, content []byte) bool {
 	return strings.HasPrefix(s, "MZ") || s == placeholder
 }
 
-// serveBootBus connects to the booter's boot bus, announces the result of sysinfo, and passes each script
-// to execute. It returns when a setup requests a reboot, the power is cut, or ctx is done. sysinfo is
-// called with m.mu held.
+// serveBootBus connects to the boot bus, over which a booter sends scripts to new machines. It
+// announces the result of sysinfo, and runs each script with the function execute. It returns when a
+// setup requests a reboot, the power is cut, or ctx is done. sysinfo is called with m.mu held.
 func (m *machine) serveBootBus(
 	ctx context.Context, args agent.Args, sysinfo func() (json.RawMessage, error),
 	execute func(busclient.Message, func(setup.Progress)) busclient.Reply,
@@ -340,7 +340,7 @@ func (m *machine) serveBootBus(
 	return err
 }
 
-// executeScript runs a script received over the boot bus. It supports only the disk
+// executeScript runs a script that the booter has sent. It supports only the disk
 // survey and setup scripts, using the real agent logic.
 func (m *machine) executeScript(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
@@ -354,7 +354,7 @@ func (m *machine) executeScript(msg busclient.Message, report func(setup.Progres
 	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
 }
 
-// surveyReply converts the result of a disk survey to a reply on the boot bus.
+// surveyReply converts the result of a disk survey to a reply for the booter.
 func (m *machine) surveyReply(disks []api.Disk, err error) busclient.Reply {
 	if err != nil {
 		return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
@@ -459,14 +459,14 @@ func (l *transport) Refresh() error {
 	if err == nil {
 		l.onAccepted()
 	}
-	l.m.standing.Note(err)
+	l.m.standing.Note(err) // record whether the control plane accepted the credential
 	return err
 }
 
 // Beat implements agent.Transport.
 func (l *transport) Beat() (int, error) {
 	r, err := l.api.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
-	l.m.standing.Note(err)
+	l.m.standing.Note(err) // record whether the control plane accepted the credential
 	return r.NextSeconds, err
 }
 

@@ -20,8 +20,8 @@ import (
 // smartOSImage names the image that turns a simulated machine into a stock SmartOS machine.
 const smartOSImage = "simulated-smartos"
 
-// runSmartOS runs a stock SmartOS platform until it reboots. Such a platform has no muster-host, so
-// it only serves the boot bus, even after its setup.
+// runSmartOS runs a stock SmartOS platform until it reboots. SmartOS has no muster-host, so even after
+// its setup, the machine only connects to the booter and runs the scripts that the booter sends.
 func (m *machine) runSmartOS(ctx context.Context, loaded sim.Boot) error {
 	// The last kernel argument holds the boot properties, as NAME=VALUE pairs separated by commas.
 	properties := map[string]string{}

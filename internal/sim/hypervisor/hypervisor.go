@@ -1,5 +1,5 @@
-// Package hypervisor simulates libvirt, and the connections over which agents migrate guests. The
-// decisions are those of the real agent, in package migration.
+// Package hypervisor simulates libvirt, and the connections over which agents migrate guests. It uses
+// package migration, as the real agent does, to decide each step of a migration.
 package hypervisor
 
 import (
@@ -134,7 +134,8 @@ func (h *Host) SetCutOff(cutOff bool) {
 	h.cutOff = cutOff
 }
 
-// PowerOff ends every domain. Nothing happens until the next Declare.
+// PowerOff stops every guest abruptly and fails its migration. The host does nothing more until the
+// next call of Declare.
 func (h *Host) PowerOff() {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
@@ -238,6 +239,7 @@ func (h *Host) reconcileDomain(g *guest) {
 	if g.vm == nil || g.domain != "" || r.BootBlocker(g.vm.Migration, g.placement) != "" {
 		return
 	}
+	// The guest has run before, but this node has no copy of its local disks, so it loses its data.
 	if n := h.network; r.Disks == "" && g.vm.HasLocalDisks() && n.boots[g.vm.ID] > 0 {
 		n.violation = cmp.Or(n.violation, fmt.Sprintf("%s booted from empty disks on %s", g.vm.Name, h.node))
 	}

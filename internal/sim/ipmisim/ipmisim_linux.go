@@ -269,7 +269,7 @@ func (b *BMC) serveChassis(conn net.Conn) {
 	}
 }
 
-// State returns ipmi_sim's name of the next boot device, and whether the light is on.
+// State returns ipmi_sim's name of the next boot device, and whether the identify light is on.
 func (b *BMC) State() (nextBoot string, identify bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -283,8 +283,9 @@ func (b *BMC) IgnoreActions(n int) {
 	b.ignore = n
 }
 
-// AddMachine imports an expected machine with the given hostname, and confirms a new BMC for
-// it. Its serial port echoes in upper case. AddMachine returns the machine's ID.
+// AddMachine tells the control plane to expect a machine with the given hostname, starts a simulated
+// BMC, and registers that BMC for the machine. The machine's serial port echoes its input in upper
+// case. AddMachine returns the machine's ID.
 func AddMachine(t testing.TB, f api.Fleet, hostname string) string {
 	t.Helper()
 	c := Config{

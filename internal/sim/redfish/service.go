@@ -58,6 +58,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state.Requests++
+	// Block while the fault Hang is set, or while an earlier request hangs.
 	for s.faults.Hang || s.hanging != nil {
 		if s.hanging != nil {
 			s.await(r, s.hanging)
@@ -97,7 +98,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}})
 }
 
-// await waits, with s.mu released, until the channel event is closed. If the client of r gives up first,
+// await waits, with s.mu released, until the given channel is closed. If the client of r gives up first,
 // await aborts the request by panicking with http.ErrAbortHandler.
 func (s *Server) await(r *http.Request, event <-chan struct{}) {
 	s.mu.Unlock()
@@ -142,7 +143,7 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *An
 	case s.faults.Busy > 0:
 		s.faults.Busy--
 		refused = refuse(http.StatusServiceUnavailable, "ServiceTemporarilyUnavailable")
-	case s.faults.Ignore:
+	case s.faults.Ignore: // report success, but change nothing
 	case s.config.Recording != nil:
 		refused = s.replayChange(r.Method, path, body)
 	case r.Method == http.MethodPost && path == resetPath:
@@ -165,6 +166,7 @@ func (s *Server) checkPassword(username, password string) bool {
 		s.failures = 0
 		return !s.state.Locked
 	}
+	// Earlier wrong passwords are forgotten after 15 minutes without another.
 	if s.config.Now != nil {
 		now := s.config.Now()
 		if now.Sub(s.failedAt) > 15*time.Minute {
@@ -211,6 +213,8 @@ func (s *Server) logIn(w http.ResponseWriter, body request) *Answer {
 	return nil
 }
 
+// etag returns an entity tag that changes with every reset or PATCH. The length of the path makes the
+// tags of most resources differ from each other.
 func (s *Server) etag(path string) string { return fmt.Sprintf(`"%d-%d"`, len(path), s.revision) }
 
 // document returns the resource at path, or nil.
@@ -307,7 +311,8 @@ func (s *Server) boot(target string) object {
 	return boot
 }
 
-// powerState returns the value of PowerState. Each call uses up one reading of a power transition.
+// powerState returns the value of PowerState. After a reset, the first Traits.Transition calls
+// return PoweringOn or PoweringOff.
 func (s *Server) powerState() any {
 	if s.faults.PowerState != "" {
 		return json.RawMessage(s.faults.PowerState)

@@ -21,7 +21,7 @@ type drive struct {
 	filesystemID string   // ID of its file system; empty if blank
 }
 
-// installDrives gives machine n its initial disks.
+// installDrives gives m its two initial disks. n is m's number, which makes their serial numbers unique.
 func (m *machine) installDrives(n int) {
 	for i := range 2 {
 		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{
@@ -93,8 +93,8 @@ func (m *machine) mountDisk(want *resource.DataDisk) error {
 	return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 }
 
-// playDisk executes the step pull, plug, blank or disk. For the step disk, args[0] is the operator's
-// action.
+// playDisk executes the scenario step "pull", "plug", "blank" or "disk" on drive d. For the step
+// "disk", args[0] is the operator's action, such as "adopt" or "expunge".
 func (m *machine) playDisk(verb string, d *drive, args []string) error {
 	w := m.w
 	switch verb {
@@ -118,15 +118,16 @@ func (m *machine) playDisk(verb string, d *drive, args []string) error {
 		if args[0] != "expunge" {
 			return nil
 		}
-		// Once the expunge is read from the audit log, the processes on the disk no longer count as
-		// serving. The operator has caused that, so it is recorded as a fault.
+		// Once processAudit has read the expunge from the audit log, the processes that use the disk no
+		// longer count as serving. Record their loss as a fault, so that the invariants do not blame
+		// muster for what the operator did.
 		m.injectFault(w.plane.processAudit)
 	}
 	w.invariants.noteActivity(w)
 	return nil
 }
 
-// moveTo moves the disk to another machine, or removes it if to is nil.
+// moveTo moves the disk to the given machine. If that machine is nil, it only pulls the disk out.
 func (d *drive) moveTo(to *machine) {
 	from := d.in
 	if from != nil {

@@ -69,7 +69,8 @@ func Generate(seed uint64) Scenario {
 		}
 	}
 
-	// Add random operations and faults. Half of them come while the previous one is still in progress.
+	// Add random operations and faults. Half of them follow the previous one within three minutes,
+	// so that the two are likely to overlap.
 	maxGaps := []time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}
 	for range 10 + g.rng.IntN(16) {
 		g.now += g.upTo(maxGaps[g.rng.IntN(len(maxGaps))])
@@ -91,7 +92,7 @@ func Generate(seed uint64) Scenario {
 
 	// End the faults, and leave the fleet time to converge.
 	g.now += g.upTo(time.Hour)
-	g.addStep("net")
+	g.addStep("net") // without arguments, this step ends all network faults
 	g.addCleanups()
 	slices.SortStableFunc(g.s.Steps, func(a, b Step) int { return int(a.At - b.At) })
 	g.s.Until = max(g.now, g.ends) + 9*time.Hour
@@ -130,7 +131,8 @@ func (g *generator) pickModule() string {
 	return g.pickOne(slices.Sorted(maps.Keys(g.versions)))
 }
 
-// addDisruption adds a random change that must pass the disruption budget.
+// addDisruption adds a random change that stops or restarts placements, and that muster must
+// therefore carry out within the disruption budget.
 func (g *generator) addDisruption() {
 	switch m := g.pickModule(); g.rng.IntN(12) {
 	case 0, 1:

@@ -50,7 +50,8 @@ func newInvariants() invariants {
 	}
 }
 
-// noteActivity records a change, or the start or end of a fault.
+// noteActivity records that something has just happened that justifies a new plan: a change, or the
+// start or end of a fault.
 func (b *invariants) noteActivity(w *simulation) { b.lastActivity = w.now }
 
 // runningContainer returns the declaration of the entry's container, or nil unless the entry is a
@@ -159,7 +160,8 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	w.logf("%s %s", e.Action, about)
 }
 
-// checkTarget checks a new target blueprint.
+// checkTarget checks the blueprint that has just become the control plane's target, that is, the state
+// that the fleet should reach.
 func (b *invariants) checkTarget(w *simulation) {
 	w.load.Blueprints++
 	if idle := w.now.Sub(b.lastActivity); idle > convergenceTime {
@@ -187,8 +189,8 @@ func (b *invariants) checkTarget(w *simulation) {
 }
 
 // checkStoredTarget fails if the target that was loaded from the database differs from the blueprint
-// that the planner produced. A blueprint is stored as its differences from its parent, so the two
-// would differ if the planner had modified the parent in memory.
+// that the planner produced. A blueprint is stored as its differences from the previous blueprint, so the
+// two would differ if the planner had modified the previous blueprint in memory.
 func (w *simulation) checkStoredTarget(stored *api.Blueprint) {
 	if w.plane.c == nil {
 		return

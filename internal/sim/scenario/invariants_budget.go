@@ -12,7 +12,8 @@ import (
 
 // This file checks the disruption budget against the processes that actually serve. It
 // reads the target blueprint only to learn when muster chose to stop something. The checks
-// pause during a recovery, because accepting a held node may stop workloads outside the budget.
+// pause while the operator reviews a restore of the database. During that review, the operator may
+// send a node back to the declaration in the database, which can stop workloads outside the budget.
 
 // detectionTime is how long muster may take to notice a fault, on a network without delays.
 const detectionTime = 5 * time.Second
@@ -31,21 +32,21 @@ type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
 	forced      bool
-	exempt      bool // the node was disconnected when that was decided, so it does not use the budget
+	exempt      bool // the node was disconnected when the target stopped its placements, so it does not use the budget
 	done        bool // the node has stopped its placements
 	quiesced    bool // the control plane has recorded the node as quiesced
 }
 
 // A removal is an operator's request to remove a node gracefully. Replicas move off the
-// node under their modules' budgets. Stopping anything else takes the node out of service
-// until it is decommissioned.
+// node under their modules' budgets. Once the node stops a placement that is not a replica, the
+// node counts as out of service until it is decommissioned.
 type removal struct {
 	decided bool // the target has no placement left on the node
 	exempt  bool // the node does not use the budget: it was disconnected, or quiesced outside the budget
 	stopped bool // the node is out of service
 }
 
-// injectFault calls change, which does something to the machine that muster did not choose. It
+// injectFault calls the function change, which does something to the machine that muster did not choose. It
 // records a fault for each placement that stops serving as a result.
 func (m *machine) injectFault(change func()) {
 	w := m.w
@@ -63,14 +64,15 @@ func (m *machine) injectFault(change func()) {
 // A fault is an interruption of a placement that muster did not choose.
 type fault struct {
 	module  string
-	knownBy time.Time // from then on, muster must not rely on the placement
+	knownBy time.Time // by this time, muster must have noticed the fault and stopped counting on the placement
 }
 
 // recordFault notes that p has stopped serving, and by when muster must have noticed that.
 func (m *machine) recordFault(p *process) {
 	latency := max(baseLatency, m.w.network.delay) + m.slow
-	// A probe takes four messages and a planning pass. If probe results keep arriving late, the
-	// planner trusts each result for three times that long, but for at most a minute.
+	// A probe's result takes four messages and a planning pass to have an effect. If results keep
+	// arriving late, the planner trusts each one for three times that delay, but for at most a minute.
+	// muster gets that long to notice the fault, or the usual detection time if that is longer.
 	slowEvidence := min(3*(4*latency+planSoon), time.Minute)
 	delay := max(detectionTime+3*latency, slowEvidence)
 	m.w.invariants.faults[p.placement] = fault{module: p.module, knownBy: m.w.now.Add(delay)}
@@ -97,6 +99,7 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 	for i := range n.Placements {
 		pl := &n.Placements[i]
 		stopped = stopped || pl.IsSuspendedAfterStart()
+		// This is the newest generation that starts, changes or stops the placement.
 		generation := max(pl.Since, pl.AsOf)
 		if _, pending := m.decisions[pl.ID]; !pending && generation > m.generation {
 			d := m.decide(pl.ID, generation)
@@ -233,8 +236,8 @@ func (b *invariants) checkMinimum(p *process, decidedAt time.Time) {
 	}
 }
 
-// checkRestarts fails if muster has restarted a module that has no minimum on too many
-// nodes at once.
+// checkRestarts fails if muster is restarting p's module on too many nodes at once. It checks only
+// modules that set neither a number of replicas nor a minimum number of serving placements.
 func (b *invariants) checkRestarts(p *process) {
 	w := p.m.w
 	def := w.versions[p.image].module
@@ -257,12 +260,13 @@ func (b *invariants) checkRestarts(p *process) {
 // than its rollout's canary size.
 //
 // A failure on a node where another module was already failing says nothing about the version. The
-// planner may therefore start one canary on such nodes and another on sound nodes, and the two groups
-// are counted apart.
+// planner may therefore start one set of canary placements on failing nodes and another on healthy
+// nodes, so the two sets are counted separately.
 //
 // Two kinds of placement do not count, because the planner replaces them with a new canary: a
 // placement whose node is being removed, and a placement that a drain stopped while its module had no
-// earlier version. The latter can only run the defective version again when its node resumes.
+// earlier version. When the drained node resumes, the defective version is the only one that this
+// placement can run.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]

@@ -28,16 +28,16 @@ type machine struct {
 	identity     credential.Identity
 	hasLeftFleet bool          // expunged or retired, so its replicas do not serve
 	fleetOwned   bool          // an operator has marked the machine as owned by the fleet, which confirming its BMC requires
-	wasHeld      bool          // the node has been held, so its agent's generation may be above the target's
-	lying        bool          // the step lie has sent false digests; the agent's true digests are dropped until the node is accepted
+	wasHeld      bool          // after a database restore or the step "lie": the agent's generation may be above the target's
+	lying        bool          // the step "lie" has misreported the node's declaration; true reports of it are dropped until "accept"
 	resumed      bool          // the operator's latest change to the node's policy was resume
 	leaving      bool          // an operator has asked for the node's graceful removal at some time
 	cutOff       bool          // a defective module version has cut the machine off from the network
-	partitioned  bool          // the step partition has cut the machine off from the network
+	partitioned  bool          // the step "partition" has cut the machine off from the network
 	skew         time.Duration // how far the machine's clock is ahead
 	slow         time.Duration // maximum extra delay per message
 	nextKey      string        // the new key during a rekey
-	claims       []string      // IDs of the workload claims that external schedulers hold on the node
+	claims       []string      // IDs of the claims by which external schedulers keep the node from being decommissioned
 
 	on          bool
 	boots       int
@@ -60,7 +60,7 @@ type machine struct {
 	probing        bool                 // a probe is scheduled
 	probesLeft     int
 	stepping       bool // a step of the machine's hypervisor is scheduled
-	healthChanged  bool // a verdict has changed since the agent last sent its health
+	healthChanged  bool // a placement's health has changed since the agent last reported health
 
 	shared        sharedHistory
 	accessVersion int                 // the newest version of the module "access" whose SSH key the machine has had
@@ -71,7 +71,7 @@ type machine struct {
 	rebooting     bool                // muster chose the reboot that is in progress
 	forcedReboot  bool                // an operator has forced the next reboot
 	installing    bool                // the agent is installing updates
-	mayLeaveFile  bool                // an operator has given up ownFile, or the agent has lost its ledger
+	mayLeaveFile  bool                // ownFile may stay behind: the agent was told to stop removing it, or has lost its ledger
 }
 
 // A request is a sleep or a call for which an agent is waiting.
@@ -198,10 +198,11 @@ func (m *machine) losePower() {
 	clear(m.processes)
 	m.hypervisor().PowerOff()
 	m.probing = false
-	m.probeLoop++
-	m.waitID++
+	m.probeLoop++ // ends the current probe loop
+	m.waitID++    // drops the reply that the agent was waiting for
 	m.abandonPoll()
 	m.node.Resources.Faults = sim.ResourceFaults{}
+	// Each change that was not synced to disk is lost with a probability of one half.
 	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.rng.IntN(2) == 0 })
 	m.w.invariants.onPower(m)
 	// Guests, and containers without a restart policy, stay stopped after the next boot until the

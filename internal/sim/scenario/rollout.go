@@ -21,16 +21,16 @@ type version struct {
 	// confined is set if the version fails so early that its rollout must not get beyond the canary
 	// placements.
 	confined bool
-	// drained has the IDs of the placements that a drain stopped while no other version was there to
-	// fall back on.
+	// drained has the IDs of the placements of this version that a drain stopped while the module had
+	// no fully rolled-out version to fall back on.
 	drained []string
 }
 
 func imageOf(name string, version int64) string { return fmt.Sprintf("%s:%d", name, version) }
 
 // imageIn returns the container image of a module version in blueprint b. That is usually
-// NAME:VERSION. But a version that a recovery has added, to revoke keys again, has the image of the
-// version that it was copied from.
+// NAME:VERSION. But after a restore of the database, muster may add a copy of a version in order to
+// revoke keys again. The copy has a new number, and keeps the image of the original.
 func imageIn(b *api.Blueprint, name string, version int64) string {
 	for _, m := range b.Modules {
 		if m.Name != name || m.Version != version {
@@ -162,8 +162,9 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 	return err
 }
 
-// acceptImpacts calls send without confirmations. If the control plane refuses because the request
-// would harm some modules, it calls send again with the names of those modules.
+// acceptImpacts makes an operator's request by calling send, at first with an empty list. If the
+// control plane refuses because the request would harm some modules, acceptImpacts calls send again
+// with the names of those modules, which confirms that the operator accepts the harm.
 func acceptImpacts(send func(confirm []string) error) error {
 	err := send(nil)
 	var confirm []string
@@ -226,7 +227,7 @@ const (
 	repairTime = 2 * time.Hour
 )
 
-// repairRollouts does what an operator must before the fleet can converge: it corrects
+// repairRollouts does what an operator must do before the fleet can converge: it corrects
 // the defective versions that are still desired, resumes paused, halted and reverted rollouts,
 // retries reverted removals, abandons reboots that the budget can never allow, gives up files that
 // cannot be removed, and releases data that was left behind.
@@ -342,8 +343,8 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 
 // moduleNames returns the sorted names of the modules from which the generator picks at random. It
 // leaves out "shard", because the invariants do not expect a removal to wait for an evacuation, and
-// the modules that read a shared set. It also leaves out "pinned", wholeDiskModule and missingModule,
-// which have their own generator steps.
+// the modules that read the DNS zone or the overlay's peer list. It also leaves out "pinned",
+// wholeDiskModule and missingModule, which have their own generator steps.
 func moduleNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
 		return slices.Contains([]string{"shard", "pinned", wholeDiskModule, missingModule}, name) || sharedSets[name] != ""

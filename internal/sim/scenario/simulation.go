@@ -10,9 +10,9 @@
 //
 // The simulation must be no more forgiving than a real fleet, and must leave every
 // decision to the real code. It takes two shortcuts so that an idle machine costs no
-// events. Its poll stays parked until the audit log mentions its node, whereas a real
-// poll times out and is repeated every minute. And its ten-minute reconcile is skipped
-// while the machine is unchanged since a reconcile that found no drift.
+// events. First, the machine's poll stays open until the audit log mentions its node, whereas a
+// real poll times out and is repeated every minute. Second, the agent skips the apply that it repeats
+// every ten minutes, if the last apply found nothing to correct and the machine has not changed since.
 package scenario
 
 import (
@@ -53,7 +53,7 @@ type simulation struct {
 	pinned      string              // ID of the node to which the module "pinned" is deployed
 	invariants  invariants
 	backup      *backup // nil until the first step "backup"
-	recovering  bool    // the operator is still reviewing a restore of the database, or a node's false claims
+	recovering  bool    // the operator is still reviewing a restore of the database, or a false report from a node
 	load        Load
 	explain     bool
 	transcript  []string
@@ -71,7 +71,7 @@ type Load struct {
 	PeakCalls                        int   // peak calls per second
 	RecoveryPeakCalls                int   // peak calls per second in the 30 minutes after a fleet-wide power outage
 	second                           int64 // the current second, in Unix time
-	inSecond                         int   // calls so far in that second
+	inSecond                         int   // calls so far in the current second
 	recoveryEnd                      int64 // when RecoveryPeakCalls stops counting, in Unix time
 }
 
@@ -159,7 +159,7 @@ func (w *simulation) scheduleAt(t time.Time, do func()) {
 
 func (w *simulation) scheduleAfter(d time.Duration, do func()) { w.scheduleAt(w.now.Add(d), do) }
 
-// randomDuration returns a duration from least to most, inclusive.
+// randomDuration returns a random duration between the two arguments, inclusive.
 func (w *simulation) randomDuration(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.rng.Int64N(int64(most-least)+1))
 }

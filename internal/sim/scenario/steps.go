@@ -223,8 +223,8 @@ func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply,
 		ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
 
-// setPolicy has the operator change the policy of the machine's node. event is the last word of the
-// step "node".
+// setPolicy has the operator change the policy of the machine's node. The argument event is the last
+// word of the scenario step "node", such as "quiesce" or "expunge".
 func (m *machine) setPolicy(event string) error {
 	s := m.w.plane.as(operator)
 	m.resumed = event == "resume"
@@ -252,7 +252,9 @@ func (m *machine) setPolicy(event string) error {
 		return err
 	}
 	m.markLeftFleet()
-	id := m.nodeID // the machine may be another node by the time of the fence
+	// Later, the operator confirms that the node is off (fences it), if muster is waiting for that.
+	// The machine may have enrolled as a new node by then, so keep the current ID.
+	id := m.nodeID
 	m.w.scheduleAfter(manualFenceDelay, func() { m.fenceIfAwaited(id) })
 	return nil
 }
@@ -294,8 +296,8 @@ func (m *machine) readd(labels map[string]string) error {
 	return m.adopt(labels)
 }
 
-// enrollDuplicateUUID enrolls another machine with this machine's UUID. It must not
-// take over this machine's node.
+// enrollDuplicateUUID tries to enroll a second machine that has m's UUID. The scenario fails if the
+// second machine takes over m's node.
 func (m *machine) enrollDuplicateUUID() {
 	otherMAC := strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)
 	r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{otherMAC})

@@ -23,7 +23,7 @@ type job struct {
 	args, env  []string
 	listsTests bool     // the command prints like go test -v, so judge checks its output
 	required   []string // the tests that must pass
-	subtests   string   // the pattern that selects their subtests, or ""
+	subtests   string   // the pattern that selects subtests of the required tests, or ""
 }
 
 // systemTests returns a job that runs the tests with MUSTER_SUITE set to level. subtests is empty, or
@@ -53,7 +53,7 @@ var errInterrupted = errors.New("interrupted")
 // command has exited.
 const exitDelay = 20 * time.Second
 
-// run writes the job's output to logFile, and also prints it if live is set. If the job fails,
+// run writes the job's output to logFile, and also prints it if the argument live is set. If the job fails,
 // the error repeats the output that explains why.
 func (j job) run(ctx context.Context, logFile string, live bool) error {
 	log, err := os.Create(logFile)
@@ -70,7 +70,7 @@ func (j job) run(ctx context.Context, logFile string, live bool) error {
 	c.Env = append(os.Environ(), j.env...)
 	c.Stdout = io.MultiWriter(writers...)
 	c.Stderr = c.Stdout
-	// The go command passes no signal on to the tests, so the job gets a process group.
+	// The go command passes no signal on to the tests, so signal the job's whole process group.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGINT) }
 	c.WaitDelay = exitDelay

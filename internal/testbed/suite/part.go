@@ -116,7 +116,7 @@ func findTests(t *tree) ([]test, error) {
 }
 
 // readTest looks for calls of testbed.Part, testbed.Soak and testbed.Alone in a top-level declaration.
-// The field part of the result is empty if the declaration calls none of them.
+// The result's part field is empty if the declaration calls none of them.
 func readTest(positions *token.FileSet, declaration ast.Decl) (test, error) {
 	var found test
 	if function, ok := declaration.(*ast.FuncDecl); ok && strings.HasPrefix(function.Name.Name, "Test") {

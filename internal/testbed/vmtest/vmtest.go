@@ -37,7 +37,8 @@ const (
 // corrupts emulated guests in a migration.
 const release = "trixie"
 
-// Root passes Packages and the hook UnpackKernel to mmdebstrap. A test can use them to build a root
+// Packages and UnpackKernel are the package list and the hook that the function Root passes to
+// mmdebstrap. The hook unpacks the guest's kernel into /opt/guest. A test can use both to build a root
 // file system of its own that also runs the guest.
 const (
 	Packages = "systemd-sysv,dbus,iproute2,procps,busybox-static,libvirt-daemon,libvirt-daemon-driver-qemu,libvirt-daemon-driver-secret," +
@@ -66,8 +67,8 @@ func cachedRoot(packages string) (string, error) {
 	return testbed.DebianRoot(release, packages, "--customize-hook="+UnpackKernel)
 }
 
-// Configure adapts a writable copy of Root, so that libvirt works in systemd-nspawn. It also clears the
-// machine ID, because each host needs its own.
+// Configure adapts a writable copy of the directory that Root returns, so that libvirt works in
+// systemd-nspawn. It also clears the machine ID, because each host needs its own.
 func Configure(root string) error {
 	return errors.Join(
 		os.WriteFile(filepath.Join(root, "etc/libvirt/qemu.conf"), []byte("cgroup_controllers = []\n"), 0o600),
@@ -78,8 +79,8 @@ func Configure(root string) error {
 	)
 }
 
-// BridgeScript returns shell commands that put a container's host0 into a bridge br0, which gets
-// the address, such as 10.99.0.11/24.
+// BridgeScript returns shell commands that put a container's network interface host0 into a new bridge
+// br0. The bridge gets the given address, such as 10.99.0.11/24.
 func BridgeScript(address string) string {
 	return "ip addr flush dev host0 && ip link add br0 type bridge && ip link set host0 master br0 up && " +
 		"ip addr add " + address + " dev br0 && ip link set br0 up"

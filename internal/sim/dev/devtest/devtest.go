@@ -1,4 +1,5 @@
-// Package devtest runs the installation of "muster dev" for the tests of the console.
+// Package devtest starts a control plane, a booter and simulated machines, as "muster dev" does, for
+// the tests of the web console.
 package devtest
 
 import (
@@ -28,7 +29,8 @@ type Installation struct {
 	Admin     *client.Client
 }
 
-// Start runs an installation until the test ends. Its machines use 127.network.0.0/16.
+// Start runs an installation until the test ends. Its machines get addresses in 127.N.0.0/16, where
+// N is the argument network.
 func Start(t testing.TB, network byte, cfg dev.Config) Installation {
 	t.Helper()
 	check := func(err error) {
