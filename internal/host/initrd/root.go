@@ -129,19 +129,6 @@ func clearDir(dir string) error {
 	return err
 }
 
-// persistentDirs lists the directories of zones/var that are shared by the root file
-// systems of all images, and where each is mounted. See MountData for /var/lib.
-var persistentDirs = []struct {
-	name, at string
-	mode     os.FileMode
-}{
-	{"muster-host", "var/lib/muster-host", 0o700},
-	{"journal", "var/log/journal", 0o755},
-	{"ssh", "etc/ssh/keys", 0o700},
-	{"home", "home", 0o755},
-	{"srv", "srv", 0o755},
-}
-
 // EnterRoot mounts a root file system for SwitchRoot, together with the persistent
 // directories and this boot's configuration. password is the hash of the root password
 // from the booter; if empty, the existing one is kept.

@@ -10,7 +10,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"strconv"
-	"time"
 )
 
 // Opcodes (RFC 1350 §5, RFC 2347).
@@ -33,16 +32,10 @@ const (
 	CodeBadOption = 8 // EDK2 sends this after an OACK when it only wanted the size
 )
 
-// Defaults and limits. Sizes are in bytes.
+// Sizes in a packet, in bytes.
 const (
 	maxRequest      = 512
 	headerSize      = 4 // of a DATA packet
-	DefaultBlkSize  = 512
-	MaxBlkSize      = 1468  // fits in one Ethernet frame
-	MaxWindow       = 64    // in blocks; the most UDP segments that the kernel sends in one system call
-	maxWindowBytes  = 65507 // the largest UDP payload
-	DefaultTimeout  = time.Second
-	MaxTries        = 6 // retransmissions before a sender gives up
 	maxOptionDigits = 10
 )
 

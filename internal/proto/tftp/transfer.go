@@ -5,6 +5,16 @@ import (
 	"time"
 )
 
+// Defaults and limits of a transfer. Sizes are in bytes.
+const (
+	DefaultBlkSize = 512
+	MaxBlkSize     = 1468  // fits in one Ethernet frame
+	MaxWindow      = 64    // in blocks; the most UDP segments that the kernel sends in one system call
+	maxWindowBytes = 65507 // the largest UDP payload
+	DefaultTimeout = time.Second
+	MaxTries       = 6 // retransmissions before a sender gives up
+)
+
 // Terms holds the negotiated parameters of a transfer.
 type Terms struct {
 	BlkSize int

@@ -27,6 +27,19 @@ const (
 	rootIDFile = "etc/muster-root-id"
 )
 
+// persistentDirs lists the directories of zones/var that are shared by the root file
+// systems of all images, and where each is mounted. See MountData for /var/lib.
+var persistentDirs = []struct {
+	name, at string
+	mode     os.FileMode
+}{
+	{"muster-host", "var/lib/muster-host", 0o700},
+	{"journal", "var/log/journal", 0o755},
+	{"ssh", "etc/ssh/keys", 0o700},
+	{"home", "home", 0o755},
+	{"srv", "srv", 0o755},
+}
+
 // imageState lists the directories of /var/lib that describe the software installed in
 // one root file system. Each root file system keeps its own, unlike the rest of /var/lib.
 var imageState = []string{"apt", "dkms", "dpkg", "initramfs-tools", "pam", "sgml-base", "systemd", "ucf", "xml-core"}
