@@ -95,6 +95,9 @@ const (
 	NoteNoFreeAddress  NoteCause = "network_full"
 )
 
+// MaxKernelArgs limits the number of kernel arguments in a boot record.
+const MaxKernelArgs = 64
+
 // A BootRecord holds what is known about one admin NIC, the NIC through which a machine boots from
 // the network, and determines what booters serve to that NIC.
 type BootRecord struct {

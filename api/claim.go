@@ -134,6 +134,9 @@ func (c Claim) Deadline(now time.Time) time.Time {
 // node or disk.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 
+// MaxClaimHolderBytes limits the name of a claim's holder.
+const MaxClaimHolderBytes = 64
+
 // A CreateClaimRequest creates a workload claim on either a node or a disk. A holder has at most
 // one claim on each node or disk.
 type CreateClaimRequest struct {

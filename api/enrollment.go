@@ -90,6 +90,9 @@ var WindowKinds = []WindowKind{AutoApproveWindow, EnrollmentWindow}
 // window gets this duration.
 const MaxWindowDuration = 24 * time.Hour
 
+// MaxWindowCount is the highest limit on the number of machines that an enrollment window admits.
+const MaxWindowCount = 1_000_000
+
 // An OpenWindowRequest opens an enrollment window for Duration seconds. If Count is
 // set, the window also closes after admitting that many machines.
 type OpenWindowRequest struct {

@@ -58,6 +58,9 @@ type APIKey struct {
 	OldUntil   *time.Time `json:"old_secret_until,omitempty"` // when the secret from before the last rotation stops working
 }
 
+// MaxCommentBytes limits the comment of an API key or an enrollment token.
+const MaxCommentBytes = 200
+
 // CreateKeyRequest describes a new API key. Scope must be one of GrantableScopes.
 type CreateKeyRequest struct {
 	Scope     Scope  `json:"scope"`

@@ -73,6 +73,12 @@ var (
 	}
 )
 
+// The bounds of an operator's password.
+const (
+	MinPasswordBytes = 12
+	MaxPasswordBytes = 72 // the most that bcrypt hashes
+)
+
 // A Login is a request to exchange an operator's password for a token.
 type Login struct {
 	Name     string `json:"name"`

@@ -2,6 +2,12 @@ package api
 
 import "time"
 
+// The bounds of a plaintext root password.
+const (
+	MinRootPasswordBytes = 8
+	MaxRootPasswordBytes = 128
+)
+
 // A RootPassword holds either a plaintext password, which is hashed and discarded, or a
 // SHA-512 crypt(3) hash ($6$…). Operators can read back neither the password nor the hash.
 type RootPassword struct {

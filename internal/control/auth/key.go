@@ -52,8 +52,8 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 		return api.CreatedKey{}, api.Invalid("expires_in_seconds",
 			"a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(api.MaxKeyTTL/time.Second))
 	}
-	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
-		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
+	if len(n.Comment) > api.MaxCommentBytes || !api.Printable(n.Comment) {
+		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most %d bytes", api.MaxCommentBytes)
 	}
 	var k api.CreatedKey
 	err := op.Write(ctx, "creating a key", op.Now(), op.by, func(t *store.Tx) (err error) {

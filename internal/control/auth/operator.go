@@ -2,10 +2,6 @@ package auth
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/base64"
-	"flag"
-	"sync"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
@@ -43,33 +39,6 @@ WHERE t.id = $1`)
 	dropOperatorQuery       = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
 	otherAdminsQuery        = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
 )
-
-// tokenTTL is the lifetime of an operator token.
-const tokenTTL = 12 * time.Hour
-
-// defaultPasswordCost is the bcrypt cost. One guess takes about 50 ms.
-const defaultPasswordCost = 10
-
-var passwordCost = defaultPasswordCost
-
-// UseMinimumPasswordCost makes new password hashes fast to compute, which also weakens them. It
-// is for TestMain, and panics outside a test binary.
-func UseMinimumPasswordCost() {
-	if flag.Lookup("test.run") == nil {
-		panic("auth: UseMinimumPasswordCost called outside a test")
-	}
-	passwordCost = bcrypt.MinCost
-}
-
-// dummyPasswordHash returns the hash against which a login with an unknown name is checked. Such a
-// login then takes as long as one with a wrong password, and does not reveal which names exist.
-var dummyPasswordHash = sync.OnceValue(func() string {
-	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
-	if err != nil {
-		panic(err) // bcrypt rejects only an invalid cost
-	}
-	return string(h)
-})
 
 // CreateFirstOperator creates an admin if no operator exists yet, and reports whether it did.
 func (s *Service) CreateFirstOperator(ctx context.Context, now time.Time, name, password string) (created bool, err error) {
@@ -122,8 +91,8 @@ func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if err := checkAccess(n.Role, n.Selector); err != nil {
 		return nil, err
 	}
-	if len(n.Password) < 12 || len(n.Password) > 72 {
-		return nil, api.Invalid("password", "a password must be 12 to 72 bytes long")
+	if len(n.Password) < api.MinPasswordBytes || len(n.Password) > api.MaxPasswordBytes {
+		return nil, api.Invalid("password", "a password must be %d to %d bytes long", api.MinPasswordBytes, api.MaxPasswordBytes)
 	}
 	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
 }
@@ -208,136 +177,6 @@ func (s *Service) operator(ctx context.Context, name string) (o api.Operator, er
 func findOperator(r db.Querier, name string) (o api.Operator, hash string, found bool, err error) {
 	found, err = r.Get(operatorByNameQuery, []any{name}, &hash, db.Fields(&o))
 	return o, hash, found, err
-}
-
-// A WrongPasswordError is a failed login of an operator that exists. Only the name of an existing
-// operator may be recorded, because an unknown name could be a password typed into the wrong field.
-type WrongPasswordError struct {
-	error
-	Operator string
-}
-
-func (e *WrongPasswordError) Unwrap() error { return e.error }
-
-// LoginWithPassword exchanges a password for a token. An unknown name and a wrong password return
-// the same error and take the same time.
-func (s *Service) LoginWithPassword(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
-	var o api.Operator
-	hash := dummyPasswordHash()
-	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
-		stored, storedHash, found, err := findOperator(r, l.Name)
-		if found && !api.IsSSOOperator(stored.Name) {
-			o, hash = stored, storedHash
-		}
-		return err
-	})
-	if err != nil {
-		return api.Token{}, err
-	}
-	isWrong := bcrypt.CompareHashAndPassword([]byte(hash), []byte(l.Password)) != nil
-	refusal := api.Problemf(api.CodeUnauthenticated, "name or password is wrong")
-	switch {
-	case o.Name == "":
-		return api.Token{}, refusal
-	case isWrong:
-		return api.Token{}, &WrongPasswordError{refusal, o.Name}
-	}
-	by := api.Caller{Operator: o.Name, Role: o.Role, Source: source}
-	var tok api.Token
-	err = s.Write(ctx, "logging in", now, by, func(t *store.Tx) error {
-		tok, err = s.issueToken(t, o.Name, o.Role)
-		return err
-	})
-	if err != nil {
-		return tok, err
-	}
-	tok.Device = newDeviceToken(hash, tok.Token)
-	return tok, nil
-}
-
-// issueToken creates a token for an authenticated operator and records the login.
-func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token, error) {
-	id, err := s.NewID()
-	if err != nil {
-		return api.Token{}, err
-	}
-	secret, hash, err := s.NewSecret(api.TokenPrefix, id)
-	if err != nil {
-		return api.Token{}, err
-	}
-	now := s.CredentialTime(t.Now)
-	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: now.Add(tokenTTL)}
-	if _, err := t.Exec(addTokenQuery, id, name, hash, now, tok.ExpiresAt); err != nil {
-		return api.Token{}, err
-	}
-	if _, err := t.Exec(operatorLoginQuery, name, t.Now); err != nil {
-		return api.Token{}, err
-	}
-	_, err = t.Audit("login", "operator/"+name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
-	return tok, err
-}
-
-// Logout revokes the token that authenticated the caller.
-func (op Operations) Logout(ctx context.Context) error {
-	return op.Write(ctx, "logging out", op.Now(), op.by, func(t *store.Tx) error {
-		if _, err := t.Exec(dropTokenQuery, op.by.TokenID); err != nil {
-			return err
-		}
-		_, err := t.Audit("logout", "operator/"+op.by.Operator, db.Detail{"token": op.by.TokenID})
-		return err
-	})
-}
-
-// authenticateToken returns the operator who holds a login token, and when the token expires.
-func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secret, source string) (c api.Caller, until *time.Time, err error) {
-	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
-		var hash []byte
-		var expires time.Time
-		caller := api.Caller{TokenID: id, Source: source}
-		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, db.Fields(&caller))
-		if err != nil {
-			return err
-		}
-		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !s.CredentialTime(now).Before(expires) {
-			return Unauthenticated()
-		}
-		c, until = caller, &expires
-		return nil
-	})
-	return c, until, err
-}
-
-// ResetPassword sets an operator's password and revokes their tokens.
-func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
-	if err := checkNotSSO(name); err != nil {
-		return err
-	}
-	// Validate and hash the password. The role is only a placeholder that passes the validation.
-	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
-	if err != nil {
-		return err
-	}
-	return s.Write(ctx, "resetting a password", now, by, func(t *store.Tx) error {
-		if _, _, found, err := findOperator(t, name); err != nil {
-			return err
-		} else if !found {
-			return api.Problemf(api.CodeNotFound, "there is no operator %s", name)
-		}
-		if err := setPassword(t, name, hash); err != nil {
-			return err
-		}
-		_, err := t.Audit("reset_password", "operator/"+name, nil)
-		return err
-	})
-}
-
-// setPassword stores the hash of an operator's new password, and revokes their tokens.
-func setPassword(t *store.Tx, name string, hash []byte) error {
-	if err := t.UpdateOne(setPasswordQuery, name, string(hash)); err != nil {
-		return err
-	}
-	_, err := t.Exec(dropOperatorTokensQuery, name)
-	return err
 }
 
 // requireOperator returns an operator and their password hash, or CodeNotFound.
@@ -458,76 +297,4 @@ func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 	}
 	_, err := t.Audit("remove_operator", "operator/"+name, detail)
 	return err
-}
-
-// ChangePassword changes the caller's own password. Like Login, it limits the rate of attempts with
-// a wrong current password, so that a stolen token cannot be used to guess the password.
-func (op Operations) ChangePassword(ctx context.Context, c api.PasswordChange) error {
-	now, who := op.Now(), "operator "+op.by.Operator
-	if err := op.operatorLimiter.Check(now, who); err != nil {
-		return err
-	}
-	// Hashing a password is expensive, so wait in the queue that limits how many hashes run at once.
-	if err := op.knownHashing.AwaitTurn(ctx, who); err != nil {
-		return err
-	}
-	defer op.knownHashing.Release(who)
-	err := op.ReplacePassword(ctx, now, op.by, c)
-	if err == nil {
-		op.cfg.PasswordChanged(op.by.Operator)
-	}
-	if api.IsCode(err, api.CodeForbidden) {
-		op.operatorLimiter.RecordFailure(now, who)
-	}
-	return err
-}
-
-// ReplacePassword changes the caller's own password, given the old one, and revokes all
-// their tokens.
-func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
-	if err := checkNotSSO(by.Operator); err != nil {
-		return err
-	}
-	// Validate and hash the new password. The role is only a placeholder that passes the validation.
-	newHash, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
-	if api.IsCode(err, api.CodeInvalid) {
-		return api.Invalid("new", "a password must be 12 to 72 bytes long")
-	}
-	if err != nil {
-		return err
-	}
-	// bcrypt is slow, so compare outside the write transaction, which then checks that the hash is unchanged.
-	var oldHash string
-	if err := s.Read(ctx, "changing a password", func(r *db.ReadTx) error {
-		_, oldHash, _, err = findOperator(r, by.Operator)
-		return err
-	}); err != nil {
-		return err
-	}
-	if bcrypt.CompareHashAndPassword([]byte(oldHash), []byte(c.Old)) != nil {
-		return api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed")
-	}
-	return s.Write(ctx, "changing a password", now, by, func(t *store.Tx) error {
-		o, hash, err := requireOperator(t, by.Operator)
-		if err != nil {
-			return err
-		}
-		if hash != oldHash {
-			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
-		}
-		if err := setPassword(t, o.Name, newHash); err != nil {
-			return err
-		}
-		_, err = t.Audit("change_password", "operator/"+o.Name, nil)
-		return err
-	})
-}
-
-// NewPassword returns a typeable password with 120 random bits.
-func NewPassword() (string, error) {
-	b := make([]byte, 15)
-	if _, err := rand.Read(b); err != nil {
-		return "", err
-	}
-	return base64.RawURLEncoding.EncodeToString(b), nil
 }

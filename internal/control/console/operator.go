@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"muster.internal/api"
@@ -34,9 +35,10 @@ func operatorsPage(r *request) (*page, error) {
 	return p.add(newCard("", t)), nil
 }
 
+var passwordHelp = fmt.Sprintf("%d to %d characters.", api.MinPasswordBytes, api.MaxPasswordBytes)
+
 const (
-	passwordHelp = "12 to 72 characters."
-	roleHelp     = "A viewer changes nothing. A maintainer also reads logs, drains and reboots. " +
+	roleHelp = "A viewer changes nothing. A maintainer also reads logs, drains and reboots. " +
 		"An admin can erase disks and run anything on any node."
 )
 

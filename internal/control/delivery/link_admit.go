@@ -51,7 +51,7 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 		return nil
 	case *api.RefreshRequest:
 		// A new hostname in the request takes effect only after an admin accepts it; see
-		// registration/reported_name.go.
+		// registration/hostname_reported.go.
 		return nil
 	case *api.RegisterRequest, *api.EnrollRequest, *api.CertificateRequest, *api.ReplicaRequest, *api.Heartbeat:
 		// These messages are requests, and make no statement that could be false.

@@ -3,13 +3,9 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/images"
-	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/sys/diskspace"
 )
 
 func (s *Service) engineName() string {
@@ -71,35 +67,6 @@ func (s *Service) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 	return okCheck("version %d", set.Version), nil
 }
 
-const (
-	criticalFreeBytes = 16e6  // with less free space, checkDiskSpace fails
-	typicalImageBytes = 250e6 // with less free space beyond diskspace.Usage.Reserve, checkDiskSpace warns
-
-	makeRoomAdvice = "enlarge the file system, delete other programs' files, or remove unused images with muster image rm"
-)
-
-func (s *Service) checkDiskSpace(context.Context) (api.DoctorCheck, error) {
-	disk, err := s.FullestDisk()
-	if err != nil {
-		return failedCheck("check that it is mounted", "%v", err), nil
-	}
-	return judgeFreeSpace(disk), nil
-}
-
-func judgeFreeSpace(disk diskspace.Usage) api.DoctorCheck {
-	free := display.Size(disk.Free) + " free in " + disk.Dir
-	low := fmt.Sprintf("only %s; images, packages and archives are refused below %s", free, display.Size(disk.Reserve()))
-	switch {
-	case !disk.IsKnown():
-		return warningCheck("watch its free space by other means", "unchecked: the file system of %s reports no size", disk.Dir)
-	case disk.Free < min(criticalFreeBytes, disk.Reserve()):
-		return failedCheck(makeRoomAdvice, "%s", low)
-	case disk.Spare() < min(typicalImageBytes, disk.Reserve()):
-		return warningCheck(makeRoomAdvice, "%s", low)
-	}
-	return okCheck("%s", free)
-}
-
 // recentAuditEntries is how many of the newest audit entries checkAuditLog verifies.
 const recentAuditEntries = 1000
 
@@ -112,71 +79,4 @@ func (s *Service) checkAuditLog(ctx context.Context) (api.DoctorCheck, error) {
 		return failedCheck("run muster audit verify, and find out who can write to the database", "%s", v.Reason), nil
 	}
 	return okCheck("the hash chain of the newest %s is intact", api.Count(read, "entry", "entries")), nil
-}
-
-func (s *Service) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
-	r, err := s.recovery.LatestRecovery(ctx)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
-	const next = "review the differences with muster admin recovery show"
-	if r.Active {
-		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served",
-			r.Since.UTC().Format(time.DateTime)), nil
-	}
-	held, _, err := s.delivery.CountHolds(ctx)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
-	if held > 0 {
-		return warningCheck(next, "%s held since the database went back in time", api.Count(held, "node is", "nodes are")), nil
-	}
-	return okCheck("not in recovery mode"), nil
-}
-
-// maxBackupAge allows a daily backup to be missed once.
-const maxBackupAge = 2 * day
-
-func (s *Service) checkBackup(ctx context.Context) (api.DoctorCheck, error) {
-	at, err := s.LastBackup(ctx)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
-	const next = "run musterd backup on the control plane's host every day"
-	switch age := max(s.Now().Sub(at), 0); {
-	case at.IsZero():
-		return warningCheck(next, "no backup is recorded"), nil
-	case clock.IsFuture(at, s.Now()):
-		return warningCheck(next, "the age of the last backup is unknown, because it is dated in the future"), nil
-	case age > maxBackupAge:
-		return warningCheck(next, "the last backup is %s old", formatSpan(age)), nil
-	default:
-		return okCheck("the last backup is %s old", formatSpan(age)), nil
-	}
-}
-
-func (s *Service) checkReplicas(ctx context.Context) (api.DoctorCheck, error) {
-	all, err := s.replicas.Replicas(ctx)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
-	var findings []api.DoctorCheck
-	running := 0
-	for _, r := range all {
-		switch r.Status {
-		case api.ReplicaSilent:
-			findings = append(findings, warningCheck("check musterd on that host, and its connection to the database",
-				"the replica on %s has not reported since %s UTC", r.Host, r.LastSeen.Format(time.DateTime)))
-		case api.ReplicaRunning:
-			running++
-			if r.Version != api.Build {
-				findings = append(findings, warningCheck("upgrade all replicas to the same version",
-					"the replica on %s runs %s, and this one %s", r.Host, r.Version, api.Build))
-			}
-		}
-	}
-	if running > 1 && !s.Blobs.Shared {
-		findings = append(findings, warningCheck(images.ShareBlobsAdvice, "this replica keeps images in its own directory"))
-	}
-	return summarize(findings, okCheck("%d running", running)), nil
 }

@@ -284,8 +284,8 @@ func checkChange(c api.BootChange) error {
 		}
 	}
 	if c.KernelArgs != nil {
-		if len(*c.KernelArgs) > 64 {
-			return api.Invalid("kernel_args", "at most 64 arguments are allowed")
+		if len(*c.KernelArgs) > api.MaxKernelArgs {
+			return api.Invalid("kernel_args", "at most %d arguments are allowed", api.MaxKernelArgs)
 		}
 		for i, a := range *c.KernelArgs {
 			if err := boot.CheckArg(a); err != nil {

@@ -68,8 +68,9 @@ func (s *Service) HashRootPassword(p api.RootPassword) (string, error) {
 				"as printed by mkpasswd -m sha-512 or openssl passwd -6")
 		}
 		return p.Hash, nil
-	case len(p.Password) < 8 || len(p.Password) > 128 || !api.Printable(p.Password):
-		return "", api.Invalid("password", "a root password must be one line of 8 to 128 bytes")
+	case len(p.Password) < api.MinRootPasswordBytes || len(p.Password) > api.MaxRootPasswordBytes || !api.Printable(p.Password):
+		return "", api.Invalid("password", "a root password must be one line of %d to %d bytes",
+			api.MinRootPasswordBytes, api.MaxRootPasswordBytes)
 	}
 	b, err := s.RandomBytes(16)
 	if err != nil {

@@ -105,16 +105,17 @@ func checkClaim(n api.CreateClaimRequest) error {
 	switch {
 	case (n.NodeID == "") == (n.DiskID == ""):
 		return api.Invalid("node_id", "a workload claim applies to one node or one disk: set either node_id or disk_id")
-	case strings.TrimSpace(n.Holder) == "" || len(n.Holder) > 64 || !api.Printable(n.Holder):
-		return api.Invalid("holder", "name the scheduler, such as kubernetes/prod, in one line of at most 64 bytes")
+	case strings.TrimSpace(n.Holder) == "" || len(n.Holder) > api.MaxClaimHolderBytes || !api.Printable(n.Holder):
+		return api.Invalid("holder", "name the scheduler, such as kubernetes/prod, in one line of at most %d bytes",
+			api.MaxClaimHolderBytes)
 	}
 	return checkClaimReason(n.Reason)
 }
 
 // checkClaimReason validates the reason given for a workload claim.
 func checkClaimReason(reason string) error {
-	if len(reason) > 512 || !api.Printable(reason) {
-		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
+	if len(reason) > api.MaxReasonBytes || !api.Printable(reason) {
+		return api.Invalid("reason", "a reason must be one line of at most %d bytes", api.MaxReasonBytes)
 	}
 	return nil
 }
@@ -266,8 +267,9 @@ func (op Operations) ReleaseClaim(ctx context.Context, id string) (c api.Claim, 
 
 // BreakClaim ends a workload claim at an operator's request.
 func (op Operations) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (c api.Claim, err error) {
-	if strings.TrimSpace(b.Reason) == "" || len(b.Reason) > 512 || !api.Printable(b.Reason) {
-		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most 512 bytes; it is shown to the holder")
+	if strings.TrimSpace(b.Reason) == "" || len(b.Reason) > api.MaxReasonBytes || !api.Printable(b.Reason) {
+		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most %d bytes; it is shown to the holder",
+			api.MaxReasonBytes)
 	}
 	err = op.Write(ctx, "breaking a claim", op.Now(), op.by, func(t *store.Tx) error {
 		if c, err = findClaim(t, id); err != nil {

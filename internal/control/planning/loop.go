@@ -43,7 +43,7 @@ func pauseAfter(took time.Duration, targetChanged bool) time.Duration {
 
 // A planLoop runs planning on this replica. Any replica may plan at any time, and the first to set the
 // target blueprint wins. Replicas usually leave planning to the replica that ran the last pass; see
-// last_pass.go.
+// loop_last_pass.go.
 type planLoop struct {
 	service *Service
 

@@ -128,8 +128,8 @@ func (s *Service) CreateEnrollmentToken(
 	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.MaxEnrollmentTokenTTL/time.Second):
 		return issued, nil, api.Invalid("expires_in_seconds", "a token's lifetime must be from a minute to 30 days (2592000 s)")
 	}
-	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
-		return issued, nil, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
+	if len(n.Comment) > api.MaxCommentBytes || !api.Printable(n.Comment) {
+		return issued, nil, api.Invalid("comment", "a comment must be one line of at most %d bytes", api.MaxCommentBytes)
 	}
 	err = s.Write(ctx, "issuing an enrollment token", now, by, func(t *store.Tx) error {
 		issued, secret, err = issueToken(t, n, ttl)

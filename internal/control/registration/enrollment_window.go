@@ -86,8 +86,9 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 	if n.Duration < 1 {
 		return w, api.Invalid("duration_seconds", "an enrollment window must be open for 1 to %d seconds", maxWindowSeconds)
 	}
-	if n.Count != nil && (*n.Count < 1 || *n.Count > 1_000_000) {
-		return w, api.Invalid("count", "an enrollment window must admit 1 to 1000000 machines; omit count to limit it by time only")
+	if n.Count != nil && (*n.Count < 1 || *n.Count > api.MaxWindowCount) {
+		return w, api.Invalid("count", "an enrollment window must admit 1 to %d machines; omit count to limit it by time only",
+			api.MaxWindowCount)
 	}
 	seconds := min(n.Duration, maxWindowSeconds)
 	err := op.Write(ctx, "opening a window", op.Now(), op.by, func(t *store.Tx) error {

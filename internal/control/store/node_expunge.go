@@ -54,13 +54,13 @@ func (all tombstones) add(scan db.Scan) error {
 	return err
 }
 
-// ValidateReason requires one printable line of at most 512 bytes.
+// ValidateReason requires one printable line of at most api.MaxReasonBytes.
 func ValidateReason(reason string) error {
 	if strings.TrimSpace(reason) == "" {
 		return api.Invalid("reason", "a reason is required; it is recorded and shown later")
 	}
 	if len(reason) > api.MaxReasonBytes || !api.Printable(reason) {
-		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
+		return api.Invalid("reason", "a reason must be one line of at most %d bytes", api.MaxReasonBytes)
 	}
 	return nil
 }
