@@ -140,98 +140,6 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	return b
 }
 
-// Resolve returns the command "muster machine config resolve".
-func Resolve(a *cmdutil.App) *cobra.Command {
-	c := &cobra.Command{
-		Use:   "resolve MACHINE RESOURCE take|keep|forget",
-		Short: "Resolve a conflict on an adopted resource, or give up a resource",
-		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
-it is resolved, the machine's version stays in place.
-
-  take  apply the declared version; the original is saved on the machine and
-        restored when the resource is no longer declared
-  keep  keep the machine's version and stop managing the resource
-
-The decision is delivered as the next generation of the node's declaration. You can
-also run "muster-host adopt resolve" on the machine. On a node that has placements,
-use that command or set "resolve: take" in the module.
-
-"forget" gives up a resource that the agent cannot remove or stop, and that holds up a
-drain or a removal. It stays on the machine as it is, and counts as stopped or removed.
-If it must not run twice, its replacement then starts, so the command asks first.`,
-		Example: `  muster machine config owned 8CX2P53
-  muster machine config resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
-		Annotations: trait.Set(trait.Async | trait.Destructive),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			ref := resource.ParseRef(args[1])
-			choices := []resource.Resolution{resource.ResolveTake, resource.ResolveKeep, resource.ResolveForget}
-			resolution, err := cmdutil.ChoiceArg("resolution", args[2], choices)
-			if err != nil {
-				return err
-			}
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
-			r := api.ConflictResolution{Ref: ref, Resolve: resolution}
-			if resolution == resource.ResolveForget {
-				return giveUp(c, a, f, n, r)
-			}
-			change := cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", resolution, ref, n.Name()), Harmless: true}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			d, err := f.ResolveConflict(c.Context(), n.ID, r)
-			if err != nil {
-				return err
-			}
-			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
-				fmt.Fprintf(w, "%s will %s %s\n", display.Clean(n.Name()), r.Resolve, display.Clean(string(r.Ref)))
-				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
-			})
-		}),
-	}
-	return a.Complete(c, completeOwnedResources, "RESOURCE")
-}
-
-// giveUp tells the agent of node n to stop managing a resource and to leave it as it is. For a workload
-// that must not run twice, this lets a replacement start elsewhere, so the user is asked to confirm.
-func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api.ConflictResolution) error {
-	ledger, err := f.NodeOwned(c.Context(), n.ID)
-	if err != nil {
-		return err
-	}
-	// To give up a workload that must not run twice, the API needs the operator's assertion that it is not
-	// running. The prompt below obtains that.
-	r.Stopped = slices.ContainsFunc(ledger.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Exclusive })
-	change := cmdutil.Change{
-		Action:   fmt.Sprintf("give up %s on %s", r.Ref, n.Name()),
-		Warning:  explain.GiveUpWarning,
-		Harmless: !r.Stopped,
-	}
-	if err := a.ConfirmChange(c, change); err != nil {
-		return err
-	}
-	d, err := f.ResolveConflict(c.Context(), n.ID, r)
-	if err != nil {
-		return err
-	}
-	// The agent has given up the resource once the command to do so is no longer pending.
-	isGivenUp := func(ctx context.Context) (string, error) {
-		current, err := f.Node(ctx, n.ID)
-		if err != nil {
-			return "", err
-		}
-		if slices.ContainsFunc(current.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandGiveUp }) {
-			return fmt.Sprintf("node %s to give up %s", n.Name(), r.Ref), nil
-		}
-		return "", nil
-	}
-	return a.PrintResultAndWait(c.Context(), d, isGivenUp, func(w io.Writer) {
-		fmt.Fprintf(w, "%s will give up %s: %s\n", display.Clean(n.Name()), display.Clean(string(r.Ref)), explain.GiveUpWarning)
-	})
-}
-
 // printReport prints the changes that the agent reverted, a table of the resources that are not simply
 // ok, and the resources' log excerpts.
 func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
@@ -256,38 +164,6 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 	a.PrintSection(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
 	for _, l := range r.Lines {
 		cmdutil.PrintLogExcerpt(w, string(l.Ref), l.Log)
-	}
-}
-
-// Owned returns the command "muster machine config owned".
-func Owned(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "owned MACHINE",
-		Short: "List the resources that a node's agent manages",
-		Long: `List the resources that a node's agent manages, as last reported: those it created,
-adopted or found already matching. The agent changes nothing else on the machine.`,
-		Example:     `  muster machine config owned 8CX2P53`,
-		Annotations: trait.Set(trait.Watchable),
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			o, err := f.NodeOwned(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(o, func(w io.Writer) {
-				defer WarnHeld(a, n)
-				cmdutil.List[resource.Owned]{
-					Columns: []string{"RESOURCE", "ORIGIN", "SINCE", "ON REMOVAL", "ORIGINAL"},
-					Wide:    []string{"GENERATION"},
-					Row: func(x resource.Owned) []any {
-						if x.Local { // Applied from a local file, so no declaration can remove it.
-							return []any{x.Ref, x.OriginText(), x.Since, "stay", x.Original, "local"}
-						}
-						return []any{x.Ref, x.OriginText(), x.Since, x.Removal(), x.Original, x.Generation}
-					},
-					Empty: "the agent on " + display.Clean(n.Name()) + " manages no resources",
-				}.PrintTable(a, w, o.Owned)
-			})
-		}),
 	}
 }
 
@@ -356,20 +232,6 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 		a.Warn(a.Stderr, "this report is about an earlier declaration; the agent has not reported on the newest one yet")
 	}
 	WarnHeld(a, n)
-}
-
-// completeOwnedResources completes the resources that the agent manages on the node
-// given as the first argument.
-func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, req cmdutil.CompletionRequest) ([]string, error) {
-	if len(req.Args) == 0 { // With --selector there is no single node.
-		return nil, nil
-	}
-	n, err := find.Node(ctx, f, req.Args[0])
-	if err != nil {
-		return nil, err
-	}
-	o, err := f.NodeOwned(ctx, n.ID)
-	return cmdutil.Candidates(o.Owned, func(x resource.Owned) (string, string) { return string(x.Ref), x.OriginText() }), err
 }
 
 // reportTimeout is how long "muster machine config report --now" waits for the agent's new report.

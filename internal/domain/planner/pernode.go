@@ -325,28 +325,6 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	return true
 }
 
-// mayGetDesiredRevision reports whether a stopped placement on node n may get the module's desired
-// version and secrets. It may if the rollout's first trial (the canary) has passed, and the rollout is not
-// paused or halted. On an unreachable node it also waits for the rollout to end, because the desired
-// version may turn out to be faulty before the node returns.
-func (mod *moduleState) mayGetDesiredRevision(n *node) bool {
-	if mod.startVersion != mod.desired || mod.isOnHold() {
-		return false
-	}
-	return n.isReachable() || !mod.isRollingOut()
-}
-
-// isSurplusCanary reports whether pl should go back to the version from before the rollout when it starts
-// again. It should if a drain stopped pl while it was the canary (the first to try the new version),
-// another placement has taken over that role, and pl has no data that the old version might be unable
-// to read.
-func (p *plan) isSurplusCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
-	if !mod.isUpdated(pl) || mod.canaryPassed() || mod.progress.updated < mod.desired.Rollout.CanarySize() {
-		return false
-	}
-	return mod.desired.RollsBack() || (&replicaSet{p: p, mod: mod}).isActiveReplacement(pl)
-}
-
 // placeNew creates a module's placement on node i, or on the disk with the given ID if that is not
 // "". If it cannot, it reports why, unless the module simply does not apply to that node or disk.
 func (p *plan) placeNew(mod *moduleState, i int, disk string) {

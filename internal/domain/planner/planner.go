@@ -15,15 +15,15 @@
 // Three checks guard every dangerous change: stop.go for stopping a placement, start.go for starting
 // a placement that must not run twice, and data.go for giving up data. The other main files are:
 //
-//   - budget.go and evidence.go: the disruption budget, and the probes that it needs
+//   - budget.go and probe.go: the disruption budget, and the probes that it needs
 //   - verify.go: when a started placement counts as serving
 //   - pernode.go and replicas.go: where the placements of a module go
 //   - rollout.go, update.go and reboot.go: rollouts of versions, and of reboots
 //   - drain.go: drains, and the removal of nodes and disks
 //   - guest.go and migration.go: virtual machines
-//   - request.go: operators' requests to stop and restart
+//   - placement_request.go: operators' requests to stop and restart
 //   - phase.go and flap.go: deadlines, and placements that keep failing
-//   - dns.go, overlay.go and shared.go: DNS records, WireGuard peers, and the versions of both
+//   - dns.go, overlay.go and shared_set.go: DNS records, WireGuard peers, and the versions of both
 package planner
 
 import (

@@ -521,45 +521,6 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 	return ""
 }
 
-// canaryPassed reports whether the desired revision may spread beyond the first few placements (the
-// canary), which must normally be verified first.
-func (mod *moduleState) canaryPassed() bool {
-	if !mod.isRollingOut() || mod.rollout.Forced {
-		return true
-	}
-	if mod.rollout.RollbackOf != "" && mod.rollout.From.Equal(mod.target) {
-		return true // a rollback to the stable revision needs no canary
-	}
-	c := &mod.progress
-	if c.verified >= mod.desired.Rollout.CanarySize() {
-		return true
-	}
-	// An update may have fewer placements to change than the canary's size. It passes once all are verified.
-	isUpdate := mod.rollout.From.Version != 0
-	return isUpdate && c.verified > 0 && c.outdated+c.inFlight == 0
-}
-
-// chooseStartRevision chooses what new placements run. Until the canary has passed, and
-// while the rollout is paused or halted, they get the last revision that is known to work, so that a
-// failed version does not spread through new nodes or replacements.
-func (p *plan) chooseStartRevision(mod *moduleState) {
-	mod.startVersion, mod.startRevision = mod.desired, mod.target
-	if mod.rollout == nil {
-		return
-	}
-	// If the module has no placements, its stable revision may not fit any node, so use the desired one.
-	neverRan := mod.progress.total == 0 && mod.rollout.Started == 0
-	if !mod.isOnHold() && (mod.canaryPassed() || neverRan) {
-		return
-	}
-	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(mod) {
-		// Run the old version, but with the desired version's placement rules and dependencies.
-		stable := *old
-		stable.Place, stable.After = mod.desired.Place, mod.desired.After
-		mod.startVersion, mod.startRevision = &stable, mod.rollout.From
-	}
-}
-
 // finishRollouts records each rollout's progress, and completes or stalls it.
 func (p *plan) finishRollouts() {
 	for _, mod := range p.order {

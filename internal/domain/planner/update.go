@@ -6,8 +6,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/api/resource"
-	"muster.internal/internal/domain/blueprint"
 )
 
 // spareProbes is how many more nodes are probed than strictly needed, so that a few dead nodes do
@@ -177,19 +175,6 @@ func (p *plan) updatePaused(mod *moduleState, r placementRef) {
 	if p.runsWhileDrained(pl) { // the new version may no longer ask to be stopped on a drained node
 		p.startSuspended(mod, r)
 	}
-}
-
-// revokesWithoutCanary reports whether the desired version removes an SSH key from the stopped
-// placement pl, and the module has no running placement that could be its canary. The update must
-// not wait then, or the key would keep working for as long as the node is drained.
-func (p *plan) revokesWithoutCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
-	if c := &mod.progress; mod.isOnHold() || c.outdated+c.updated > 0 {
-		return false
-	}
-	kept := blueprint.Keys(mod.desired)
-	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(access resource.Access) bool {
-		return !slices.Contains(kept, access)
-	})
 }
 
 // The order in which placements are updated, lowest rank first.
