@@ -1,0 +1,322 @@
+package host
+
+import (
+	"bytes"
+	"context"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/cloudinit"
+	"muster.internal/internal/host/diskimage"
+	"muster.internal/internal/host/efiboot"
+	"muster.internal/internal/host/linux"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+const (
+	// cloudProgram is where the agent is installed on a cloud image.
+	cloudProgram = "/usr/local/bin/muster-host"
+	// netbootFile holds the device path of the UEFI entry that booted the machine for its setup, and is
+	// empty under BIOS. It is in the cloud-init seed, and later in the state directory.
+	netbootFile = "netboot-entry"
+	// booterFile holds the URL at which the machine asks the booter what its next network boot would do,
+	// such as erase or enroll it. Like netbootFile, it is in the seed and later in the state directory.
+	booterFile = "booter-url"
+	// rebootsFile, in the state directory, has a line for each reboot that was meant to netboot the machine.
+	rebootsFile = "netboot-attempts"
+	// maxReboots limits the reboots that are meant to netboot the machine. If its firmware tries the disk
+	// before the network, the machine would otherwise reboot forever.
+	maxReboots = 3
+	// downloadTimeout is how long an installation waits for the booter.
+	downloadTimeout = 2 * time.Minute
+)
+
+// installHook is the script that installs the agent on a cloud image. It goes into cloud-init's vendor
+// data, so that the user data is left entirely to the operator.
+//
+//go:embed install_hook.sh
+var installHook string
+
+// defaultLoaders holds, by architecture, the file that UEFI firmware boots from a disk that has no boot
+// entry. Every cloud image has that file, since a new virtual machine has no boot entries.
+var defaultLoaders = map[string]string{"amd64": `\EFI\BOOT\BOOTX64.EFI`, "arm64": `\EFI\BOOT\BOOTAA64.EFI`}
+
+// An imageInstaller implements agent.ImageDriver.
+type imageInstaller struct {
+	*linux.Machine
+	e *env
+}
+
+var _ agent.ImageDriver = imageInstaller{}
+
+// CheckImage verifies, without writing, that the image suits this machine's architecture and the target
+// disk's sector size, and that the image and its seed fit on the disk.
+func (m imageInstaller) CheckImage(i agent.Installation) error {
+	if i.Arch != runtime.GOARCH {
+		return fmt.Errorf("the image is for %s, but this machine is %s; choose another image", i.Arch, runtime.GOARCH)
+	}
+	disk, err := m.openTarget(i, os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	if size, err := unix.IoctlGetUint32(int(disk.Fd()), unix.BLKSSZGET); err == nil && int64(size) != sectorSize(i) {
+		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs %d-byte sectors; choose another disk, "+
+			"or reformat this one",
+			i.Target.Path, i.Target.Describe(), size, sectorSize(i))
+	}
+	image, err := booterImage(i)
+	if err != nil {
+		return err
+	}
+	seed, err := newSeed(i, nil)
+	if err != nil {
+		return err
+	}
+	defer seed.Close()
+	_, err = diskimage.Check(image, i.Target.Size, seed.Size())
+	return err
+}
+
+// WriteImage writes the image and its cloud-init seed to the target disk. It then tries to add a UEFI boot
+// entry for the disk, and to save the current time in the hardware clock.
+func (m imageInstaller) WriteImage(i agent.Installation) error {
+	image, err := booterImage(i)
+	if err != nil {
+		return err
+	}
+	var netboot efiboot.DevicePath
+	variables, efiErr := efiboot.Open()
+	isBIOS := errors.Is(efiErr, fs.ErrNotExist)
+	if efiErr == nil {
+		netboot, efiErr = variables.Netboot()
+	}
+	seed, err := newSeed(i, netboot)
+	if err != nil {
+		return err
+	}
+	defer seed.Close()
+	disk, err := m.openTarget(i, os.O_RDWR)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	layout, err := diskimage.Write(disk, i.Target.Size, image, seed, m.progressLogger(image.RawSize))
+	if err != nil {
+		return err
+	}
+
+	// Most machines boot even without a boot entry or a saved clock, so these failures are only warnings.
+	if efiErr == nil && layout.ESP.Number != 0 {
+		efiErr = variables.SetEntries(netboot, efiboot.LoaderPath(efiboot.Partition(layout.ESP), defaultLoaders[i.Arch]))
+	}
+	if efiErr != nil && !isBIOS {
+		m.e.logf("warning: cannot add a UEFI boot entry: %v; "+
+			"if the disk does not boot, put it after the network in the firmware's boot order", efiErr)
+	}
+	if err := m.SaveClock(); err != nil { // the installed system does not take the time from the booter
+		m.e.logf("warning: %v", err)
+	}
+	return nil
+}
+
+func sectorSize(i agent.Installation) int64 { return disklayout.SectorSize(i.Disk.SectorSize) }
+
+// progressLogger returns a function that logs the progress of writing size bytes, in steps of 10%.
+func (m imageInstaller) progressLogger(size int64) func(written int64) {
+	var logged int64
+	return func(written int64) {
+		if tenth := written * 10 / size; tenth > logged {
+			logged = tenth
+			m.e.logf("wrote %d of %d MiB", written>>20, size>>20)
+		}
+	}
+}
+
+// openTarget opens the installation's target disk exclusively, and verifies that the device at that path
+// is still the disk that the operator approved.
+func (m imageInstaller) openTarget(i agent.Installation, mode int) (*os.File, error) {
+	const failure = "cannot use %s (%s): %w"
+	disk, err := os.OpenFile(i.Target.Path, mode|unix.O_EXCL|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, fmt.Errorf(failure, i.Target.Path, i.Target.Describe(), err)
+	}
+	if err := m.CheckOpenDisk(i.Target, disk); err != nil {
+		disk.Close()
+		return nil, fmt.Errorf(failure, i.Target.Path, i.Target.Describe(), err)
+	}
+	return disk, nil
+}
+
+// kernelArgs returns the arguments that the booter passed to this boot.
+func kernelArgs() (agent.Args, error) {
+	line, err := os.ReadFile("/proc/cmdline")
+	if err != nil {
+		return agent.Args{}, err
+	}
+	return agent.ParseArgs(string(line))
+}
+
+// booterImage returns the image as served by the booter that booted this machine.
+func booterImage(i agent.Installation) (diskimage.Image, error) {
+	args, err := kernelArgs()
+	if err != nil {
+		return diskimage.Image{}, err
+	}
+	sum := strings.TrimPrefix(i.File.Digest, "sha256:")
+	url := args.FileURL(sum)
+	if url == "" {
+		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; " +
+			"upgrade the booter and reboot the machine")
+	}
+	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadTimeout), nil }
+	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size, SectorSize: sectorSize(i)}, nil
+}
+
+// newSeed builds the cloud-init seed for an installation. The seed includes the running executable, which
+// becomes the installed system's agent. netboot is the UEFI entry that booted this machine, or nil.
+func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed, error) {
+	program, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return nil, err
+	}
+	defer program.Close()
+	files, err := seedFiles(i, netboot)
+	if err != nil {
+		return nil, err
+	}
+	args, err := kernelArgs()
+	if err != nil {
+		return nil, err
+	}
+	readers := map[string]io.Reader{"muster-host": program, booterFile: strings.NewReader(args.ModeURL())}
+	for name, content := range files {
+		readers[name] = bytes.NewReader(content)
+	}
+	return diskimage.NewSeed(readers, sectorSize(i))
+}
+
+// seedFiles returns the generated files of the cloud-init seed, by name. The credential is in a file of its
+// own, because cloud-init copies and logs the files that it knows.
+func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]byte, error) {
+	c := i.Credential
+	metadata, err := json.Marshal(map[string]any{ // JSON is YAML
+		"instance-id":    fmt.Sprintf("muster-%s-%d", c.ServerUUID, c.Attempt),
+		"local-hostname": c.Hostname,
+		"public-keys":    append([]string{}, i.SSHKeys...),
+	})
+	if err != nil {
+		return nil, err
+	}
+	credential, err := json.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	files := map[string][]byte{
+		"meta-data":      metadata,
+		"user-data":      i.UserData,
+		"network-config": []byte(i.NetworkConfig),
+		"vendor-data":    []byte(installHook),
+		"credential":     append(credential, '\n'),
+		netbootFile:      netboot,
+	}
+	if len(i.UserData) == 0 {
+		files["user-data"] = []byte("#cloud-config\n{}\n")
+	}
+	for name, text := range agentUnits(cloudProgram) {
+		files["units/"+name] = []byte(text)
+	}
+	return files, nil
+}
+
+// firstBoot returns the result of cloud-init's first run, or nil if the machine does not run a cloud image.
+func (e *env) firstBoot() *api.FirstBoot {
+	m, ok := e.machine.(linuxSystem)
+	if !ok {
+		return nil
+	}
+	result := cloudinit.Result(m.Root)
+	if result != nil {
+		result.Mounts = m.BootMounts()
+	}
+	return result
+}
+
+// rebootWhenNetbootIsDue reboots a machine that runs a cloud image, once its node has left the fleet
+// and the booter would erase or enroll it. It returns at once on other machines.
+func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
+	url, _ := os.ReadFile(filepath.Join(state, booterFile)) // other nodes have no such file
+	if len(url) == 0 {
+		return
+	}
+	whyEnroll := func() string {
+		// A machine without a credential has been retired from muster. It must not reboot to enroll
+		// again, because it may now serve another purpose.
+		if _, err := os.Stat(credentialFile(state)); err != nil {
+			return ""
+		}
+		return e.standing.WhyEnrollInstalled()
+	}
+	for {
+		// Wait until the control plane rejects the node, and the booter would erase or enroll the machine.
+		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.standing.HasLeft.Load, whyEnroll)
+		if err != nil {
+			return
+		}
+		if err := countReboot(state, reason); err != nil {
+			e.logf("not rebooting, although %s: %v", reason, err)
+			return
+		}
+		e.logf("rebooting, because %s", reason)
+		if err := restoreBootOrder(); err != nil {
+			e.logf("%v", err)
+		}
+		if err = e.linuxMachine().Restart(); err == nil {
+			return
+		}
+		e.logf("cannot reboot; will retry: %v", err)
+	}
+}
+
+// countReboot records a reboot and its reason in rebootsFile. It returns an error instead if the file
+// already lists maxReboots.
+func countReboot(state, reason string) error {
+	file := filepath.Join(state, rebootsFile)
+	earlier, _ := os.ReadFile(file) // the file is missing before the first reboot
+	if bytes.Count(earlier, []byte("\n")) >= maxReboots {
+		return fmt.Errorf("%d reboots have not reached the network; "+
+			"put it first in the firmware's boot order, and restart the machine", maxReboots)
+	}
+	return atomicfile.Replace(file, append(earlier, reason+"\n"...), 0o600)
+}
+
+// restoreBootOrder puts netboot first again on a node that runs a cloud image, so that rescue and
+// factory reset keep working.
+func restoreBootOrder() error {
+	netboot, _ := os.ReadFile(filepath.Join(stateDir, netbootFile)) // other nodes have no such file
+	if len(netboot) == 0 {
+		return nil
+	}
+	variables, err := efiboot.Open()
+	if err == nil {
+		err = variables.PutFirst(netboot)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot put netboot first in the UEFI boot order: %w; rescue and factory reset may need the firmware's boot menu", err)
+	}
+	return nil
+}
