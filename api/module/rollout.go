@@ -15,7 +15,8 @@ type Rollout struct {
 	// MinHealthy before any other is changed. The default is 1.
 	Canary *int `json:"canary,omitempty"`
 	// Batch limits how many placements, at any one time, have been changed but have not yet stayed
-	// healthy for MinHealthy. The default is 10%, or 1 for a stateful module.
+	// healthy for MinHealthy. The default is 10%, or 1 for a stateful module. In a module's first
+	// rollout, new placements normally come in batches only if Batch is set.
 	Batch Amount `json:"batch,omitempty"`
 	// MinHealthy is how long a changed placement must stay healthy before its change counts as
 	// successful, such as "30s". The default is a fleet-wide setting.

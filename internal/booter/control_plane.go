@@ -201,9 +201,9 @@ func (b *Booter) loopingMachines() []api.LoopingMachine {
 	return all[:min(len(all), maxLoops)]
 }
 
-// reportStatus reports the booter's status when its downloaded images change and about
-// every ten seconds. If the reports stop, the control plane treats new machines' connections to
-// this booter as lost.
+// reportStatus reports the booter's status about every ten seconds, and at once when its downloaded
+// images or its network change, or when it first refuses a network that cannot reach it. If the reports
+// stop, the control plane treats new machines' connections to this booter as lost.
 func (b *Booter) reportStatus(ctx context.Context) error {
 	var failed failures
 	for {

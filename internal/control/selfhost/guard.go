@@ -11,8 +11,8 @@ import (
 )
 
 // Guard implements store.ControlPlaneGuard. It refuses changes that would stop musterd or its
-// database, when those run on nodes of the fleet itself. It protects only what is running now, so a dead
-// node can always be removed.
+// database, when those run on nodes of the fleet itself. A dead node can always be expunged, but the
+// operator may have to confirm that its machine is off.
 type Guard struct{}
 
 // A departure says how a node stops serving the fleet.

@@ -35,7 +35,7 @@ ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds =
 type BurnIn struct {
 	api.BurnIn
 	Execution string // the ID by which the machine identified this run of the test in its first report
-	Parts     string // the burnin.Parts.Digest of the tested parts, as of the last report
+	Parts     string // the burnin.Parts.Digest of the tested parts; empty until a report says that the tests are done
 	Approved  bool   // the machine is approved now; derived when reading, and not saved
 }
 

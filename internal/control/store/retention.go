@@ -42,9 +42,9 @@ const (
 
 // The limits of the blueprint history.
 const (
-	// BlueprintBatch is how many blueprints are pruned at once, and how many are always kept. The
-	// first blueprint of each batch is stored whole and not as a delta, so it can still be loaded
-	// after the previous batch has been pruned.
+	// BlueprintBatch is the size of the batches in which blueprints are pruned, and how many are always
+	// kept. The first blueprint of each batch is stored whole and not as a delta, so it can still be
+	// loaded after the previous batch has been pruned.
 	BlueprintBatch    = 100
 	MaxBlueprints     = 1000
 	MaxBlueprintBytes = 256 << 20
