@@ -458,14 +458,21 @@ func (p *planLoop) waitForChange(ctx context.Context) {
 
 // waitTimes holds the time at which each line in the Waits and Notes of the last plan's report first
 // appeared. A restart loses these times, which only delays the fleet status's warning about a long wait.
-type waitTimes map[api.PlanLine]time.Time
+type waitTimes map[waitKey]time.Time
+
+// A waitKey identifies a wait or a note from one plan to the next.
+type waitKey struct {
+	node, disk, module, placement string
+	isNote                        bool
+	reason                        api.PlanReason // empty for a wait, which keeps its time when its reason changes
+}
 
 // stamp sets the Since field of each wait and note in r. The receiver holds the times of the previous
 // plan's lines. A line that was in the previous plan keeps its time, and a new line gets the time now.
 // stamp returns the times of the lines in r, to be used for the next plan.
 func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 	times := make(waitTimes, len(r.Waits)+len(r.Notes))
-	eachTimedLine(r, func(l *api.PlanLine, key api.PlanLine) {
+	eachTimedLine(r, func(l *api.PlanLine, key waitKey) {
 		l.Since = before[key]
 		if l.Since.IsZero() {
 			l.Since = now
@@ -476,16 +483,15 @@ func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 }
 
 // eachTimedLine calls f for the waits and then the notes of r, with their keys in waitTimes.
-func eachTimedLine(r *api.PlanReport, f func(l *api.PlanLine, key api.PlanLine)) {
-	visit := func(l *api.PlanLine, reason api.PlanReason) {
-		f(l, api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Reason: reason})
+func eachTimedLine(r *api.PlanReport, f func(l *api.PlanLine, key waitKey)) {
+	visit := func(l *api.PlanLine, key waitKey) {
+		key.node, key.disk, key.module, key.placement = l.Node, l.Disk, l.Module, l.Placement
+		f(l, key)
 	}
 	for i := range r.Waits {
-		// The key omits the reason, so a wait keeps its start time when its reason changes.
-		visit(&r.Waits[i], "")
+		visit(&r.Waits[i], waitKey{})
 	}
 	for i := range r.Notes {
-		// The prefix keeps a note's key distinct from that of a wait about the same objects.
-		visit(&r.Notes[i], "note/"+r.Notes[i].Reason)
+		visit(&r.Notes[i], waitKey{isNote: true, reason: r.Notes[i].Reason})
 	}
 }

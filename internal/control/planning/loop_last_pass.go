@@ -302,7 +302,7 @@ func (p *planLoop) copyReport(last lastPass) error {
 		p.Report.Probes, p.Report.RetryAt = shared.Probes, shared.RetryAt
 		p.waits = waitTimes{}
 		// Put back the time since which each line has been in the report, which the JSON form omits.
-		eachTimedLine(&p.Report, func(l *api.PlanLine, key api.PlanLine) {
+		eachTimedLine(&p.Report, func(l *api.PlanLine, key waitKey) {
 			if len(shared.Since) > 0 {
 				l.Since = shared.Since[0]
 				p.waits[key] = l.Since

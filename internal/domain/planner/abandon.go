@@ -207,12 +207,10 @@ func (p *plan) withdrawAbandonments() {
 			// while a scale-down is pending.
 			case mayStay && (pl.Guest != "" || !p.isUnwanted(n, pl, mod.desired)):
 				n.editPlacement(r.at).Abandoned = false
-				p.reportDone(n.subjectOf(pl),
-					"the data of %s on %s is protected again: it no longer has to leave", pl.Name, n.title())
+				p.reportDone(n.subjectOf(pl), dataProtectedAsItStays, pl.Name, n.title())
 			case pl.AbandonedFor != 0 && pl.AbandonedFor != mod.desired.Version:
 				n.editPlacement(r.at).AbandonedFor = 0
-				p.reportDone(n.subjectOf(pl),
-					"the data of %s on %s is protected again: another version is desired", pl.Name, n.title())
+				p.reportDone(n.subjectOf(pl), dataProtectedByOtherVersion, pl.Name, n.title())
 			}
 		}
 	}

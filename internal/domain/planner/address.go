@@ -38,7 +38,7 @@ func (p *plan) updateAddresses() {
 			holders[n.planned.Address] = n
 		case !n.hasLeftFleet() && !n.planned.AddressAt.IsZero() && p.isTooSoon(n.planned.AddressAt):
 			holders[n.planned.Address] = n
-			p.reportNote(subject{node: n.planned.ID}, "node %s keeps address %s for now: it last changed less than %v ago",
+			p.reportNote(subject{node: n.planned.ID}, addressChangeDamped,
 				n.title(), cmp.Or(n.planned.Address, "(none)"), interval)
 		default:
 			changing = append(changing, n)
@@ -58,9 +58,7 @@ func (p *plan) updateAddresses() {
 			if holder == nil || holder.hasLeftFleet() {
 				continue
 			}
-			p.reportWait(subject{node: n.planned.ID},
-				"node %s does not get address %s yet: %s still has it in the blueprint",
-				n.title(), n.input.Address, holder.title())
+			p.reportWait(subject{node: n.planned.ID}, addressStillTaken, n.title(), n.input.Address, holder.title())
 			changing[i] = nil
 			blocked = true
 			if n.planned.Address != "" {
@@ -84,6 +82,6 @@ func (p *plan) setAddress(n *node, damp bool) {
 	n.planned.Hostname, n.planned.Address = n.input.Hostname, n.input.Address
 	n.changed = true
 	if !n.added {
-		p.reportDone(subject{node: n.planned.ID}, "node %s now has address %s", n.title(), cmp.Or(n.input.Address, "(none)"))
+		p.reportDone(subject{node: n.planned.ID}, addressChanged, n.title(), cmp.Or(n.input.Address, "(none)"))
 	}
 }

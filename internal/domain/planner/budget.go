@@ -447,8 +447,7 @@ func (p *plan) noteBelowMinimum() {
 			continue
 		}
 		if p.anyPlacement(mod.placements, func(pl *api.BlueprintPlacement) bool { return pl.State == api.PlacementPlaced }) {
-			p.reportNote(subject{module: mod.name},
-				"%s is below its minimum: %d available, %d required", mod.name, mod.available, mod.pace().Minimum)
+			p.reportNote(subject{module: mod.name}, moduleBelowMinimum, mod.name, mod.available, mod.pace().Minimum)
 		}
 	}
 }

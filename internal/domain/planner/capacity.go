@@ -120,7 +120,7 @@ func (p *plan) noteDisputed() {
 	for i := range p.nodes {
 		if n := &p.nodes[i]; n.input != nil && n.input.Disputed != "" && !n.hasLeftFleet() {
 			p.reportNote(subject{node: n.planned.ID},
-				"node %s uses address %s: %s", n.title(), cmp.Or(n.input.Address, "(unknown)"), n.input.Disputed)
+				addressDisputed, n.title(), cmp.Or(n.input.Address, "(unknown)"), n.input.Disputed)
 		}
 	}
 }

@@ -104,7 +104,7 @@ func (p *plan) reportReleaseNeeded(n *node, pl *api.BlueprintPlacement, reason s
 			about.reason = api.PlanRetainedData
 		}
 		p.reportNeed(about, api.AttentionDataWaiting, api.ReleaseCommand(pl.ID),
-			"%s on %s needs an operator: %s; to abandon the data", pl.Name, n.title(), reason)
+			dataNeedsRelease, pl.Name, n.title(), reason)
 	}
 	return reason
 }
@@ -161,8 +161,7 @@ func (p *plan) keepDataPath(r placementRef, inputs map[string]string) {
 		p.reportReleaseNeeded(n, pl, reason)
 	case len(variables) == 0 && pl.AbandonedPath && !n.mustKeepPlacements():
 		n.editPlacement(r.at).AbandonedPath = false
-		p.reportDone(n.subjectOf(pl),
-			"the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), dataProtectedAsPathStays, pl.Name, n.title())
 	}
 }
 
@@ -218,7 +217,7 @@ func (p *plan) reuseData(n *node, pl *api.BlueprintPlacement) {
 		sameSlot := old.Module == pl.Module && old.Disk == pl.Disk
 		if sameSlot && old.HasEnded() && old.Abandoned {
 			n.editPlacement(at).Abandoned = false
-			p.reportDone(n.subjectOf(pl), "%s finds the data that it left on %s", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), dataFoundAgain, pl.Name, n.title())
 		}
 	}
 }
@@ -244,6 +243,6 @@ func (p *plan) dropLeftData(n *node) {
 			p.endTasks(n, pl)
 		}
 		pl.Retained, pl.Abandoned = false, false
-		p.reportDone(n.subjectOf(pl), "the data that %s left on %s is no longer in the fleet", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), leftDataGone, pl.Name, n.title())
 	}
 }

@@ -28,12 +28,9 @@ func (p *plan) keepDependencies() {
 				case len(live[name]) == 0: // the dependency has no placements left to keep
 					continue
 				case m == mod.desired:
-					p.reportRefusal(subject{module: name},
-						"cannot remove module %s: %s depends on it; remove that module first", name, mod.name)
+					p.reportRefusal(subject{module: name}, removalRefusedForDependent, name, mod.name)
 				case slices.Contains(live[mod.name], m.Version), mayRestore(rollout, m.Version):
-					p.reportWait(subject{module: name},
-						"module %s is not removed yet: version %d of %s depends on it and is not fully replaced",
-						name, m.Version, mod.name)
+					p.reportWait(subject{module: name}, removalAwaitsDependent, name, m.Version, mod.name)
 				default:
 					continue
 				}
@@ -108,7 +105,7 @@ func (p *plan) sortModules() {
 			}
 		}
 		if inCycle {
-			p.reportRefusal(subject{module: mod.name}, "module %s is left unchanged: it has a dependency cycle through %s",
+			p.reportRefusal(subject{module: mod.name}, dependencyCycleFound,
 				mod.name, strings.Join(mod.desired.After, ", "))
 		} else {
 			p.order = append(p.order, mod)
@@ -154,7 +151,7 @@ func (p *plan) blockedByDependency(m *module.Module, about subject, what string)
 	for _, name := range m.After {
 		mod := p.moduleStates[name]
 		if mod == nil || mod.desired == nil && len(mod.placements) == 0 {
-			p.reportRefusal(about, "cannot place %s: it depends on %s, which is not a desired module", what, name)
+			p.reportRefusal(about, dependencyNotDesired, what, name)
 			return true
 		}
 		switch r := p.readinessOf(mod); {
@@ -163,10 +160,9 @@ func (p *plan) blockedByDependency(m *module.Module, about subject, what string)
 		case r.stopped != nil:
 			n, pl := p.resolve(*r.stopped)
 			about.node = cmp.Or(about.node, n.planned.ID)
-			p.reportWait(about, "%s is pending: it depends on %s, and %s is stopped until %s is resumed",
-				what, name, pl.Name, n.title())
+			p.reportWait(about, dependencyStopped, what, name, pl.Name, n.title())
 		default:
-			p.reportWait(about, "%s is pending: it depends on %s, which is not up yet", what, name)
+			p.reportWait(about, dependencyNotUp, what, name)
 		}
 		return true
 	}

@@ -102,7 +102,7 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		// Kept means that the agent has deliberately left a resource different from its declaration.
 		// Only an operator can resolve that, so it is listed as a refusal.
 		if seen := n.currentReport(placement.at); seen != nil && seen.Kept {
-			d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
+			d.Refused = append(d.Refused, n.subjectOf(pl).planLine(resourceKeptByAgent, []any{pl.Name, n.title(), seen.Reason}))
 		}
 	}
 	slices.SortFunc(d.Placements, func(a, b api.RolloutPlacement) int { return strings.Compare(a.Name, b.Name) })

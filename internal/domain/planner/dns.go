@@ -330,8 +330,7 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 	switch {
 	case slices.EqualFunc(z.previous.Records, z.next.Records, sameAnswers):
 	case p.mustBatchZoneChanges():
-		p.reportWait(subject{}, "changes to DNS are collected: with %s, the records change at most every %v",
-			api.Count(len(z.servers), "server"), z.changeInterval())
+		p.reportWait(subject{}, dnsChangesCollected, api.Count(len(z.servers), "server"), z.changeInterval())
 		z.next.Records = z.previous.Records
 	default:
 		z.next.ChangedAt = p.input.CreatedAt
@@ -379,26 +378,22 @@ func (p *plan) reportRecords(changed bool) {
 		previous := cmp.Or(before[next.Placement], &api.DNSRecord{})
 		switch n, pl := p.resolve(r.placementRef); {
 		case next.Published && !previous.Published:
-			p.reportDone(n.subjectOf(pl), "%s on %s is published in DNS", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), publishedInDNS, pl.Name, n.title())
 		case next.Withdrawal != nil && previous.Published:
-			p.reportDone(n.subjectOf(pl),
-				"%s on %s is withdrawn from DNS for a %s", pl.Name, n.title(), next.Withdrawal.Cause)
+			p.reportDone(n.subjectOf(pl), withdrawnFromDNS, pl.Name, n.title(), next.Withdrawal.Cause)
 		case !next.Published && previous.Published:
-			p.reportDone(n.subjectOf(pl), "%s on %s leaves DNS%s", pl.Name, n.title(), reasonSuffix(r.reason))
+			p.reportDone(n.subjectOf(pl), leavesDNS, pl.Name, n.title(), reasonSuffix(r.reason))
 		case next.Withdrawal != nil && previous.Withdrawal != nil &&
 			!next.Withdrawal.ConfirmedAt.Equal(previous.Withdrawal.ConfirmedAt):
-			p.reportDone(n.subjectOf(pl),
-				"%s on %s is out of DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
+			p.reportDone(n.subjectOf(pl), outOfDNSButCached, pl.Name, n.title(), z.ttl)
 		case r.condition == conditionHealthy && p.isFlapping(r):
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
+			p.reportWait(n.subjectOf(pl), keptOutOfDNS, pl.Name, n.title(), describeFlaps(pl.Flaps))
 		case next.Published && r.condition == conditionDisconnected:
-			p.reportNote(n.subjectOf(pl), "%s on %s stays in DNS until another placement of %s is confirmed healthy",
-				pl.Name, n.title(), pl.Module)
+			p.reportNote(n.subjectOf(pl), keptInDNS, pl.Name, n.title(), pl.Module)
 		}
 	}
 	if changed && len(p.report.Done) == 0 {
-		p.reportDone(subject{}, "the state of the DNS records is updated")
+		p.reportDone(subject{}, dnsStateUpdated)
 	}
 }
 

@@ -262,8 +262,7 @@ func (p *plan) confirmWithdrawals() {
 				continue
 			}
 			n, pl := p.resolve(r.placementRef)
-			p.reportNote(n.subjectOf(pl), "no longer waiting for %s to drop %s from DNS; clients there may see errors",
-				p.describeUnconfirmed(&w), r.Name)
+			p.reportNote(n.subjectOf(pl), dnsConfirmationGivenUp, p.describeUnconfirmed(&w), r.Name)
 		}
 		w.ConfirmedAt = p.input.CreatedAt
 		r.Withdrawal = &w
@@ -302,7 +301,7 @@ func (p *plan) hasExpired(r *record) bool {
 	n, pl := p.resolve(r.placementRef)
 	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(expiredAt)) {
 		p.countFlap(n, r.at)
-		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or delayed", r.Withdrawal.Cause, pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), withdrawalCanceled, r.Withdrawal.Cause, pl.Name, n.title())
 	}
 	return !p.isDamped(&n.planned.Placements[r.at])
 }

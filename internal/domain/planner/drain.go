@@ -2,7 +2,6 @@ package planner
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -53,8 +52,8 @@ func (p *plan) drainPurpose(n *node) string {
 
 // reportUndrained reports what the drain of node n waits for.
 func (p *plan) reportUndrained(n *node, reason string) {
-	p.reportWait(subject{node: n.planned.ID}, "node %s is not drained yet: %s", n.title(), reason)
-	forecast(p.report.Waits, "the %s of node %s will wait: %s", p.drainPurpose(n), n.title(), reason)
+	p.reportWait(subject{node: n.planned.ID}, drainWaits, n.title(), reason)
+	forecast(p.report.Waits, drainWillWait, p.drainPurpose(n), n.title(), reason)
 }
 
 // quiesce advances the drain of node i. It stops the placements that neither move to another node
@@ -96,7 +95,7 @@ func (p *plan) quiesce(i int) {
 	}
 	n.planned.State, n.changed = api.NodeQuiesced, true
 	p.markUnavailable(n)
-	p.reportDone(subject{node: n.planned.ID}, "node %s is drained: only host configuration is running", n.title())
+	p.reportDone(subject{node: n.planned.ID}, drainCompleted, n.title())
 }
 
 // runsWhileDrained reports whether a placement keeps running on a drained node. It does only if both
@@ -147,7 +146,7 @@ func (n *node) isDrained() bool {
 func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) bool {
 	w := p.requestStop(stop{cause: forDrain, n: n, indexes: n.selectPlacements(match)})
 	if pl := w.placement; pl != nil {
-		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), w.reason)
+		p.reportWait(n.subjectOf(pl), stopWaits, pl.Name, n.title(), w.reason)
 		w.reason = pl.Name + " is still running"
 		if p.runsWhileDrained(pl) {
 			w.reason = pl.Name + " would stop with it"
@@ -170,30 +169,29 @@ func (p *plan) removeNode(i int) {
 	if n.input.Policy != api.PolicyGracefulRemove || n.planned.State == api.NodeDecommissioned {
 		return
 	}
-	wait := func(format string, args ...any) {
-		p.reportWait(subject{node: n.planned.ID},
-			"node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
-		forecast(p.report.Waits, "the removal of node %s will wait: %s", n.title(), fmt.Sprintf(format, args...))
+	wait := func(reason string) {
+		p.reportWait(subject{node: n.planned.ID}, nodeRemovalWaits, n.title(), reason)
+		forecast(p.report.Waits, nodeRemovalWillWait, n.title(), reason)
 	}
 
 	// Wait while an external scheduler needs the node, a removed module has data left on it, a replica
 	// has yet to move away, or a placement's evacuate command has yet to finish.
 	if len(n.input.Claims) > 0 {
-		wait("%s still needs it", strings.Join(n.input.Claims, ", "))
+		wait(strings.Join(n.input.Claims, ", ") + " still needs it")
 		return
 	}
 	if reason := p.retainedBlocker(n, ""); reason != "" {
-		wait("%s", reason)
+		wait(reason)
 		return
 	}
 	for at := range n.planned.Placements {
 		if pl := &n.planned.Placements[at]; !pl.Gone() && p.isReplica(pl) {
-			wait("%s is still on it", pl.Name)
+			wait(pl.Name + " is still on it")
 			return
 		}
 	}
 	if reason := p.removeEvacuated(n); reason != "" {
-		wait("%s", reason)
+		wait(reason)
 		return
 	}
 
@@ -202,7 +200,7 @@ func (p *plan) removeNode(i int) {
 	if len(removing) > 0 {
 		w := p.requestStop(stop{cause: forNodeRemoval, n: n, indexes: removing, why: "its node is being removed"})
 		if w.reason != "" {
-			wait("%s", w.describe())
+			wait(w.describe())
 			return
 		}
 		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.planned.Placements[at].Gone() }) {
@@ -216,19 +214,19 @@ func (p *plan) removeNode(i int) {
 		}
 	}
 	if remaining != "" {
-		wait("waiting for the agent to remove %s", remaining)
+		wait("waiting for the agent to remove " + remaining)
 		return
 	}
 	// The node must also have left its trust quorum, the group of nodes that unlock each other's disks.
 	if reason := p.quorumWait(n, true); reason != "" {
-		wait("%s", reason)
+		wait(reason)
 		return
 	}
 	n.planned.State, n.changed = api.NodeDecommissioned, true
 	for d := range n.planned.Disks {
 		n.editDisk(d).Ready = true // a disk that was being removed can be decommissioned with its node
 	}
-	p.reportDone(subject{node: n.planned.ID}, "node %s is decommissioned: it has no placements", n.title())
+	p.reportDone(subject{node: n.planned.ID}, emptyNodeDecommissioned, n.title())
 }
 
 // isReplica reports whether pl belongs to a module that asks for a fixed number of replicas. Such a
@@ -270,7 +268,7 @@ func (p *plan) removeDisks(i int) {
 		if disk.State == api.DiskDecommissioned {
 			what = "is decommissioned and dropped from the blueprint"
 		}
-		p.reportDone(subject{node: n.planned.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
+		p.reportDone(subject{node: n.planned.ID, disk: id}, diskRemovalEnded, n.diskTitle(id), n.title(), what)
 	}
 	for d := range n.input.Disks {
 		if disk := &n.input.Disks[d]; disk.Policy != api.DiskPolicyInService && disk.State != api.DiskDecommissioned {
@@ -302,8 +300,7 @@ func (p *plan) removeDisk(i int, disk *Disk) {
 	if !found {
 		n.planned.Disks = slices.Insert(slices.Clone(n.planned.Disks), d, api.BlueprintDisk{ID: disk.ID})
 		n.changed = true
-		p.reportDone(about, "disk %s of %s is being removed (%s)%s",
-			disk.title(), n.title(), disk.Policy, reasonSuffix(n.poolImpact(disk)))
+		p.reportDone(about, diskRemovalStarted, disk.title(), n.title(), disk.Policy, reasonSuffix(n.poolImpact(disk)))
 	}
 	if n.planned.Disks[d].Ready {
 		return
@@ -313,13 +310,13 @@ func (p *plan) removeDisk(i int, disk *Disk) {
 	}
 	if !n.planned.Disks[d].Unused {
 		if reason := p.evacuateDisk(i, disk); reason != "" {
-			p.reportWait(about, "disk %s of %s cannot be removed yet: %s", disk.title(), n.title(), reason)
-			forecast(p.report.Waits, "the removal of disk %s of %s will wait: %s", disk.title(), n.title(), reason)
+			p.reportWait(about, diskRemovalWaits, disk.title(), n.title(), reason)
+			forecast(p.report.Waits, diskRemovalWillWait, disk.title(), n.title(), reason)
 			return
 		}
 		leaving := n.editDisk(d)
 		leaving.Unused, leaving.AsOf = true, max(n.planned.Generation, n.newGeneration)
-		p.reportDone(about, "no placement on %s uses disk %s any more", n.title(), disk.title())
+		p.reportDone(about, diskVacated, n.title(), disk.title())
 	}
 	// Wait until the agent has applied the declaration that no longer uses the disk (generation AsOf),
 	// and reports that the disk is neither mounted nor part of the storage pool.
@@ -327,18 +324,18 @@ func (p *plan) removeDisk(i int, disk *Disk) {
 	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: disk.ID, InUse: true})
 	switch asOf := n.planned.Disks[d].AsOf; {
 	case s == nil || s.Reconciled < asOf:
-		p.reportWait(about, "disk %s of %s is not decommissioned yet: %s", disk.title(), n.title(), n.lagReason(asOf))
+		p.reportWait(about, diskDecommissionWaits, disk.title(), n.title(), n.lagReason(asOf))
 	case mounted && n.input.Boot.ApplyFailed:
 		p.reportNeed(about, api.AttentionPlanWaiting, "machine config report "+n.planned.ID,
-			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause",
+			diskInUseAfterFailedApply,
 			disk.title(), n.title())
 	case mounted, n.usesDisk(disk.ID):
-		p.reportWait(about, "disk %s of %s is not decommissioned yet: the agent still uses it", disk.title(), n.title())
+		p.reportWait(about, diskStillInUse, disk.title(), n.title())
 	case s.Pooled[disk.ID] != "":
-		p.reportWait(about, "disk %s of %s is not decommissioned yet: %s", disk.title(), n.title(), s.Pooled[disk.ID])
+		p.reportWait(about, diskDecommissionWaits, disk.title(), n.title(), s.Pooled[disk.ID])
 	default:
 		n.editDisk(d).Ready = true
-		p.reportDone(about, "disk %s of %s can be decommissioned: the agent no longer uses it", disk.title(), n.title())
+		p.reportDone(about, diskReleasedByAgent, disk.title(), n.title())
 	}
 }
 
@@ -383,9 +380,7 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 		} else if other := p.otherTransient(n, pl); other != "" {
 			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+disk.title()+" is being removed")
 		} else {
-			p.reportRefusal(n.subjectOf(pl),
-				"cannot move %s off transient disk %s of %s: no other disk on the node has enough space",
-				pl.Name, disk.title(), n.title())
+			p.reportRefusal(n.subjectOf(pl), transientMoveLacksSpace, pl.Name, disk.title(), n.title())
 			return pl.Name + " is still on it"
 		}
 		if w.reason != "" {

@@ -74,7 +74,7 @@ func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
 	}
 	v.AlreadyFailing = false
 	n.editPlacement(at).Unverified = new(v)
-	p.reportDone(n.subjectOf(pl), "a failure of %s on %s counts again: its node has recovered", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), failureCountsAgain, pl.Name, n.title())
 }
 
 // failedAsExpected reports whether the node's placement at the given index has failed verification,

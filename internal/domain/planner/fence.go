@@ -37,7 +37,7 @@ func (p *plan) releaseIfFenced(n *node, at int) {
 		// Tell the operator why the replacement cannot start, and which command ends the wait.
 		w := p.copyWait(placementRef{n.index, at})
 		p.awaitedNodes[fenceWait{pl.Module, n.planned.ID}] = true
-		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, "%s", w.reason)
+		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, fenceNeeded, w.reason)
 		return
 	}
 	if n.planned.State == api.NodeDecommissioned && !pl.Gone() {
@@ -45,7 +45,7 @@ func (p *plan) releaseIfFenced(n *node, at int) {
 		if n.input.Unfenced {
 			reason = "its module may run twice"
 		}
-		p.reportDone(n.subjectOf(pl), "%s on %s is no longer waited for: %s", pl.Name, n.title(), reason)
+		p.reportDone(n.subjectOf(pl), noLongerAwaited, pl.Name, n.title(), reason)
 	}
 	p.advanceRunState(n, n.editPlacement(at), lifecycle.WriteOffPlacement)
 }

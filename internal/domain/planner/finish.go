@@ -131,9 +131,7 @@ func (p *plan) bumpSuperseded() {
 		if n.input.Planned == n.planned.Generation && n.generationFloor() == n.input.Floor {
 			continue
 		}
-		p.reportDone(subject{node: n.planned.ID},
-			"node %s gets its declaration again: generation %d has superseded the blueprint's generation %d",
-			n.title(), n.generationFloor(), n.planned.Generation)
+		p.reportDone(subject{node: n.planned.ID}, declarationReissued, n.title(), n.generationFloor(), n.planned.Generation)
 		n.bumpGeneration()
 	}
 }

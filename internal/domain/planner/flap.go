@@ -66,6 +66,6 @@ func describeFlaps(f *api.Flaps) string {
 func (p *plan) reportFlapping(n *node, pl *api.BlueprintPlacement) {
 	if !p.input.previewSkipsWaits && !p.hasPassed(flappingUntil(pl)) {
 		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "module logs "+pl.ID,
-			"%s on %s is flapping: %s; to find the cause", pl.Name, n.title(), describeFlaps(pl.Flaps))
+			placementFlapping, pl.Name, n.title(), describeFlaps(pl.Flaps))
 	}
 }

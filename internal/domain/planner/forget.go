@@ -111,7 +111,7 @@ func (p *plan) setForget(mod *moduleState, r placementRef, f *api.Forget, what s
 		survivorNode.bumpGeneration()
 	}
 	n.editPlacement(r.at).Forget = f
-	p.reportDone(n.subjectOf(pl), "%s %s", pl.Name, what)
+	p.reportDone(n.subjectOf(pl), forgettingAdvanced, pl.Name, what)
 }
 
 // updateForgets advances the forget task of each ended placement of a module, once that placement
@@ -149,7 +149,7 @@ func (p *plan) updateForget(mod *moduleState, r placementRef) {
 	}
 	_, pl = p.resolve(r) // setForget may have copied the placement
 	survivorNode, survivor := p.findSurvivor(mod, f.Survivor)
-	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, survivorNode, survivor).Output)
+	p.reportWait(n.subjectOf(pl), forgettingWaits, pl.Name, forgetState(pl, survivorNode, survivor).Output)
 }
 
 // canForget reports whether pl can run the forget command for an ended placement of its module: pl is

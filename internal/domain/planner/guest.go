@@ -159,7 +159,7 @@ func (p *plan) followGuests() {
 		}
 		if owner.guestState() == resource.GuestRunning {
 			p.changeGuest(g, func() { g.Booted = true })
-			p.reportDone(p.subjectOfGuest(g), "%s is running on %s", g.Name, owner.n.title())
+			p.reportDone(p.subjectOfGuest(g), guestRunsOnNode, g.Name, owner.n.title())
 		}
 	}
 }
@@ -180,14 +180,14 @@ func (p *plan) retireGuests() {
 		}
 		mod.guests = slices.DeleteFunc(mod.guests, func(other *api.Guest) bool { return other == g })
 		p.guestsChanged = true
-		p.reportDone(subject{module: g.Module}, "guest %s is dropped from the blueprint", g.Name)
+		p.reportDone(subject{module: g.Module}, guestDropped, g.Name)
 		return true
 	})
 }
 
 func (p *plan) retireGuest(g *api.Guest, reason string) {
 	g.Retired, p.guestsChanged = true, true
-	p.reportDone(p.subjectOfGuest(g), "guest %s is retired: %s", g.Name, reason)
+	p.reportDone(p.subjectOfGuest(g), guestRetired, g.Name, reason)
 }
 
 // placeGuests keeps a module with a virtual machine at its desired number of guests. It restarts the
@@ -206,11 +206,7 @@ func (p *plan) placeGuests(mod *moduleState) {
 		switch owner := p.ownerOf(g); {
 		case g.Retired || g.IsMigrating(): // retireGuests and followGuests handle these
 		case g.Lost != "":
-			p.refuseGuest(g, subject{module: mod.name},
-				"%s was lost %s, and so were its local disks; "+
-					"to start an empty guest in its place, lower the module's replicas and raise them again, "+
-					"or run \"muster module rm %s --wait\" and add the module again",
-				g.Name, g.Lost, mod.name)
+			p.refuseGuest(g, subject{module: mod.name}, guestLostWithDisks, g.Name, g.Lost, mod.name)
 		case owner.hasEnded():
 			p.restartGuest(mod, g)
 		case !owner.n.mustKeepPlacements():
@@ -239,7 +235,7 @@ func (p *plan) markIfLost(mod *moduleState, g *api.Guest) {
 	default:
 		g.Lost = "with disk " + owner.n.diskTitle(owner.placement().Disk) + " of " + owner.n.title()
 	}
-	p.reportDone(p.subjectOfGuest(g), "guest %s is not replaced: it was lost %s", g.Name, g.Lost)
+	p.reportDone(p.subjectOfGuest(g), lostGuestNotReplaced, g.Name, g.Lost)
 }
 
 // removeSurplusGuests retires the guests beyond the desired count: first the lost guests, then those
@@ -273,7 +269,7 @@ func (p *plan) removeSurplusGuests(mod *moduleState) {
 		}
 		if wait != "" {
 			mod.unremoved++
-			p.reportWait(p.subjectOfGuest(g), "%s is surplus but cannot be removed yet: %s", g.Name, wait)
+			p.reportWait(p.subjectOfGuest(g), surplusGuestWaits, g.Name, wait)
 			continue
 		}
 		if owner.n != nil && g.Lost == "" && mod.desired.Guest().HasLocalDisks() {
@@ -291,7 +287,7 @@ func (p *plan) addGuests(mod *moduleState) {
 	for _, g := range mod.guests {
 		taken[g.Number] = true
 		if g.Retired && len(mod.guests) <= want {
-			p.reportWait(subject{module: mod.name}, "a new %s is pending: the previous one may still be running", g.Name)
+			p.reportWait(subject{module: mod.name}, newGuestAwaitsPrevious, g.Name)
 		}
 	}
 	if len(mod.guests) >= want || p.invalid.modules[mod.name] {
@@ -309,27 +305,25 @@ func (p *plan) addGuests(mod *moduleState) {
 		g := &api.Guest{Module: mod.name, Name: fmt.Sprintf("%s-%d", mod.name, number), Number: number}
 		g.ID = deriveID(p.input.Seed, 0, p.input.ID+"/guest/"+g.Name)
 		if w := p.guestStartBlocker(mod, g); w.reason != "" {
-			p.reportStartWait(subject{module: mod.name}, w, "%s is pending", g.Name)
+			p.reportStartWait(subject{module: mod.name}, w, guestPending, g.Name)
 			return
 		}
 		for _, image := range cephImages(mod.desired, number) {
 			if user := users[image]; user != "" {
-				p.reportRefusal(subject{module: mod.name},
-					"%s is not created: %s uses its Ceph image %s; include {{ placement.name }} in the image's name",
-					g.Name, user, image)
+				p.reportRefusal(subject{module: mod.name}, guestImageInUse, g.Name, user, image)
 				return
 			}
 		}
 		i, ok := nodeChooser.next()
 		if !ok {
 			p.reportRefusal(subject{module: mod.name},
-				"%s has %d/%d guests; %s", mod.name, len(mod.guests), want, nodeChooser.explainShortage())
+				guestsMissing, mod.name, len(mod.guests), want, nodeChooser.explainShortage())
 			return
 		}
 		p.guests, mod.guests = append(p.guests, g), append(mod.guests, g)
 		s := p.assignGuest(mod, g, i, mod.startVersion, false)
 		nodeChooser.commitChoice()
-		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s: one of %s%s",
+		p.reportDone(s.n.subjectOf(s.placement()), guestScheduled,
 			g.Name, s.n.title(), api.Count(want, "guest"), s.n.encryptionNote(s.placement()))
 	}
 }
@@ -422,23 +416,22 @@ func (p *plan) restartGuest(mod *moduleState, g *api.Guest) {
 		return // restoreRetained or loadModules has reported why
 	}
 	if w := p.guestStartBlocker(mod, g); w.reason != "" {
-		p.reportStartWait(about, w, "%s cannot restart on another node yet", g.Name)
+		p.reportStartWait(about, w, guestRestartWaits, g.Name)
 		return
 	}
 	// A function that rejects no node still makes the chooser skip disconnected nodes, unlike nil.
 	c := p.guestChooser(mod, mod.startVersion, func(*node) rejection { return nil })
 	i, ok := c.next()
 	if !ok {
-		p.refuseGuest(g, about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
+		p.refuseGuest(g, about, guestRestartLacksNode, g.Name, c.explainShortage())
 		return
 	}
 	s := p.assignGuest(mod, g, i, mod.startVersion, g.Stopped)
 	if g.Stopped {
-		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s, and stays stopped", g.Name, s.n.title())
+		p.reportDone(s.n.subjectOf(s.placement()), guestScheduledStopped, g.Name, s.n.title())
 		return
 	}
-	p.reportDone(s.n.subjectOf(s.placement()),
-		"%s restarts on %s: it has stopped on its previous node, and left no data there", g.Name, s.n.title())
+	p.reportDone(s.n.subjectOf(s.placement()), guestRestartedElsewhere, g.Name, s.n.title())
 }
 
 // keepOrMove stops or starts guest g as an operator has asked, and moves it if it must leave its
@@ -448,7 +441,7 @@ func (p *plan) keepOrMove(mod *moduleState, g *api.Guest, owner nodePlacement) {
 	reason, about := p.departureReason(n, pl, mod.desired), n.subjectOf(pl)
 	if reason == noDeparture && g.FailedOn != nil {
 		g.FailedOn, p.guestsChanged = nil, true
-		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
+		p.reportDone(about, guestNeedNotLeave, g.Name, n.title())
 	}
 	if pl.IsSuspended() {
 		p.startSuspended(mod, owner.ref())
@@ -462,15 +455,9 @@ func (p *plan) keepOrMove(mod *moduleState, g *api.Guest, owner nodePlacement) {
 	case stopped && reason == nodeDrained: // a stopped guest can stay on the node during a drain
 		n.stoppable = append(n.stoppable, pl.ID)
 	case n.isStoppedByOperator(pl) && g.Booted && mod.desired.Guest().HasLocalDisks():
-		p.refuseGuest(g, about,
-			"%s must leave %s (%s) but %s, and only a running guest takes its local disks along; "+
-				"start it with muster module start %[1]s",
-			g.Name, n.title(), reason, stoppedByOperator)
+		p.refuseGuest(g, about, stoppedGuestCannotLeave, g.Name, n.title(), reason, stoppedByOperator)
 	case stopped && g.Booted && mod.desired.Guest().HasLocalDisks():
-		p.refuseGuest(g, about,
-			"%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; "+
-				"see why with muster module explain %[1]s, or expunge to discard its data",
-			g.Name, n.title(), reason)
+		p.refuseGuest(g, about, downGuestCannotLeave, g.Name, n.title(), reason)
 	case stopped: // it has nothing on this node, so it simply gets a new placement
 		p.stopPlacement(forDiscard, owner.ref(), reason.String()+", and it is not running")
 		g.Placement, p.guestsChanged = "", true

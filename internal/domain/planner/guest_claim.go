@@ -132,6 +132,6 @@ func (p *plan) acceptClaim(mod *moduleState, g *api.Guest) bool {
 	// The guest is already running there. Declare it as running, so that a later stop waits for the
 	// agent's confirmation.
 	s := p.assignGuest(mod, g, n.index, m, false)
-	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
+	p.reportDone(n.subjectOf(s.placement()), guestMovedAfterBackup, g.Name, n.title())
 	return true
 }

@@ -191,7 +191,7 @@ func (p *plan) updateEvacuation(mod *moduleState, r placementRef, otherDeparting
 	}
 	pl = n.editPlacement(r.at)
 	pl.Evacuation = &e
-	p.reportDone(n.subjectOf(pl), "%s on %s %s", pl.Name, n.title(), what)
+	p.reportDone(n.subjectOf(pl), evacuationAdvanced, pl.Name, n.title(), what)
 }
 
 // cancelEvacuation ends the evacuation of a placement that no longer has to leave, if it has one. It
@@ -208,8 +208,7 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 		next = &api.Evacuation{StartedAt: p.input.CreatedAt, Request: n.bumpGeneration(), Canceled: true}
 	default:
 		if result := p.pollTask(n, pl, blueprint.EvacuationTask(pl.Evacuation)); !result.OK {
-			p.reportWait(n.subjectOf(pl),
-				"the evacuation of %s on %s is not undone yet%s", pl.Name, n.title(), reasonSuffix(result.Output))
+			p.reportWait(n.subjectOf(pl), evacuationUndoWaits, pl.Name, n.title(), reasonSuffix(result.Output))
 			return
 		}
 	}
@@ -222,7 +221,7 @@ func (p *plan) cancelEvacuation(n *node, at int) {
 	}
 	pl = n.editPlacement(at)
 	pl.Evacuation = next
-	p.reportDone(n.subjectOf(pl), "the evacuation of %s on %s is %s", pl.Name, n.title(), what)
+	p.reportDone(n.subjectOf(pl), evacuationEnded, pl.Name, n.title(), what)
 }
 
 // runsToEvacuate reports whether node n is being removed, and has a placement that must run to hand
@@ -253,7 +252,7 @@ func (p *plan) removeEvacuated(n *node) (first string) {
 			reason := p.stopPlacement(forHandOver, placementRef{n.index, at}, "it is evacuated, and its node is being removed")
 			if reason != "" {
 				pl := &n.planned.Placements[at]
-				p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
+				p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
 				first = cmp.Or(first, pl.Name+" is still on it")
 			} else if p.isBeingEmptied(n) {
 				p.markUnavailable(n)

@@ -87,7 +87,7 @@ type Planner struct {
 
 // passUntilValid runs a pass. If the result has invalid declarations, it runs the pass again on the
 // same input, without the changes that caused them.
-func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, api.PlanReport) {
+func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, passReport) {
 	invalid.attempts = 0
 	b, report, found := runPass(in, invalid)
 	for found && invalid.attempts < maxAttempts {
@@ -99,7 +99,7 @@ func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, api
 // firstPass runs the first pass of a plan. It starts from the cached invalid declarations, if they
 // were found for the same input. Later passes cannot use the cache, because they have another parent
 // blueprint.
-func (planner *Planner) firstPass(in Input) (api.Blueprint, api.PlanReport) {
+func (planner *Planner) firstPass(in Input) (api.Blueprint, passReport) {
 	invalid := newInvalidDeclarations()
 	cacheHit := planner.cached != nil && planner.digest == validityDigest(&in)
 	if cacheHit {
@@ -154,11 +154,10 @@ func (p *plan) reportFallback(n *node) {
 	switch n.fallback.level {
 	case fallbackModules:
 		modules := strings.Join(sortedKeys(n.fallback.modules), ", ")
-		p.reportRefusal(subject{node: n.planned.ID},
-			"node %s does not get %s: its declaration would be invalid: %s", n.title(), modules, n.fallback.reason)
+		p.reportRefusal(subject{node: n.planned.ID}, invalidModulesWithheld, n.title(), modules, n.fallback.reason)
 	case fallbackPlacements, fallbackWithhold:
 		p.reportRefusal(subject{node: n.planned.ID, reason: api.PlanDeclarationInvalid},
-			"node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
+			previousDeclarationKept, n.title(), n.fallback.reason)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -42,6 +43,9 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	}
 	if report.Blueprint == "" && len(report.Done) > 0 {
 		t.Errorf("the blueprint is unchanged, but the report lists %v", report.Done)
+	}
+	if lines := reportText(report); strings.Contains(lines, "%!") {
+		t.Errorf("the arguments of a line do not fit its format:\n%s", lines)
 	}
 	verifyGenerations(t, in, parent, &b)
 	verifyTransitions(t, report)

@@ -105,9 +105,8 @@ func (p *plan) migrationBlocker(n *node) string {
 func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlacement, reason departure) bool {
 	n, pl := source.n, source.placement()
 	about := n.subjectOf(pl)
-	wait := func(format string, args ...any) {
-		p.reportWait(about, "%s must leave %s (%s) but cannot be migrated yet: %s",
-			g.Name, n.title(), reason, fmt.Sprintf(format, args...))
+	wait := func(obstacle string) {
+		p.reportWait(about, migrationWaits, g.Name, n.title(), reason, obstacle)
 	}
 
 	// The guest must be known to be running, and the pause after a failed attempt must be over.
@@ -118,9 +117,9 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 	if state := source.guestState(); state != resource.GuestRunning || n.input.Unchecked {
 		hasReport := n.currentReport(source.at) != nil
 		if hasReport {
-			wait("the state of the guest is %s", state)
+			wait(fmt.Sprintf("the state of the guest is %s", state))
 		} else {
-			wait("%s", n.unavailableReason(pl, source.at))
+			wait(n.unavailableReason(pl, source.at))
 		}
 		return n.isReachable() && !hasReport
 	}
@@ -130,8 +129,7 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 			return false
 		}
 		if !p.input.previewSkipsWaits && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
-			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s",
-				g.Name, n.title(), failures, pause, g.Migration.Error)
+			p.refuseGuest(g, about, migrationRetryPaused, g.Name, n.title(), failures, pause, g.Migration.Error)
 			return true
 		}
 	}
@@ -154,15 +152,14 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 			advice = "; to stop it instead, drain with --force"
 		}
 		shortage := p.destinationChooser(mod, source, nil, false).explainShortage()
-		p.refuseGuest(g, about,
-			"%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, shortage, advice)
+		p.refuseGuest(g, about, migrationLacksNode, g.Name, n.title(), reason, shortage, advice)
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")
 		return true
 	}
 	if reason := p.stopPlacement(forMigration, source.ref(), ""); reason != "" {
-		wait("%s", reason)
+		wait(reason)
 		return true
 	}
 
@@ -188,7 +185,7 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 			},
 		}
 	})
-	p.reportDone(about, "%s is migrated live from %s to %s: %s", g.Name, n.title(), destination.n.title(), reason)
+	p.reportDone(about, migrationStarted, g.Name, n.title(), destination.n.title(), reason)
 	p.followMigration(g)
 	return true
 }
@@ -245,15 +242,12 @@ func (p *plan) followMigration(g *api.Guest) {
 	// After a restore of the database, a node may report that it has the guest although the blueprint
 	// does not say so. The migration must not go on until that is resolved.
 	if n, _ := p.findClaimant(p.moduleState(g.Module), g); n != nil {
-		p.reportWait(p.subjectOfGuest(g),
-			"the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show",
-			g.Name, n.title())
+		p.reportWait(p.subjectOfGuest(g), migrationAwaitsRecovery, g.Name, n.title())
 		return
 	}
 	for _, end := range []nodePlacement{a.source, a.destination} {
 		if !end.hasEnded() && (end.n.mustKeepPlacements() || end.n.awaitsRecovery()) {
-			p.reportWait(p.subjectOfGuest(g),
-				"the migration of %s cannot go on: the declaration of %s cannot be changed", g.Name, end.n.title())
+			p.reportWait(p.subjectOfGuest(g), migrationAwaitsDeclaration, g.Name, end.n.title())
 			return
 		}
 	}
@@ -415,7 +409,7 @@ func (a *migrationAttempt) applyEvent(e api.Event, change func(*api.MigrationAtt
 		change(&m)
 		a.g.Migration = &m
 	})
-	a.reportDone(a.subjectOfGuest(a.g), "%s%s", a.describe(&m), reasonSuffix(m.Error))
+	a.reportDone(a.subjectOfGuest(a.g), migrationAdvanced, a.describe(&m), reasonSuffix(m.Error))
 }
 
 // describe returns a sentence that gives the state and progress of m, the guest's migration record.
@@ -523,13 +517,12 @@ func (a *migrationAttempt) reportProgress() {
 	}
 	switch {
 	case !a.isOverdue() || awaited.n == nil:
-		a.reportWait(about, "%s", a.describe(&m))
+		a.reportWait(about, migrationUnderWay, a.describe(&m))
 	case awaited.hasEnded():
-		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.copyWait(awaited.ref()).String())
+		a.refuseGuest(a.g, about, migrationCopyStalled, a.describe(&m), a.copyWait(awaited.ref()).String())
 	default:
 		a.refuseGuest(a.g, about,
-			"%s and has stalled: %s has not answered for %v, and the guest may be paused; "+
-				"repair that node, or expunge and fence it",
+			migrationNodeSilent,
 			a.describe(&m), awaited.n.title(), lifecycle.MigrationTimeout(m.State))
 	}
 }

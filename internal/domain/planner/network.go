@@ -56,6 +56,6 @@ func (p *plan) giveUpNetworkRemoval(n *node, at int) bool {
 		return false
 	}
 	p.advanceRunState(n, n.editPlacement(at), lifecycle.WriteOffPlacement)
-	p.reportDone(n.subjectOf(pl), "%s stays on %s: its node reverted the removal", pl.Module, n.title())
+	p.reportDone(n.subjectOf(pl), removalReverted, pl.Module, n.title())
 	return true
 }

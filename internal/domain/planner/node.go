@@ -248,46 +248,46 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.PlanReason, text string) {
 	switch s := n.seen(); {
 	case n.input == nil:
-		return "node_unknown", "its node is not in the database"
+		return reasonNodeUnknown, "its node is not in the database"
 	case n.isStoppedByOperator(pl):
-		return "stopped_by_operator", stoppedByOperator
+		return reasonStoppedByOperator, stoppedByOperator
 	case pl.RunState == api.RunPaused:
-		return "stopped_for_drain", "it was stopped for its node's drain"
+		return reasonStoppedForDrain, "it was stopped for its node's drain"
 	case pl.DeclaredStopped():
-		return "stopping_for_drain", "it is being stopped for its node's drain"
+		return reasonStoppingForDrain, "it is being stopped for its node's drain"
 	case pl.IsSuspended():
-		return "not_started", "it has not been started yet"
+		return reasonNotStarted, "it has not been started yet"
 	case n.isUnapproved():
-		return "node_not_approved", fmt.Sprintf("its node's registration is %s", n.input.Registration)
+		return reasonNodeNotApproved, fmt.Sprintf("its node's registration is %s", n.input.Registration)
 	case n.input.Disconnected:
-		return "node_disconnected", "its node is disconnected"
+		return reasonNodeDisconnected, "its node is disconnected"
 	case n.input.Held:
-		return "node_held", heldReason
+		return reasonNodeHeld, heldReason
 	case s == nil:
-		return "no_report", "the agent has not reported yet"
+		return reasonNoReport, "the agent has not reported yet"
 	case s.Unknown != "":
-		return "health_unknown", s.Unknown.String()
+		return reasonHealthUnknown, s.Unknown.String()
 	case s.Reconciled < pl.Since:
-		return "not_applied", n.lagReason(pl.Since)
+		return reasonNotApplied, n.lagReason(pl.Since)
 	case n.isStartReverted(pl):
 		return api.PlanChangeReverted, describeRevert(n.revertOf(pl))
 	case pl.Disk != "" && !n.diskAttached(pl.Disk):
-		return "disk_missing", fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
+		return reasonDiskMissing, fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
 	case pl.Transient != "" && !n.diskAttached(pl.Transient):
-		return "transient_disk_missing", fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
+		return reasonTransientDiskMissing, fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
 	default:
 		seen := s.findPlacement(pl.ID, at)
 		switch {
 		case seen == nil:
-			return "not_reported", "the agent does not report it"
+			return reasonNotReported, "the agent does not report it"
 		case seen.Outdated:
-			return "not_probed", "its agent has not probed it since the last apply"
+			return reasonNotProbed, "its agent has not probed it since the last apply"
 		case !seen.Healthy:
-			return "unhealthy", "it is unhealthy" + reasonSuffix(seen.Reason)
+			return reasonUnhealthy, "it is unhealthy" + reasonSuffix(seen.Reason)
 		case seen.Guest != nil && seen.Guest.State == resource.GuestStopped:
-			return "guest_stopped", "its guest is not running"
+			return reasonGuestStopped, "its guest is not running"
 		}
-		return "not_caught_up", "it has not caught up" + reasonSuffix(seen.Reason)
+		return reasonNotCaughtUp, "it has not caught up" + reasonSuffix(seen.Reason)
 	}
 }
 

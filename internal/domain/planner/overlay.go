@@ -134,7 +134,7 @@ func (p *plan) assignOverlayAddresses() {
 		}
 		about := subject{node: n.planned.ID, module: m.Name}
 		if !overlaykey.IsPublicKey(n.input.OverlayKey) || inNetwork(n.planned.Address, m.Overlay) {
-			p.reportNote(about, "node %s does not join the overlay: it is %s", n.title(), n.overlayRequirement(m))
+			p.reportNote(about, overlayNotJoined, n.title(), n.overlayRequirement(m))
 			continue
 		}
 		address := ""
@@ -143,16 +143,14 @@ func (p *plan) assignOverlayAddresses() {
 		}
 		if address == "" {
 			isFull = true
-			p.reportRefusal(about,
-				"cannot give %s an overlay address: %s is full; remove module %s, and add it with a larger network",
-				n.title(), m.Overlay.Network, m.Name)
+			p.reportRefusal(about, overlayFull, n.title(), m.Overlay.Network, m.Name)
 			continue
 		}
 		n.planned.Overlay = &api.OverlayMember{Address: address}
 		n.changed = true
 		taken[address] = true
 		p.lastOverlayAddress = address
-		p.reportDone(about, "node %s gets overlay address %s", n.title(), address)
+		p.reportDone(about, overlayAddressAssigned, n.title(), address)
 	}
 }
 
@@ -228,16 +226,12 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 	current, reported := n.planned.Overlay, n.input.OverlayKey
 	switch {
 	case current.PublicKey == "" && reported == "":
-		p.reportNote(subject{node: n.planned.ID},
-			"node %s is not an overlay peer until its agent reports a new key", n.title())
+		p.reportNote(subject{node: n.planned.ID}, overlayAwaitsNewKey, n.title())
 	case reported == current.PublicKey || !overlaykey.IsPublicKey(reported):
 	case holders[reported] != nil:
-		p.reportRefusal(subject{node: n.planned.ID},
-			"the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it",
-			n.title(), holders[reported].title())
+		p.reportRefusal(subject{node: n.planned.ID}, overlayKeyRejected, n.title(), holders[reported].title())
 	case p.isTooSoon(current.KeyAt): // limit the rate of key changes, because each is sent to every peer
-		p.reportNote(subject{node: n.planned.ID},
-			"node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), p.dampingInterval())
+		p.reportNote(subject{node: n.planned.ID}, overlayKeyChangeDamped, n.title(), p.dampingInterval())
 	default:
 		return true
 	}
@@ -258,13 +252,13 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 		}
 		switch about := (subject{node: n.planned.ID}); {
 		case after.PublicKey == "":
-			p.reportDone(about, "node %s leaves the overlay", n.title())
+			p.reportDone(about, overlayLeft, n.title())
 		case before.PublicKey == "":
-			p.reportDone(about, "node %s joins the overlay as %s", n.title(), after.Address)
+			p.reportDone(about, overlayJoined, n.title(), after.Address)
 		case before.PublicKey != after.PublicKey:
-			p.reportDone(about, "node %s has a new overlay key", n.title())
+			p.reportDone(about, overlayKeyChanged, n.title())
 		default:
-			p.reportDone(about, "the overlay reaches %s at %s", n.title(), cmp.Or(after.Endpoint, "no address"))
+			p.reportDone(about, overlayEndpointChanged, n.title(), cmp.Or(after.Endpoint, "no address"))
 		}
 		n.planned.Overlay, n.changed = &after, true
 		if before.PublicKey != after.PublicKey && p.declaresOverlay(n) { // the node's declaration contains its own key

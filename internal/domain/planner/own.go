@@ -65,8 +65,7 @@ func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 		return false
 	}
 	p.reportNeed(subject{node: n.planned.ID, disk: d.ID}, api.AttentionDataWaiting, n.declareCommand(),
-		"disk %s of %s cannot be removed yet: the node's own declaration has it as %s; "+
-			"copy its data, then declare the node without it",
+		diskInOwnDeclaration,
 		d.title(), n.title(), own.Ref)
 	return true
 }
@@ -87,7 +86,7 @@ func (p *plan) reportExpungedOwn(n *node) {
 			effect += ", and does not run " + api.JoinList(stopped)
 		}
 		p.reportAdvice(subject{node: n.planned.ID, disk: d.ID}, api.AttentionPlanRefused, n.declareCommand(),
-			"disk %s is expunged, so node %s does not get its own %s; to declare the node without that disk",
+			ownDiskExpunged,
 			d.Title, n.title(), effect)
 	}
 }

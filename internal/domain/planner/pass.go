@@ -41,7 +41,7 @@ func (planner *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanReport) {
 	b, report := planner.firstPass(in)
 	if report.Blueprint == "" { // the pass changed nothing
-		return b, report
+		return b, report.PlanReport
 	}
 	for pass := 2; pass <= limit; pass++ {
 		again := in
@@ -49,60 +49,91 @@ func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api
 		again.ID = fmt.Sprintf("%s/%d", in.ID, pass) // the IDs of new rollouts and guests derive from it
 		next, later := passUntilValid(&again, newInvalidDeclarations())
 		if later.Blueprint == "" {
-			return b, report
+			return b, report.PlanReport
 		}
 		// The control plane refuses a blueprint that gives up data without permission, and checks that by
 		// comparing it with in.Parent alone. After several passes, the permission may be visible only in
 		// an intermediate blueprint, and the control plane would refuse every plan. In that case, stop
 		// here, so that the intermediate blueprint is stored first.
 		if len(blueprint.DataGivenUp(in.Parent, &next)) > 0 {
-			return b, report
+			return b, report.PlanReport
 		}
 		next.ID, next.Parent = b.ID, b.Parent
 		b, report = next, mergeReports(report, later)
 	}
-	note := subject{}.planLine("the plan ends at its limit of passes (%d), and the next one continues from it", []any{limit})
+	note := subject{}.planLine(passLimitReached, []any{limit})
 	report.Notes = append(report.Notes, note)
-	return b, report
+	return b, report.PlanReport
 }
 
 // isStored reports whether a state that began at t is from an earlier plan, so that the control plane has
 // stored it and acted on it. All passes of a plan have the same time.
 func (p *plan) isStored(t time.Time) bool { return p.hasPassed(t.Add(time.Microsecond)) }
 
+// A passReport is the report of one or more passes, with the kind of each of its Notes.
+type passReport struct {
+	api.PlanReport
+	noteKinds []lineKind
+}
+
+// A noteKey identifies a note across passes, although its details and its reason may change.
+type noteKey struct {
+	kind  lineKind
+	about subject
+}
+
+func (r *passReport) noteKey(i int) noteKey {
+	l := &r.Notes[i]
+	return noteKey{r.noteKinds[i], subject{node: l.Node, disk: l.Disk, module: l.Module, placement: l.Placement, rollout: l.Rollout}}
+}
+
 // mergeReports returns the report of two passes that both changed the blueprint. It keeps the
 // changes of both. It keeps only the waits and refusals of the later pass, because every pass finds
 // them anew. A note may describe a single event, so an earlier note stays unless the later pass has
-// a note on the same subject.
-func mergeReports(earlier, later api.PlanReport) api.PlanReport {
-	later.Parent, later.Blueprint = earlier.Parent, earlier.Blueprint
-	later.Done = mergeLines(earlier.Done, later.Done, func(l api.PlanLine) string { return l.Placement + l.Text })
-	later.Notes = mergeLines(earlier.Notes, later.Notes, func(l api.PlanLine) subject {
-		return subject{node: l.Node, disk: l.Disk, module: l.Module, placement: l.Placement}
-	})
-	return later
+// a note of the same kind about the same objects.
+func mergeReports(earlier, later passReport) passReport {
+	merged := later
+	merged.Parent, merged.Blueprint = earlier.Parent, earlier.Blueprint
+	merged.Done = mergeChanges(earlier.Done, later.Done)
+
+	replaced := map[noteKey]bool{}
+	for i := range later.Notes {
+		replaced[later.noteKey(i)] = true
+	}
+	merged.Notes, merged.noteKinds = nil, nil
+	for i, note := range earlier.Notes {
+		if !replaced[earlier.noteKey(i)] {
+			merged.Notes = append(merged.Notes, note)
+			merged.noteKinds = append(merged.noteKinds, earlier.noteKinds[i])
+		}
+	}
+	merged.Notes = append(merged.Notes, later.Notes...)
+	merged.noteKinds = append(merged.noteKinds, later.noteKinds...)
+	return merged
 }
 
-// mergeLines returns the earlier lines followed by the later ones. It drops an earlier line if a
-// later line has the same key.
-func mergeLines[K comparable](earlier, later []api.PlanLine, keyOf func(api.PlanLine) K) []api.PlanLine {
-	replaced := map[K]bool{}
+// mergeChanges returns the earlier changes followed by the later ones, without the earlier lines that are
+// repeated exactly. Kind and subject do not identify a change: a rollout can change its state in each
+// pass, and the report must list every step.
+func mergeChanges(earlier, later []api.PlanLine) []api.PlanLine {
+	repeated := map[api.PlanLine]bool{}
 	for _, l := range later {
-		replaced[keyOf(l)] = true
+		repeated[l] = true
 	}
-	kept := slices.DeleteFunc(earlier, func(l api.PlanLine) bool { return replaced[keyOf(l)] })
+	kept := slices.DeleteFunc(earlier, func(l api.PlanLine) bool { return repeated[l] })
 	return append(kept, later...)
 }
 
 // runPass runs the phases of one pass. The result found is true if the new blueprint would give a node an
 // invalid declaration, so that the pass must be attempted again; see findInvalid.
-func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
+func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report passReport, found bool) {
 	p := loadPlan(in, invalid)
 	p.settleDesired()
 	p.placeModules()
 	p.disrupt()
 	p.recordOutcome()
-	b, report = p.finish()
+	b, report.PlanReport = p.finish()
+	report.noteKinds = p.noteKinds
 	return b, report, p.findInvalid(&b)
 }
 

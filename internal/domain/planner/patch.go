@@ -101,7 +101,7 @@ func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing stri
 		rr.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s",
 			rr.rollout.Deadline(), doing, entry.ID)
 	case result == nil:
-		rr.wait(entry, "is %s", doing)
+		rr.wait(entry, patchUnderWay, entry.Title, doing)
 	case result.Unsupported:
 		rr.setStep(entry, api.RebootSkipped, result.Error)
 	case result.Error != "":
@@ -139,7 +139,7 @@ func (rr *rebootRollout) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
 		return
 	}
 	if !rr.endLostDrain(entry, n) {
-		rr.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
+		rr.wait(entry, drainingBeforePatch, entry.Title, entry.ID)
 	}
 }
 
@@ -188,7 +188,7 @@ func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
 func (rr *rebootRollout) isPatchVerified(entry *api.RolloutNode, n *node) bool {
 	if entry.Patch.Stage == api.PatchVerify && rr.awaitResult(entry, n, "confirming its updates") != nil {
 		entry.Patch.Stage, rr.rolloutsChanged = "", true
-		rr.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
+		rr.reportDone(subject{node: entry.ID}, updatesConfirmed, entry.Title)
 	}
 	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.input.Boot.Patch.ID == ""
 }

@@ -22,7 +22,7 @@ func (p *plan) removeUnwanted() {
 	waits := p.withdrawUnwanted(names)
 	for _, name := range names {
 		if reason := waits[name]; reason != "" {
-			p.reportWait(subject{module: name}, "module %s is not removed yet: %s", name, reason)
+			p.reportWait(subject{module: name}, moduleRemovalWaits, name, reason)
 			continue
 		}
 		p.removeModule(p.moduleStates[name])
@@ -49,7 +49,7 @@ func (p *plan) removeModule(mod *moduleState) {
 			continue
 		}
 		if reason := p.networkRemovalWait(mod, n, pl); reason != "" {
-			p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
+			p.reportWait(n.subjectOf(pl), placementRemovalWaits, pl.Name, n.title(), reason)
 			continue
 		}
 		// A replacement that is not up yet has no data of its own. The placement that it replaces is retained.
@@ -96,8 +96,7 @@ func (p *plan) restoreRetained() {
 			if port != 0 && n.anyPlacement(hasPort) {
 				port = n.freePort(mod.desired.Ports)
 				if port == 0 {
-					p.reportRefusal(n.subjectOf(pl),
-						"%s cannot return to its data on %s: the node is out of free ports", pl.Name, n.title())
+					p.reportRefusal(n.subjectOf(pl), returnLacksPorts, pl.Name, n.title())
 					continue
 				}
 			}
@@ -105,7 +104,7 @@ func (p *plan) restoreRetained() {
 			pl.State, pl.Port = api.PlacementReserved, port
 			pl.Retained, pl.Replaces = false, ""
 			p.advanceRunState(n, pl, lifecycle.ReturnPlacement)
-			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), returnedToData, pl.Name, n.title())
 			if pl.Transient == "" || n.input == nil || n.diskInService(pl.Transient) {
 				continue
 			}
@@ -165,7 +164,7 @@ func (p *plan) reportNoFit(mod *moduleState) {
 		}
 	}
 	summary := p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], mod.desired) })
-	p.reportRefusal(subject{module: mod.name}, "cannot place %s: %s", mod.name, summary)
+	p.reportRefusal(subject{module: mod.name}, moduleFitsNowhere, mod.name, summary)
 }
 
 // misfitReason returns why a per-node or per-disk module does not fit node n, or nil if
@@ -219,10 +218,9 @@ func (p *plan) placeOnNode(mod *moduleState, i int, existing []placementRef) {
 		case len(onDisk) > 0 || n.diskUsable(disk):
 			p.reconcileSlot(mod, i, disk.ID, onDisk)
 		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == nil && p.unmetRequirement(n, m) == nil:
-			p.reportWait(about, "%s is not placed on disk %s of %s: the disk is failing", mod.name, disk.title(), n.title())
+			p.reportWait(about, failingDiskSkipped, mod.name, disk.title(), n.title())
 		case disk.isFreeInService() && !n.diskAttached(disk.ID) && n.ineligibleReason(m) == nil:
-			p.reportWait(about,
-				"%s is pending on disk %s of %s: the disk is not attached", mod.name, disk.title(), n.title())
+			p.reportWait(about, pendingOnDetachedDisk, mod.name, disk.title(), n.title())
 		}
 	}
 }
@@ -252,16 +250,13 @@ func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []pl
 		case !selected && pl.Declared() && n.input.Disconnected:
 			// The placement may still be serving clients. While its node is disconnected, the planner cannot
 			// tell whether removing it would exceed the disruption budget.
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected",
-				pl.Name, n.title())
+			p.reportWait(n.subjectOf(pl), mismatchAwaitsConnection, pl.Name, n.title())
 			mod.deferred = append(mod.deferred, n.planned.ID)
 			return
 		case !selected:
 			if reason := p.removeUnselected(mod, r, "the labels no longer match"); reason != "" {
 				mod.unremoved++
-				p.reportWait(n.subjectOf(pl),
-					"%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
+				p.reportWait(n.subjectOf(pl), mismatchRemovalWaits, pl.Name, n.title(), reason)
 			}
 			return
 		case pl.IsSuspended():
@@ -302,12 +297,11 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	if w := p.startBlocker(mod, n, pl); w.reason != "" {
 		if p.cannotStartToEvacuate(mod, r) {
 			p.reportRefusal(n.subjectOf(pl),
-				"%s on %s cannot start for its evacuation, because %s must not run more than %s; "+
-					"restore its earlier replicas or pins until %s is up, and then repeat the change",
+				evacuationExceedsCopies,
 				pl.Name, n.title(), mod.name, api.Count(mod.desired.Copies(), "placement"), pl.Name)
 			return false
 		}
-		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
+		p.reportStartWait(n.subjectOf(pl), w, pendingOnNode, pl.Name, n.title())
 		return false
 	}
 	hasRun := pl.IsSuspendedAfterStart()
@@ -321,7 +315,7 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 		p.setRevision(n, pl, mod.startRevision)
 	}
 	mod.markChanged(r.node)
-	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), placementStarting, pl.Name, n.title())
 	return true
 }
 
@@ -342,19 +336,18 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	about := subject{node: n.planned.ID, disk: disk, module: mod.name}
 	if d != nil {
 		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != nil {
-			p.reportNote(about,
-				"%s is not placed on disk %s of %s: the disk is taken by %s", mod.name, d.title(), n.title(), holder)
+			p.reportNote(about, takenDiskSkipped, mod.name, d.title(), n.title(), holder)
 			return
 		}
 	}
 	if deferred { // the node is cordoned, drained or faulty, and gets the module once that ends
 		mod.deferred = append(mod.deferred, n.planned.ID)
-		p.reportWait(about, "%s is pending on %s: its node is %s", mod.name, n.title(), ineligible)
+		p.reportWait(about, pendingOnIneligibleNode, mod.name, n.title(), ineligible)
 		return
 	}
 	if kindOf(m) == api.PlacementPerDisk {
 		if reason := p.initializationWait(n); reason != "" {
-			p.reportWait(about, "%s is pending on disk %s of %s: %s", mod.name, n.diskTitle(disk), n.title(), reason)
+			p.reportWait(about, pendingOnDisk, mod.name, n.diskTitle(disk), n.title(), reason)
 			return
 		}
 	}
@@ -367,8 +360,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	if other, pl := p.unpinnedData(mod); pl != nil {
 		mod.unplaced++
 		p.reportReleaseNeeded(other, pl, noEvidence)
-		p.reportWait(about, "%s is pending on %s: it would start without the data of %s on %s",
-			mod.name, n.title(), pl.Name, other.title())
+		p.reportWait(about, pendingWithoutData, mod.name, n.title(), pl.Name, other.title())
 		return
 	}
 
@@ -382,7 +374,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	}
 	if shortfall != nil {
 		mod.refused = true
-		p.reportRefusal(about, "cannot place %s on %s: node is %s", mod.name, n.title(), shortfall)
+		p.reportRefusal(about, nodeRejectsModule, mod.name, n.title(), shortfall)
 		return
 	}
 	reason := p.newPlacementWait(mod, n)
@@ -395,14 +387,14 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 		} else {
 			mod.deferred = append(mod.deferred, n.planned.ID)
 		}
-		p.reportWait(about, "%s is pending on %s: %s", mod.name, n.title(), reason)
+		p.reportWait(about, pendingOnNode, mod.name, n.title(), reason)
 		return
 	}
 
 	pl := p.createPlacement(i, mod, m, api.BlueprintPlacement{Disk: disk})
 	mod.progress.total++
 	if pl.IsSuspended() {
-		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), mod.name, describePlacement(m))
+		p.reportDone(n.subjectOf(pl), reservedByRule, pl.Name, n.title(), mod.name, describePlacement(m))
 		p.reuseData(n, pl)
 		// The placement was only reserved because it may not start yet. This call reports why.
 		p.startSuspended(mod, mod.placements[len(mod.placements)-1])
@@ -415,8 +407,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
 	}
-	p.reportDone(n.subjectOf(pl),
-		"%s is scheduled on %s: %s runs %s%s", pl.Name, where, mod.name, describePlacement(m), n.encryptionNote(pl))
+	p.reportDone(n.subjectOf(pl), scheduledByRule, pl.Name, where, mod.name, describePlacement(m), n.encryptionNote(pl))
 	p.reuseData(n, pl)
 }
 
@@ -432,21 +423,20 @@ func (p *plan) activateNodes() {
 			(n.input.Policy == api.PolicyInService || n.input.Policy == api.PolicyNoProvision)
 		switch {
 		case resumes && n.input.FirstBootWait != "":
-			p.reportWait(subject{node: n.planned.ID}, "node %s is not in service yet: %s", n.title(), n.input.FirstBootWait)
+			p.reportWait(subject{node: n.planned.ID}, serviceEntryWaits, n.title(), n.input.FirstBootWait)
 		case resumes:
 			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID}, "node %s is back in service", n.title())
+			p.reportDone(subject{node: n.planned.ID}, nodeBackInService, n.title())
 		case n.planned.State == api.NodeQuiesced && p.runsToEvacuate(n):
 			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID},
-				"node %s is no longer drained: its placements must run to hand over their data", n.title())
+			p.reportDone(subject{node: n.planned.ID}, undrainedForHandover, n.title())
 		case n.planned.State == api.NodeInitializing:
 			if reason := p.initializationWait(n); reason != "" {
-				p.reportWait(subject{node: n.planned.ID}, "node %s is not in service yet: %s", n.title(), reason)
+				p.reportWait(subject{node: n.planned.ID}, serviceEntryWaits, n.title(), reason)
 				continue
 			}
 			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID}, "node %s is in service: all base modules are up", n.title())
+			p.reportDone(subject{node: n.planned.ID}, nodeEnteredService, n.title())
 		}
 	}
 }
@@ -507,8 +497,7 @@ func (p *plan) placePinned() {
 			n := p.findNode(id)
 			if n == nil || n.hasLeftFleet() {
 				mod.refused = true
-				p.reportRefusal(subject{node: id, module: mod.name},
-					"%s is pinned to node %s, which is not in the fleet", mod.name, id)
+				p.reportRefusal(subject{node: id, module: mod.name}, pinnedNodeUnknown, mod.name, id)
 				continue
 			}
 			p.placePinnedOnNode(mod, n.index, byNode[n.index])
@@ -524,8 +513,7 @@ func (p *plan) placePinned() {
 				}
 				if reason != "" {
 					mod.unremoved++
-					p.reportWait(n.subjectOf(pl),
-						"%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
+					p.reportWait(n.subjectOf(pl), unpinnedRemovalWaits, pl.Name, n.title(), reason)
 				}
 			}
 		}
@@ -566,7 +554,7 @@ func (p *plan) placePinnedOnNode(mod *moduleState, i int, existing []placementRe
 		if reason := cmp.Or(p.misfitReason(n, mod.desired), n.staleDataReason(mod.name)); reason != nil {
 			mod.refused = true
 			p.reportRefusal(subject{node: n.planned.ID, module: mod.name},
-				"cannot place %s on its pinned node %s: node is %s", mod.name, n.title(), reason)
+				pinnedNodeRejectsModule, mod.name, n.title(), reason)
 			return
 		}
 	}

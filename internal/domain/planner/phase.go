@@ -87,7 +87,7 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 			pl.Progress = &api.PhaseProgress{Phase: phase, Generation: generation, BeganAt: p.input.CreatedAt}
 		}
 		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-			p.reportDone(n.subjectOf(pl), "%s on %s is %s", pl.Name, n.title(), describePhase(phase))
+			p.reportDone(n.subjectOf(pl), phaseEntered, pl.Name, n.title(), describePhase(phase))
 		}
 	}
 	if deadline == 0 || p.input.previewSkipsWaits {
@@ -145,13 +145,13 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 		overdue := *pl.Progress
 		overdue.Overdue = text
 		n.editPlacement(at).Progress = &overdue
-		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
+		p.reportDone(n.subjectOf(pl), placementOverdue, pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
 		// Tell the operator how to get the placement out of this phase.
 		exit := work.PhaseExit(pl, n.planned.ID, p.moduleState(pl.Module).hasNeverServed())
 		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, "module explain "+pl.ID,
-			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, text, exit.Suffix())
+			overdueNeedsOperator, pl.Name, n.title(), phase, text, exit.Suffix())
 	}
 }
 

@@ -88,7 +88,7 @@ func (p *plan) stopGuest(owner nodePlacement) {
 		reason = p.stopPlacement(forRequestedStop, owner.ref(), "")
 	}
 	if reason != "" {
-		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), reason)
+		p.reportWait(n.subjectOf(pl), stopWaits, pl.Name, n.title(), reason)
 	}
 }
 
@@ -136,7 +136,7 @@ func (p *plan) restartOnRequest(r placementRef, slots *int) {
 	n, pl := p.resolve(r)
 	if pl.IsSuspended() {
 		n.editPlacement(r.at).RestartRequested = false
-		p.reportDone(n.subjectOf(pl), "%s on %s needs no restart: it has been stopped", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), restartNotNeeded, pl.Name, n.title())
 		return
 	}
 	reason := n.requestObstacle(pl)
@@ -161,12 +161,12 @@ func (p *plan) restartOnRequest(r placementRef, slots *int) {
 		reason = w.reason
 	}
 	if reason != "" {
-		p.reportWait(n.subjectOf(pl), "%s on %s cannot be restarted yet: %s", pl.Name, n.title(), reason)
+		p.reportWait(n.subjectOf(pl), restartWaits, pl.Name, n.title(), reason)
 		return
 	}
 	pl = n.editPlacement(r.at)
 	pl.RestartRequested, pl.RestartedIn = false, pl.Since
-	p.reportDone(n.subjectOf(pl), "%s on %s is restarted: an operator asked for it", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), restartedByOperator, pl.Name, n.title())
 }
 
 // assumeRequests records c.Request, the operator's request whose impact is being previewed, for each

@@ -10,7 +10,6 @@ import (
 // such transition, that is a bug: pl stays unchanged, and the plan's report lists a refusal.
 func (p *plan) advanceRunState(n *node, pl *api.BlueprintPlacement, e api.Event) {
 	if !lifecycle.AdvancePlacement(pl, e) {
-		p.reportRefusal(n.subjectOf(pl), "%s on %s: undeclared transition %s from run state %q; this is a bug in muster",
-			pl.Name, n.title(), e, pl.RunState)
+		p.reportRefusal(n.subjectOf(pl), transitionUndeclared, pl.Name, n.title(), e, pl.RunState)
 	}
 }

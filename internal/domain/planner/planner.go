@@ -46,6 +46,7 @@ type plan struct {
 	order        []*moduleState                // the desired modules, dependencies first
 	versions     map[versionKey]*module.Module // the module versions of the parent blueprint, and the desired ones
 	report       api.PlanReport
+	noteKinds    []lineKind // the kind of each line in report.Notes
 
 	droppedNode      bool                         // a node of the parent blueprint was dropped
 	capacityComputed bool                         // each node's free capacity and placement count are computed
@@ -205,7 +206,7 @@ func (p *plan) loadModules() {
 	for i := range wanted {
 		m := &wanted[i]
 		if reason := p.validateModule(m); reason != "" {
-			p.reportRefusal(subject{module: m.Name}, "module %s version %d: %s", m.Name, m.Version, reason)
+			p.reportRefusal(subject{module: m.Name}, versionRefused, m.Name, m.Version, reason)
 			if p.moduleStates[m.Name] == nil {
 				p.moduleState(m.Name).desired = p.currentVersion(m.Name)
 			}
@@ -217,9 +218,7 @@ func (p *plan) loadModules() {
 		}
 		p.moduleState(m.Name).desired = p.versions[v]
 		if p.invalid.modules[m.Name] {
-			p.reportRefusal(subject{module: m.Name},
-				"module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out",
-				m.Name, m.Version)
+			p.reportRefusal(subject{module: m.Name}, versionInvalidEverywhere, m.Name, m.Version)
 		}
 	}
 	p.keepDependencies()
@@ -318,8 +317,7 @@ func (p *plan) loadNodes() {
 	for i, j := 0, 0; i < len(parents) || j < len(inputs); {
 		switch {
 		case j > 0 && j < len(inputs) && inputs[j].ID == inputs[j-1].ID:
-			p.reportRefusal(subject{node: inputs[j].ID},
-				"node %s appears twice in the database; ignoring the second", inputs[j].ID)
+			p.reportRefusal(subject{node: inputs[j].ID}, nodeListedTwice, inputs[j].ID)
 			j++
 		case j == len(inputs) || i < len(parents) && parents[i].ID < inputs[j].ID:
 			p.loadMissingNode(&parents[i])
@@ -340,13 +338,11 @@ func (p *plan) loadNodes() {
 func (p *plan) loadMissingNode(parent *api.BlueprintNode) {
 	if parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
 		p.droppedNode = true
-		p.reportDone(subject{node: parent.ID},
-			"node %s is decommissioned and dropped from the blueprint", api.NodeTitle(parent.ID, parent.Hostname, ""))
+		p.reportDone(subject{node: parent.ID}, nodeDropped, api.NodeTitle(parent.ID, parent.Hostname, ""))
 		return
 	}
 	p.nodes = append(p.nodes, node{index: len(p.nodes), planned: *parent, stoppedGuests: p.stoppedGuests})
-	p.reportNote(subject{node: parent.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged",
-		api.NodeTitle(parent.ID, parent.Hostname, ""))
+	p.reportNote(subject{node: parent.ID}, nodeOnlyInBlueprint, api.NodeTitle(parent.ID, parent.Hostname, ""))
 }
 
 // needsCleanup reports whether the node has a placement that is not cleaned up yet.
@@ -374,7 +370,7 @@ func (p *plan) loadNewNode(in *Node) {
 	n := p.addNode(in)
 	n.planned = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}
 	n.changed, n.added = true, true
-	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
+	p.reportDone(subject{node: in.ID}, nodeAdded, n.title(), in.State.Describe())
 	p.reportFallback(n)
 }
 
@@ -383,8 +379,7 @@ func (p *plan) loadNewNode(in *Node) {
 func (p *plan) loadKnownNode(parent *api.BlueprintNode, in *Node) {
 	if in.State == api.NodeDecommissioned && parent.State == api.NodeDecommissioned && !p.needsCleanup(parent) {
 		p.droppedNode = true
-		p.reportDone(subject{node: in.ID},
-			"node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
+		p.reportDone(subject{node: in.ID}, nodeDropped, api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
 	n := p.addNode(in)
@@ -393,11 +388,11 @@ func (p *plan) loadKnownNode(parent *api.BlueprintNode, in *Node) {
 	isLeaving := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if parent.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !isLeaving {
 		n.planned.State, n.changed = in.State, true
-		p.reportDone(subject{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
+		p.reportDone(subject{node: in.ID}, nodeRemovalCanceled, n.title(), in.State.Describe())
 	}
 	if parent.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
 		n.planned.State, n.changed = in.State, true
-		p.reportDone(subject{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
+		p.reportDone(subject{node: in.ID}, nodeStateAdopted, n.title(), in.State.Describe())
 	}
 }
 

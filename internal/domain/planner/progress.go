@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"fmt"
 	"slices"
 
 	"muster.internal/api"
@@ -34,10 +33,10 @@ func (p *plan) confirmProgress(n *node) {
 			p.markPlaced(n, at)
 		case pl.Declared() && pl.State == api.PlacementReserved:
 			reason, text := n.unavailability(pl, at)
-			p.reportWait(n.subjectOf(pl).because(reason), "%s on %s is not up yet: %s", pl.Name, n.title(), text)
+			p.reportWait(n.subjectOf(pl).because(reason), notUpYet, pl.Name, n.title(), text)
 		case pl.Declared():
 			reason, text := n.unavailability(pl, at)
-			p.reportNote(n.subjectOf(pl).because(reason), "%s on %s is not available: %s", pl.Name, n.title(), text)
+			p.reportNote(n.subjectOf(pl).because(reason), notAvailable, pl.Name, n.title(), text)
 		case pl.StopPending():
 			p.confirmGone(n, at)
 		}
@@ -67,7 +66,7 @@ func (p *plan) dropCleaned(n *node) {
 		if pl := &n.planned.Placements[at]; !isCleaned(*pl) {
 			kept = append(kept, *pl)
 		} else {
-			p.reportDone(n.subjectOf(pl), "%s on %s is cleaned up and dropped from the blueprint", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), placementCleanedUp, pl.Name, n.title())
 		}
 	}
 	n.planned.Placements = kept
@@ -88,7 +87,7 @@ func (p *plan) markPlaced(n *node, at int) {
 		pl.Since = n.bumpGeneration() // switch from the resources used during a live move to the normal ones
 	}
 	pl.State = api.PlacementPlaced
-	p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), placementUp, pl.Name, n.title())
 }
 
 // confirmGone completes a placement's stop or removal once the agent confirms it.
@@ -99,7 +98,7 @@ func (p *plan) confirmGone(n *node, at int) {
 		pending, done = "is still being stopped on", "has stopped on"
 	}
 	if s == nil || s.Reconciled < pl.AsOf { // the agent has not applied the declaration that stops the placement
-		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
+		p.reportWait(n.subjectOf(pl), endWaits, pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
 	// If the agent has reverted the removal of a network configuration, the node needs that configuration.
@@ -109,11 +108,11 @@ func (p *plan) confirmGone(n *node, at int) {
 	}
 	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // an agent can revert a removal, but not a stop
 		about := n.subjectOf(pl).because(api.PlanChangeReverted)
-		text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r)
 		if r.Retrying {
-			p.reportWait(about, "%s", text)
+			p.reportWait(about, endWaits, pl.Name, pending, n.title(), describeRevert(r))
 		} else {
-			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID), "%s; to try again", text)
+			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
+				revertedEndNeedsRetry, pl.Name, pending, n.title(), describeRevert(r))
 		}
 		return
 	}
@@ -121,20 +120,19 @@ func (p *plan) confirmGone(n *node, at int) {
 	// workloads something else on the node has taken over: no replacement will start, so they cannot run
 	// twice.
 	if leftover := s.findPlacement(pl.ID, at); leftover != nil && (!leftover.Shared || p.moduleState(pl.Module).desired != nil) {
-		text := fmt.Sprintf("%s %s %s: the agent still reports it%s",
-			pl.Name, pending, n.title(), reasonSuffix(leftover.Reason))
+		detail := reasonSuffix(leftover.Reason)
 		if leftover.CanGiveUp == "" {
-			p.reportWait(n.subjectOf(pl), "%s", text)
+			p.reportWait(n.subjectOf(pl), endStillReported, pl.Name, pending, n.title(), detail)
 		} else {
 			command := resource.GiveUpCommand(n.planned.ID, leftover.CanGiveUp)
 			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command,
-				"%s; if that cannot be repaired, give it up", text)
+				leftoverNeedsGivingUp, pl.Name, pending, n.title(), detail)
 		}
 		return
 	}
 	pl = n.editPlacement(at)
 	p.advanceRunState(n, pl, lifecycle.ConfirmPlacement)
-	p.reportDone(n.subjectOf(pl), "%s %s %s", pl.Name, done, n.title())
+	p.reportDone(n.subjectOf(pl), endConfirmed, pl.Name, done, n.title())
 }
 
 // handleExpunged ends all placements on an expunged or decommissioned node, and those
@@ -164,7 +162,7 @@ func (p *plan) expungeNode(n *node) {
 			continue
 		case pl.HasEnded():
 		case wasRemoved && !blueprint.HasData(pl, p.versionOf(pl)):
-			p.reportDone(n.subjectOf(pl), "%s on %s is removed: its node has left the fleet", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), removedWithNode, pl.Name, n.title())
 			p.endPlacement(n, at, api.PlacementRemoved)
 		default:
 			p.markLost(n, at, "with its node")
@@ -183,8 +181,7 @@ func (p *plan) expungeNode(n *node) {
 		if n.input.Policy != api.PolicyExpunged {
 			reason = "removed"
 		}
-		p.reportDone(subject{node: n.planned.ID},
-			"node %s is %s and decommissioned: it gets no more declarations", n.title(), reason)
+		p.reportDone(subject{node: n.planned.ID}, lostNodeDecommissioned, n.title(), reason)
 	}
 }
 
@@ -192,7 +189,7 @@ func (p *plan) expungeNode(n *node) {
 // sentence "... is lost", as in "with its node".
 func (p *plan) markLost(n *node, at int, how string) {
 	pl := n.editPlacement(at)
-	p.reportDone(n.subjectOf(pl), "%s on %s is lost %s", pl.Name, n.title(), how)
+	p.reportDone(n.subjectOf(pl), placementLost, pl.Name, n.title(), how)
 	p.endPlacement(n, at, api.PlacementLost)
 }
 
@@ -265,6 +262,6 @@ func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason st
 	if pl.DeclaredStopped() { // it is not restarted, but its declaration changes
 		n.bumpGeneration()
 	}
-	p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)
+	p.reportDone(n.subjectOf(pl), restartedOnOtherDisk, pl.Name, n.title(), n.diskTitle(disk), reason)
 	return stopWait{}
 }

@@ -1,6 +1,10 @@
 package planner
 
-import "fmt"
+import (
+	"fmt"
+
+	"muster.internal/api"
+)
 
 // This file defines the reasons why a placement must leave a node, or cannot go to one, together with
 // their texts. They are constants because the planner compares or counts them. To find the cause of a
@@ -9,8 +13,31 @@ import "fmt"
 // A reason for waiting that is only shown to people is a plain string, which is empty if there is no
 // need to wait. No code may depend on its wording.
 //
-// If other code has to recognize a line of the report, give the line an
-// api.PlanReason with subject.because.
+// The kinds of the report's lines are in report_text.go. If another package has to recognize a line, give
+// the line an api.PlanReason with subject.because.
+
+// These are the reasons why a placement is not available; see node.unavailability. They are not in package
+// api because no other package acts on a particular one. The control plane only notices when one changes.
+const (
+	reasonNodeUnknown          api.PlanReason = "node_unknown"
+	reasonStoppedByOperator    api.PlanReason = "stopped_by_operator"
+	reasonStoppedForDrain      api.PlanReason = "stopped_for_drain"
+	reasonStoppingForDrain     api.PlanReason = "stopping_for_drain"
+	reasonNotStarted           api.PlanReason = "not_started"
+	reasonNodeNotApproved      api.PlanReason = "node_not_approved"
+	reasonNodeDisconnected     api.PlanReason = "node_disconnected"
+	reasonNodeHeld             api.PlanReason = "node_held"
+	reasonNoReport             api.PlanReason = "no_report"
+	reasonHealthUnknown        api.PlanReason = "health_unknown"
+	reasonNotApplied           api.PlanReason = "not_applied"
+	reasonDiskMissing          api.PlanReason = "disk_missing"
+	reasonTransientDiskMissing api.PlanReason = "transient_disk_missing"
+	reasonNotReported          api.PlanReason = "not_reported"
+	reasonNotProbed            api.PlanReason = "not_probed"
+	reasonUnhealthy            api.PlanReason = "unhealthy"
+	reasonGuestStopped         api.PlanReason = "guest_stopped"
+	reasonNotCaughtUp          api.PlanReason = "not_caught_up"
+)
 
 // A departure is why a replica or a guest must leave its node or disk.
 type departure int
@@ -173,7 +200,7 @@ var rejectionTexts = [...]string{
 func (kind rejectionKind) String() string { return rejectionTexts[kind] }
 
 // with returns a rejection of this kind with the one or two arguments that its text needs. The
-// arguments must be comparable.
+// arguments must be comparable. TestKindsGetTheirArguments checks their number.
 func (kind rejectionKind) with(args ...any) rejection {
 	r := detailedRejection{kind: kind}
 	r.count = copy(r.args[:], args)

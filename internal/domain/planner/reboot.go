@@ -135,8 +135,7 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 	r.Total = len(r.Nodes)
 	p.rollouts = append(p.rollouts, r)
 	p.rolloutsChanged = true
-	p.reportDone(subject{},
-		"%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
+	p.reportDone(subject{}, imageUndoStarted, describeRollout(&r), api.Count(r.Total, "node"))
 }
 
 // A rebootRollout advances one reboot rollout during one pass.
@@ -187,7 +186,7 @@ func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, re
 	rr.rollout.ProgressAt = rr.input.CreatedAt
 	rr.rolloutsChanged = true
 	rr.reportDone(subject{node: entry.ID},
-		"node %s is %s in %s%s", entry.Title, step, describeRollout(rr.rollout), reasonSuffix(reason))
+		rebootStepChanged, entry.Title, step, describeRollout(rr.rollout), reasonSuffix(reason))
 	rr.transition(rr.rollout, lifecycle.AdvanceRollout, "")
 }
 
@@ -197,11 +196,10 @@ func (rr *rebootRollout) deferNode(entry *api.RolloutNode, d api.Deferral) {
 	entry.Deferral = d
 }
 
-// wait reports what a node of the rollout waits for. The text follows the node's name.
-func (rr *rebootRollout) wait(entry *api.RolloutNode, format string, args ...any) {
-	text := "node " + entry.Title + " " + fmt.Sprintf(format, args...)
-	rr.obstacle = cmp.Or(rr.obstacle, text)
-	rr.reportWait(subject{node: entry.ID}, "%s", text)
+// wait reports what a node of the rollout waits for.
+func (rr *rebootRollout) wait(entry *api.RolloutNode, kind lineKind, args ...any) {
+	rr.reportWait(subject{node: entry.ID}, kind, args...)
+	rr.obstacle = cmp.Or(rr.obstacle, rr.report.Waits[len(rr.report.Waits)-1].Text)
 }
 
 // fail marks a node's turn as failed, and halts the rollout unless it is forced.
@@ -290,8 +288,7 @@ func (rr *rebootRollout) recordProgress() {
 		if r.Patch != nil {
 			advice = "then"
 		}
-		rr.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"",
-			describeRollout(r), r.Reason, advice, r.ID)
+		rr.reportRefusal(about, rebootRolloutHalted, describeRollout(r), r.Reason, advice, r.ID)
 	}
 	rr.recordWindowWait()
 }
@@ -306,7 +303,7 @@ func (rr *rebootRollout) recordWindowWait() {
 	}
 	if r.State == api.RolloutProgressing && r.Reason != reason {
 		r.Reason, rr.rolloutsChanged = reason, true
-		rr.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
+		rr.reportDone(subject{}, windowWaitChanged, describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
 	}
 }
 

@@ -94,12 +94,11 @@ func (rr *rebootRollout) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 	})
 	switch {
 	case isDrained && stale >= 0:
-		rr.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls",
-			rr.input.Booters[stale].Name)
+		rr.wait(entry, rebootAwaitsBootRecord, entry.Title, rr.input.Booters[stale].Name)
 	case isDrained && boot.OnDisk.Digest == "" && rr.booterBlocker(boot, boot.Assigned) != "":
-		rr.wait(entry, "cannot reboot yet: %s", rr.booterBlocker(boot, boot.Assigned))
+		rr.wait(entry, rebootAwaitsBooter, entry.Title, rr.booterBlocker(boot, boot.Assigned))
 	default:
-		rr.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
+		rr.wait(entry, drainingBeforeReboot, entry.Title, entry.ID)
 	}
 }
 
@@ -141,7 +140,7 @@ func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 	case !returned && rr.isOverdue(entry):
 		rr.fail(entry, "it did not return within %v; check its screen and power-cycle it", rr.rollout.Deadline())
 	case !returned:
-		rr.wait(entry, "has not returned from its reboot yet")
+		rr.wait(entry, rebootUnderWay, entry.Title)
 	default:
 		return true
 	}
@@ -172,7 +171,7 @@ func (rr *rebootRollout) verifyNode(entry *api.RolloutNode, n *node) {
 		return
 	}
 	if services.restarted { // the minimum healthy time begins again
-		rr.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, services.problem)
+		rr.reportDone(subject{node: entry.ID}, healthAfterTurnChanged, entry.Title, change, services.problem)
 		entry.HealthyAt, rr.rolloutsChanged = time.Time{}, true
 		services = serviceVerdict{lastStart: services.lastStart}
 	}
@@ -189,25 +188,25 @@ func (rr *rebootRollout) verifyNode(entry *api.RolloutNode, n *node) {
 		if isHealthy {
 			entry.HealthyAt, entry.LastStart = rr.input.CreatedAt, services.lastStart
 		}
-		rr.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
+		rr.reportDone(subject{node: entry.ID}, healthAfterTurnChanged, entry.Title, change, cmp.Or(problem, "healthy"))
 	}
 	due := entry.HealthyAt.Add(time.Duration(rr.input.Budget.MinHealthySeconds) * time.Second)
 	switch {
 	case problem != "" && rr.isOverdue(entry):
 		rr.fail(entry, "it was not healthy within %v of returning: %s", rr.rollout.Deadline(), problem)
 	case problem != "":
-		rr.wait(entry, "is not healthy after %s yet: %s", change, problem)
+		rr.wait(entry, unhealthyAfterTurn, entry.Title, change, problem)
 	case unverified != nil:
 		if m := rr.versionOf(unverified); m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
 			rr.fail(entry, "%s keeps restarting or failing its check", unverified.Name)
 			return
 		}
-		rr.wait(entry, "is waiting for %s to be verified", unverified.Name)
+		rr.wait(entry, turnAwaitsVerification, entry.Title, unverified.Name)
 	case !rr.hasPassed(due):
-		rr.wait(entry, "must stay healthy for %v after %s", due.Sub(entry.HealthyAt), change)
+		rr.wait(entry, turnAwaitsHealthyPeriod, entry.Title, due.Sub(entry.HealthyAt), change)
 	case rr.input.Budget.MinHealthySeconds > 0 && n.probedAt(rr.input.CreatedAt).Before(due):
 		rr.requestProbe(n)
-		rr.wait(entry, "has to confirm its health")
+		rr.wait(entry, turnAwaitsProbe, entry.Title)
 	default:
 		rr.setStep(entry, api.RebootDone, verifiedReason(n))
 	}

@@ -87,7 +87,7 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	for _, entry := range r.Nodes {
 		if entry.Step == api.RebootSkipped && len(entry.Difference) > 0 && p.findNode(entry.ID) != nil {
 			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, "machine patch "+entry.ID,
-				"the recurring patch left it alone, because %s; to patch it all the same", describeLosses(entry.Difference))
+				nodeSkippedByPatch, describeLosses(entry.Difference))
 		}
 	}
 }

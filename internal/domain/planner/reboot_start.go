@@ -45,7 +45,7 @@ func (rr *rebootRollout) startNodes() {
 			entry.Deferral, entry.Reason = d, d.Describe()
 			rr.rolloutsChanged = true
 			rr.reportDone(subject{node: entry.ID},
-				"node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
+				nodeDeferralChanged, entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
 		switch boot := &n.input.Boot; {
 		case entry.Deferral != "", rr.turnOf(entry).unprepared:
@@ -53,11 +53,11 @@ func (rr *rebootRollout) startNodes() {
 			// Wait until all nodes have downloaded their updates, so that a failure on any of them halts
 			// the rollout before a node has been drained.
 		case n.rebooting || boot.Queued:
-			rr.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+			rr.wait(entry, earlierRebootUnfinished, entry.Title)
 		case boot.OtherWork != "" && entry.Patch.Stage == "":
 			// Wait for other work, such as an erasure. If Patch.Stage is set, this is a retry, and the
 			// "other work" is this rollout's own failed installation of updates, which is not waited for.
-			rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, boot.OtherWork)
+			rr.wait(entry, turnWaits, entry.Title, rr.turnOf(entry).verb, boot.OtherWork)
 		case alreadyRunsImage(entry, boot):
 			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
@@ -66,7 +66,7 @@ func (rr *rebootRollout) startNodes() {
 				rr.startNode(entry, n)
 				anyInTurn = true
 			} else if !reportedWait && entry.Step == api.RebootPending { // report only the first of what may be many nodes
-				rr.wait(entry, "cannot %s yet: %s", rr.turnOf(entry).verb, w.reason)
+				rr.wait(entry, turnWaits, entry.Title, rr.turnOf(entry).verb, w.reason)
 				rr.report.Waits[len(rr.report.Waits)-1].Rollout = w.rollout
 				reportedWait = true
 			}

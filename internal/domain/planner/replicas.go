@@ -175,7 +175,7 @@ func (s *replicaSet) unlink(r placementRef, reason string) {
 	n := &s.p.nodes[r.node]
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
-	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
+	s.p.reportDone(n.subjectOf(pl), noLongerReplacement, pl.Name, n.title(), reason)
 	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.IsSuspended() {
 		// As a replacement it ran the module's special resources for a live move. Issue a new declaration,
 		// which has the ordinary resources.
@@ -192,7 +192,7 @@ func (s *replicaSet) cancelMove(r placementRef) {
 	isLiveMove := s.hasMoveResources(pl)
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementPlaced
-	s.p.reportDone(n.subjectOf(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
+	s.p.reportDone(n.subjectOf(pl), moveCanceled, pl.Name, n.title())
 	if isLiveMove {
 		// The replica switches from the module's special resources for a live move back to the ordinary ones,
 		// and counts as down until its health is probed again.
@@ -268,10 +268,8 @@ func (s *replicaSet) addMissing() {
 			p.reportReleaseNeeded(n, pl, d.reason.String()+", but "+noEvidence)
 			s.cancelMove(d.placementRef)
 		case s.stopsInPlaceForReboot(d):
-			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s",
-				pl.Name, n.title(), mod.desired.Place.Spread)
-			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s",
-				pl.Name, p.drainPurpose(n), mod.desired.Place.Spread)
+			p.reportNote(n.subjectOf(pl), staysForSpread, pl.Name, n.title(), mod.desired.Place.Spread)
+			forecast(p.report.Notes, willStopForSpread, pl.Name, p.drainPurpose(n), mod.desired.Place.Spread)
 			s.cancelMove(d.placementRef)
 		default:
 			replacement := s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+d.reason.String())
@@ -288,7 +286,7 @@ func (s *replicaSet) addMissing() {
 			if minimum := mod.pace().Minimum; count < minimum {
 				below = fmt.Sprintf(", below its minimum of %d", minimum)
 			}
-			p.reportRefusal(subject{module: mod.name}, "%s has %d/%d replicas%s; %s",
+			p.reportRefusal(subject{module: mod.name}, replicasMissing,
 				mod.name, count, mod.desired.Place.Replicas, below, s.chooser.explainShortage())
 			return
 		}
@@ -302,13 +300,11 @@ func (s *replicaSet) reportUnmoved(d *departingReplica) {
 	shortage := s.chooser.explainShortage()
 	stopsInPlace := pl.IsSuspended() || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
 	if d.reason == nodeDrained && stopsInPlace {
-		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace),
-			"%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
-		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
+		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace), stopsInPlaceForDrain, pl.Name, n.title(), shortage)
+		forecast(s.p.report.Notes, willStopInPlace, pl.Name, s.p.drainPurpose(n))
 		return
 	}
-	s.p.reportRefusal(n.subjectOf(pl),
-		"%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), d.reason, shortage)
+	s.p.reportRefusal(n.subjectOf(pl), moveLacksNode, pl.Name, n.title(), d.reason, shortage)
 }
 
 // stopsInPlaceForReboot reports whether a replica on a rebooting node should stop in place instead of
@@ -359,9 +355,9 @@ func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api
 	}
 	reason += n.encryptionNote(created)
 	if created.IsSuspended() {
-		p.reportDone(n.subjectOf(created), "%s is reserved on %s: %s", created.Name, n.title(), reason)
+		p.reportDone(n.subjectOf(created), replicaReserved, created.Name, n.title(), reason)
 	} else {
-		p.reportDone(n.subjectOf(created), "%s is scheduled on %s: %s", created.Name, n.title(), reason)
+		p.reportDone(n.subjectOf(created), replicaScheduled, created.Name, n.title(), reason)
 	}
 	if old != nil {
 		s.replacements[old.ID] = r
@@ -389,13 +385,13 @@ func (s *replicaSet) finishMoves() {
 		}
 		if reason := s.replacementWait(d, r); reason != "" {
 			s.markMoving(d.placementRef)
-			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s",
+			p.reportWait(n.subjectOf(pl), staysUntilReplacementUp,
 				pl.Name, n.title(), replacement.Name, destination.title(), reason)
 			continue
 		}
 		if reason := s.removeDeparting(d, replacement.Name+" on "+destination.title()+" replaces it"); reason != "" {
 			s.markMoving(d.placementRef)
-			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
+			p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
 		}
 	}
 }
@@ -451,7 +447,7 @@ func (s *replicaSet) removeUnreplaced(d departingReplica) {
 		return // addMissing reported why it has no replacement
 	}
 	if reason := s.removeDeparting(d, "enough replicas remain"); reason != "" {
-		s.p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
+		s.p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
 	}
 }
 
@@ -469,7 +465,7 @@ func (s *replicaSet) markMoving(r placementRef) {
 	// addReplica has reported it already.
 	isReplacement := func(other api.BlueprintPlacement) bool { return other.ID == replacement.ID }
 	if parent := s.p.parentNode(destination.planned.ID); parent != nil && slices.ContainsFunc(parent.Placements, isReplacement) {
-		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists",
+		s.p.reportDone(n.subjectOf(pl), movesToExistingReplacement,
 			pl.Name, n.title(), destination.title(), replacement.Name)
 	}
 	if isLiveMove {
@@ -512,9 +508,7 @@ func (s *replicaSet) startStaying(suspended []placementRef, hasRun bool) {
 		switch {
 		case !pl.IsSuspended() || pl.IsSuspendedAfterStart() != hasRun:
 		case !hasRun && s.stoppedDataNode != "":
-			s.p.reportWait(n.subjectOf(pl),
-				"%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first",
-				pl.Name, n.title(), s.stoppedDataNode)
+			s.p.reportWait(n.subjectOf(pl), copySourceCordoned, pl.Name, n.title(), s.stoppedDataNode)
 		default:
 			s.p.startSuspended(s.mod, r)
 		}
@@ -562,12 +556,10 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 		switch {
 		case n.mustKeepPlacements(): // the node is missing or its declaration is invalid, which is already reported
 		case n.isUnapproved():
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
+			p.reportWait(n.subjectOf(pl), updateAwaitsApproval, pl.Name, n.title(), pl.Version)
 		case p.departureReason(n, pl, mod.desired) != noDeparture: // placeReplicas is already moving it
 		case len(s.staying) > mod.desired.Place.Replicas:
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
+			p.reportWait(n.subjectOf(pl), updateAwaitsScaleDown, pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)):
 			// The replica has not been verified since its last change. Its version may be at fault, and it may
 			// occupy the only spare node, so update it in place instead of waiting for a replacement.
@@ -579,12 +571,10 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 		case s.isActiveReplacement(pl):
 			// The replica is itself the replacement in an unfinished move. Replacing it now would leave the
 			// original replica of that move without a replacement.
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
+			p.reportWait(n.subjectOf(pl), updateAwaitsReplaced, pl.Name, n.title(), pl.Version)
 		case mod.updateSlots() <= 0, mod.evidence != nil && mod.evidence.postponed:
 			// The batch is full, or the replaced replicas of the previous batch still take up capacity.
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, mod.paceReason())
+			p.reportWait(n.subjectOf(pl), updateWaits, pl.Name, n.title(), pl.Version, mod.paceReason())
 		default:
 			mod.countChange()
 			replaced[r] = true
@@ -597,7 +587,7 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 			continue
 		}
 		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.reportRefusal(n.subjectOf(pl), "%s on %s stays at version %d: cannot place its replacement; %s",
+			p.reportRefusal(n.subjectOf(pl), updateLacksReplacement,
 				pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
 			continue
 		}

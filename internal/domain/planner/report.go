@@ -19,7 +19,10 @@ func (s subject) because(reason api.PlanReason) subject {
 	return s
 }
 
-func (s subject) planLine(format string, args []any) api.PlanLine {
+// render returns the text of a line of this kind.
+func (kind lineKind) render(args []any) string { return fmt.Sprintf(string(kind), args...) }
+
+func (s subject) planLine(kind lineKind, args []any) api.PlanLine {
 	return api.PlanLine{
 		Node:      s.node,
 		Disk:      s.disk,
@@ -27,36 +30,36 @@ func (s subject) planLine(format string, args []any) api.PlanLine {
 		Placement: s.placement,
 		Rollout:   s.rollout,
 		Reason:    s.reason,
-		Text:      fmt.Sprintf(format, args...),
+		Text:      kind.render(args),
 	}
 }
 
 // reportDone reports a change. The text must be in the present tense, because previews show it too.
-func (p *plan) reportDone(about subject, format string, args ...any) {
-	p.report.Done = append(p.report.Done, about.planLine(format, args))
+func (p *plan) reportDone(about subject, kind lineKind, args ...any) {
+	p.report.Done = append(p.report.Done, about.planLine(kind, args))
 }
 
 // reportWait reports a change that cannot happen yet, but will happen later without an operator's help.
-func (p *plan) reportWait(about subject, format string, args ...any) {
-	p.report.Waits = append(p.report.Waits, about.planLine(format, args))
+func (p *plan) reportWait(about subject, kind lineKind, args ...any) {
+	p.report.Waits = append(p.report.Waits, about.planLine(kind, args))
 }
 
 // reportNeed reports a wait that needs a person, which the fleet status lists as an item of the
-// given kind. The argument command is what that person should run, without the leading "muster". It is
+// kind attention. The argument command is what that person should run, without the leading "muster". It is
 // appended to the text after a colon, so the text should end with the command's purpose, as
 // in "...; to give up the data".
-func (p *plan) reportNeed(about subject, kind api.AttentionKind, command, format string, args ...any) {
-	p.report.Waits = append(p.report.Waits, about.needLine(kind, command, format, args))
+func (p *plan) reportNeed(about subject, attention api.AttentionKind, command string, kind lineKind, args ...any) {
+	p.report.Waits = append(p.report.Waits, about.needLine(attention, command, kind, args))
 }
 
 // reportAdvice is like reportNeed, but for a condition that blocks nothing. The line becomes a note.
-func (p *plan) reportAdvice(about subject, kind api.AttentionKind, command, format string, args ...any) {
-	p.report.Notes = append(p.report.Notes, about.needLine(kind, command, format, args))
+func (p *plan) reportAdvice(about subject, attention api.AttentionKind, command string, kind lineKind, args ...any) {
+	p.addNote(kind, about.needLine(attention, command, kind, args))
 }
 
-func (s subject) needLine(kind api.AttentionKind, command, format string, args []any) api.PlanLine {
-	line := s.planLine(format, args)
-	line.Attention = kind
+func (s subject) needLine(attention api.AttentionKind, command string, kind lineKind, args []any) api.PlanLine {
+	line := s.planLine(kind, args)
+	line.Attention = attention
 	line.Need = line.Text
 	line.Command = "muster " + command
 	line.Text += ": " + line.Command
@@ -64,26 +67,31 @@ func (s subject) needLine(kind api.AttentionKind, command, format string, args [
 }
 
 // reportRefusal reports a change that cannot happen until an operator acts.
-func (p *plan) reportRefusal(about subject, format string, args ...any) {
-	p.report.Refused = append(p.report.Refused, about.planLine(format, args))
+func (p *plan) reportRefusal(about subject, kind lineKind, args ...any) {
+	p.report.Refused = append(p.report.Refused, about.planLine(kind, args))
 }
 
 // refuseGuest is like reportRefusal, for a refusal that leaves the virtual machine g lost or unable to move.
-func (p *plan) refuseGuest(g *api.Guest, about subject, format string, args ...any) {
-	line := about.planLine(format, args)
+func (p *plan) refuseGuest(g *api.Guest, about subject, kind lineKind, args ...any) {
+	line := about.planLine(kind, args)
 	line.Guest = g.Name
 	p.report.Refused = append(p.report.Refused, line)
 }
 
 // reportNote reports something that is neither a change nor a wait.
-func (p *plan) reportNote(about subject, format string, args ...any) {
-	p.report.Notes = append(p.report.Notes, about.planLine(format, args))
+func (p *plan) reportNote(about subject, kind lineKind, args ...any) {
+	p.addNote(kind, about.planLine(kind, args))
+}
+
+func (p *plan) addNote(kind lineKind, line api.PlanLine) {
+	p.report.Notes = append(p.report.Notes, line)
+	p.noteKinds = append(p.noteKinds, kind)
 }
 
 // forecast gives the last of the given report lines a second text. A preview of a change's impact shows
 // that text instead of the line's normal one.
-func forecast(lines []api.PlanLine, format string, args ...any) {
-	lines[len(lines)-1].Forecast = fmt.Sprintf(format, args...)
+func forecast(lines []api.PlanLine, kind lineKind, args ...any) {
+	lines[len(lines)-1].Forecast = kind.render(args)
 }
 
 // subjectOf returns the report subject for a placement.

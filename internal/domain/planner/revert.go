@@ -102,11 +102,9 @@ func (p *plan) restoreReverted(mod *moduleState) {
 			p.stopPlacement(forCatchUp, r, "")
 			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
-			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change",
-				pl.Name, n.title(), pl.Version)
+			p.reportDone(n.subjectOf(pl), returnedAfterRevert, pl.Name, n.title(), pl.Version)
 		case pl.State != api.PlacementReserved || pl.Unverified.Restarted:
-			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it has worked there",
-				pl.Name, n.title())
+			p.reportNote(n.subjectOf(pl), staysDespiteRevert, pl.Name, n.title())
 		case mod.desired.Place.Replicas == 0:
 			p.stopPlacement(forDiscard, r, "its node reverted the change")
 		}
@@ -138,7 +136,7 @@ func (p *plan) retryReverted(mod *moduleState) {
 		case !n.revertOf(pl).Requested:
 			about := n.subjectOf(pl).because(api.PlanChangeReverted)
 			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
-				"%s on %s lacks version %d: %s; to try again",
+				revertedVersionNeedsRetry,
 				pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
 		}
 	}
@@ -163,12 +161,12 @@ func (p *plan) retryRequested(mod *moduleState) {
 			reason = p.stopPlacement(forRetry, r, "")
 		}
 		if reason != "" {
-			p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
+			p.reportWait(n.subjectOf(pl), reapplyWaits, pl.Name, n.title(), reason)
 			continue
 		}
 		pl = n.editPlacement(r.at)
 		n.noteFailingNode(pl)
-		p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its node had reverted the change", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), reappliedAfterRevert, pl.Name, n.title())
 	}
 }
 
@@ -210,8 +208,7 @@ func (p *plan) redeclareRevoked(mod *moduleState, before, after *api.UndoneVersi
 		}
 		if differs[pl.Version] && pl.InDeclaration() && !n.hasLeftFleet() {
 			n.bumpGeneration()
-			p.reportDone(n.subjectOf(pl), "%s on %s is left without the SSH keys that version %d removed",
-				pl.Name, n.title(), after.Version)
+			p.reportDone(n.subjectOf(pl), removedKeysStayRemoved, pl.Name, n.title(), after.Version)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
 	r.ProgressAt = p.input.CreatedAt
 	p.rolloutsChanged = true
 	p.reportDone(subject{module: r.Module},
-		"%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
+		rolloutStateChanged, describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
 }
 
 func describeRollout(r *api.Rollout) string { return "the " + r.Title() }
@@ -115,7 +115,7 @@ func (p *plan) beginRollouts() {
 		if mod := p.moduleStates[name]; mod == nil || mod.desired == nil && !mod.leavingDNS {
 			delete(p.moduleRollouts, name)
 			p.rolloutsChanged = true
-			p.reportDone(subject{module: name}, "module %s is no longer desired", name)
+			p.reportDone(subject{module: name}, moduleNoLongerDesired, name)
 		}
 	}
 	for _, mod := range p.order {
@@ -222,13 +222,13 @@ func (p *plan) startRollout(mod *moduleState) {
 	p.rolloutsChanged = true
 	switch {
 	case r.RollbackOf != "":
-		p.reportDone(subject{module: mod.name}, "%s is rolling back to version %d", mod.name, r.To.Version)
+		p.reportDone(subject{module: mod.name}, rollbackStarted, mod.name, r.To.Version)
 	case !r.State.Running():
-		p.reportDone(subject{module: mod.name}, "%s is %s, like the rollout that it supersedes", describeRollout(r), r.State)
+		p.reportDone(subject{module: mod.name}, rolloutStateInherited, describeRollout(r), r.State)
 	case last != nil && last.To.Version == r.To.Version && !last.To.Equal(r.To):
-		p.reportDone(subject{module: mod.name}, "%s starts: a secret changed", describeRollout(r))
+		p.reportDone(subject{module: mod.name}, secretRolloutStarted, describeRollout(r))
 	default:
-		p.reportDone(subject{module: mod.name}, "%s starts", describeRollout(r))
+		p.reportDone(subject{module: mod.name}, rolloutStarted, describeRollout(r))
 	}
 }
 
@@ -347,11 +347,9 @@ func (p *plan) detectFailures(mod *moduleState) {
 		switch {
 		case reason == "":
 		case excusesFailingNodes && p.failedAsExpected(mod, n, r.at):
-			p.reportRefusal(n.subjectOf(pl),
-				"%s on %s failed, but its node was failing before: %s", pl.Name, n.title(), reason)
+			p.reportRefusal(n.subjectOf(pl), failedOnFailingNode, pl.Name, n.title(), reason)
 		case mod.wasNotWorking(n, pl) && mod.canaryPassed() && !n.wasReverted(pl):
-			p.reportRefusal(n.subjectOf(pl),
-				"%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
+			p.reportRefusal(n.subjectOf(pl), failedAsBefore, pl.Name, n.title(), reason)
 		case failure == "":
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
 		}
@@ -380,7 +378,7 @@ func (p *plan) retryPlacement(rollout *api.Rollout, r placementRef) bool {
 	n, pl := p.resolve(r)
 	restarted := pl.Unverified.Restarted
 	if reason := p.stopPlacement(forRetry, r, ""); reason != "" {
-		p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
+		p.reportWait(n.subjectOf(pl), reapplyWaits, pl.Name, n.title(), reason)
 		return false
 	}
 	pl = n.editPlacement(r.at)
@@ -390,7 +388,7 @@ func (p *plan) retryPlacement(rollout *api.Rollout, r placementRef) bool {
 		pl.Unverified = &api.Verification{StartedAt: rollout.ResumedAt, Restarted: restarted}
 	}
 	n.noteFailingNode(pl)
-	p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), reappliedAfterResume, pl.Name, n.title())
 	return true
 }
 
@@ -548,7 +546,7 @@ func (p *plan) finishRollout(mod *moduleState) {
 		r.Deferred = deferred
 		p.rolloutsChanged = true
 		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-			p.reportDone(subject{module: mod.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
+			p.reportDone(subject{module: mod.name}, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 		}
 	}
 
@@ -574,7 +572,7 @@ func (p *plan) finishRollout(mod *moduleState) {
 			undo = "module rm"
 		}
 		p.reportRefusal(subject{module: mod.name, rollout: r.ID, reason: api.PlanRolloutHalted},
-			"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
+			moduleRolloutHalted,
 			describeRollout(r), r.Reason, mod.name, undo)
 	}
 }

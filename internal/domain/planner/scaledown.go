@@ -18,9 +18,7 @@ func (s *replicaSet) removeSurplus() {
 	for _, r := range s.removalOrder(s.staying)[:extra] {
 		n, pl := p.resolve(r)
 		if n.mustKeepPlacements() {
-			p.reportWait(n.subjectOf(pl),
-				"%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed",
-				pl.Name, n.title())
+			p.reportWait(n.subjectOf(pl), surplusAwaitsDeclaration, pl.Name, n.title())
 			continue
 		}
 		cause := forDeparture
@@ -30,7 +28,7 @@ func (s *replicaSet) removeSurplus() {
 		why := "scaling down to " + api.Count(s.mod.desired.Place.Replicas, "replica")
 		if reason := p.stopPlacement(cause, r, why); reason != "" {
 			s.mod.unremoved++
-			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
+			p.reportWait(n.subjectOf(pl), surplusRemovalWaits, pl.Name, n.title(), reason)
 			continue
 		}
 		s.staying = slices.DeleteFunc(s.staying, func(other placementRef) bool { return other == r })

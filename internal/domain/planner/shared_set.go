@@ -53,10 +53,9 @@ func (p *plan) reissuesShared() (needed bool) {
 	floors := p.sharedFloors()
 	for _, name := range sortedKeys(p.input.Parent.Shared) {
 		if floor, due := floors[name]; !due {
-			p.reportNote(subject{}, "the DNS servers keep their records from before the restore "+
-				"until no connected node is held; see muster admin recovery show")
+			p.reportNote(subject{}, dnsRecordsKeptAfterRestore)
 		} else if p.input.Parent.Shared[name].Version < floor {
-			p.reportDone(subject{}, "%s gets a version above those that the restore has lost", name)
+			p.reportDone(subject{}, versionRaisedAfterRestore, name)
 			needed = true
 		}
 	}

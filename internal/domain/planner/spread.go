@@ -131,10 +131,10 @@ func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[s
 	// Advise a move only if the planner, placing that replica anew, would pick a less crowded node.
 	if p.newChooser(mod, mod.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
 		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "module move "+pl.Name,
-			"%s has lost its spread: %s; to move one within the disruption budget", mod.name, text)
+			lostSpreadRepairable, mod.name, text)
 	} else if hasUnused { // if every group has a replica, the groups may just differ in size
 		p.reportAdvice(subject{module: mod.name}, api.AttentionSpreadLost, "machine ls",
-			"%s has lost its spread: %s, where no node can take one now; to find one that is drained, faulty or full",
+			lostSpreadLacksNode,
 			mod.name, text)
 	}
 }

@@ -206,19 +206,18 @@ func (p *plan) strayWait(nodeID string) startWait {
 	return w
 }
 
-// reportStartWait adds a line to the plan report: the formatted text, followed by the reason in w. If w
+// reportStartWait adds a line to the plan report: its last argument, after args, is the reason in w. If w
 // has a command, the line is marked as needing an operator's attention, but only once for each pair of
 // module and awaited node.
-func (p *plan) reportStartWait(about subject, w startWait, format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
+func (p *plan) reportStartWait(about subject, w startWait, kind lineKind, args ...any) {
 	need := fenceWait{about.module, w.node}
 	if w.command == "" || p.awaitedNodes[need] {
-		p.reportWait(about, "%s: %s", text, w)
+		p.reportWait(about, kind, append(args, w)...)
 		return
 	}
 	p.awaitedNodes[need] = true
 	about.node = w.node
-	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
+	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, kind, append(args, w.reason)...)
 }
 
 // holdBackAccepted keeps placements from running twice after the database was restored from a backup. A

@@ -240,11 +240,10 @@ func (p *plan) carryOut(s stop) {
 			p.pausePlacement(s.n, at)
 		case halt:
 			pl := p.suspendPlacement(s.n, at)
-			p.reportDone(s.n.subjectOf(pl),
-				"%s on %s is stopped: an operator asked for it; its capacity stays reserved", pl.Name, s.n.title())
+			p.reportDone(s.n.subjectOf(pl), stoppedOnRequest, pl.Name, s.n.title())
 		case withhold:
 			pl := p.suspendPlacement(s.n, at)
-			p.reportDone(s.n.subjectOf(pl), "%s on %s is held back: %s", pl.Name, s.n.title(), s.why)
+			p.reportDone(s.n.subjectOf(pl), placementHeldBack, pl.Name, s.n.title(), s.why)
 		case remove:
 			p.removePlacement(s.n, at, s.why)
 		}
@@ -270,7 +269,7 @@ func (p *plan) pausePlacement(n *node, at int) {
 		return
 	}
 	pl := p.suspendPlacement(n, at)
-	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the drain; its capacity stays reserved", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), stoppedForDrain, pl.Name, n.title())
 	p.markUnavailable(n)
 }
 
@@ -292,7 +291,7 @@ func (p *plan) removePlacement(n *node, at int, reason string) {
 	pl := &n.planned.Placements[at]
 	mod := p.moduleState(pl.Module)
 	counted := p.isWithdrawn(pl, api.WithdrawForRemoval) // countRemoval was already called when the placement left DNS
-	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
+	p.reportDone(n.subjectOf(pl), placementRemoved, pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
 	if !counted && !n.planned.Placements[at].Gone() {
 		mod.countRemoval(n)

@@ -187,10 +187,10 @@ func (p *plan) updateStopCheck(mod *moduleState, r placementRef) {
 	case ids == nil:
 		n.bumpGeneration()
 		n.editPlacement(r.at).StopCheck = nil
-		p.reportDone(n.subjectOf(pl), "%s on %s is no longer asked whether it may stop", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), stopCheckWithdrawn, pl.Name, n.title())
 	default:
 		check := &api.StopCheck{AskedAt: p.input.CreatedAt, Request: n.bumpGeneration(), Together: ids, Leaving: leaving}
 		n.editPlacement(r.at).StopCheck = check
-		p.reportDone(n.subjectOf(pl), "%s on %s is asked whether it may stop", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), stopCheckRequested, pl.Name, n.title())
 	}
 }

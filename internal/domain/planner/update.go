@@ -41,8 +41,7 @@ func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
-		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart",
-			pl.Name, n.title(), mod.target.Version, pl.Version)
+		p.reportDone(n.subjectOf(pl), updatedWithoutRestart, pl.Name, n.title(), mod.target.Version, pl.Version)
 		n.editPlacement(r.at).Version = mod.target.Version
 		n.bumpGeneration()
 		adopted = true
@@ -167,8 +166,7 @@ func (p *plan) updatePaused(mod *moduleState, r placementRef) {
 	if !mayUpdate || p.updateBlocker(n, pl, mod.desired) != nil {
 		return
 	}
-	p.reportDone(n.subjectOf(pl),
-		"%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), mod.target.Version)
+	p.reportDone(n.subjectOf(pl), updatedWhileStopped, pl.Name, n.title(), mod.target.Version)
 	pl = n.editPlacement(r.at)
 	p.setRevision(n, pl, mod.target)
 	n.bumpGeneration()
@@ -225,7 +223,7 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 		return // the node is missing or its declaration is invalid, which is already reported
 	}
 	wait := func(reason string) {
-		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
+		p.reportWait(n.subjectOf(pl), updateWaits, pl.Name, n.title(), pl.Version, reason)
 		if p.isWithdrawn(pl, api.WithdrawForRestart) {
 			mod.countChange() // it has left DNS, and keeps its slot in the batch while it waits
 		}
@@ -236,8 +234,7 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 		return
 	}
 	if reason := p.updateBlocker(n, pl, mod.desired); reason != nil {
-		p.reportRefusal(n.subjectOf(pl),
-			"cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), mod.desired.Version, reason)
+		p.reportRefusal(n.subjectOf(pl), nodeRejectsUpdate, pl.Name, n.title(), mod.desired.Version, reason)
 		return
 	}
 	s := stop{cause: cause, n: n, indexes: []int{r.at}}
@@ -267,10 +264,9 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	}
 	pl = n.editPlacement(r.at)
 	if pl.Version == mod.target.Version {
-		p.reportDone(n.subjectOf(pl), "%s on %s is restarted with a new secret", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), restartedForSecret, pl.Name, n.title())
 	} else {
-		p.reportDone(n.subjectOf(pl),
-			"%s on %s is updated to version %d (from %d)", pl.Name, n.title(), mod.desired.Version, pl.Version)
+		p.reportDone(n.subjectOf(pl), placementUpdated, pl.Name, n.title(), mod.desired.Version, pl.Version)
 	}
 	if hadFailed { // it was not working before, so its start does not count as a restart
 		pl.Unverified = p.newVerification(n, false)

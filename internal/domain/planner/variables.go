@@ -83,7 +83,7 @@ func (p *plan) updateVariables() {
 			continue
 		}
 		if !n.changed {
-			p.reportDone(subject{node: n.planned.ID}, "node %s has new labels or values", n.title())
+			p.reportDone(subject{node: n.planned.ID}, nodeVariablesChanged, n.title())
 		}
 		n.planned.Variables = variables
 		n.changed = true
@@ -125,8 +125,7 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 			}
 			if value == "" && required[name] {
 				value = n.planned.Variables[name]
-				p.reportNote(n.subjectOf(pl),
-					"%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
+				p.reportNote(n.subjectOf(pl), deletedLabelKept, pl.Name, n.title(), label)
 			}
 			if value != n.planned.Variables[name] && pl.InDeclaration() && !slices.Contains(inputs.pinned, name) {
 				redeclare = true
@@ -239,11 +238,11 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 		*restarting++
 	}
 	if w.reason != "" {
-		p.reportWait(n.subjectOf(pl), "%s on %s must restart for a change in %s: %s", pl.Name, n.title(), changed, w.reason)
+		p.reportWait(n.subjectOf(pl), variableRestartWaits, pl.Name, n.title(), changed, w.reason)
 		return
 	}
 	setInputs(n.editPlacement(r.at), inputs)
-	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)
+	p.reportDone(n.subjectOf(pl), restartedForVariable, pl.Name, n.title(), changed)
 }
 
 // setInputs sets pl.Inputs; pl must come from editPlacement. It also clears AbandonedPath, an

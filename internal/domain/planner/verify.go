@@ -89,7 +89,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if !n.isUnapproved() && n.input.Held && !pl.Unverified.StartedAt.IsZero() {
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
 		p.countFlap(n, at)
-		p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its node is held", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), unverifiedWhileHeld, pl.Name, n.title())
 	}
 	if m == nil || !n.isReachable() {
 		return
@@ -98,7 +98,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		if !pl.Unverified.StartedAt.IsZero() {
 			n.editPlacement(at).Unverified = &api.Verification{Restarted: pl.Unverified.Restarted}
 			p.countFlap(n, at)
-			p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its disk is locked", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), unverifiedWhileLocked, pl.Name, n.title())
 		}
 		return
 	}
@@ -113,13 +113,13 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	needsTime := !n.up[at] || period > 0
 	resumes := v.StartedAt.IsZero() || n.up[at] && isNewHealthyPeriod(&v, n.input.Seen.findPlacement(pl.ID, at))
 	if resumes && needsTime && p.isDamped(pl) {
-		p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
+		p.reportWait(n.subjectOf(pl), verificationAwaitsCalm, pl.Name, n.title(), describeFlaps(pl.Flaps))
 		return
 	}
 	if v.StartedAt.IsZero() && needsTime {
 		v.StartedAt = now
 		n.editPlacement(at).Unverified = new(v)
-		p.reportDone(n.subjectOf(pl), "%s on %s is starting: its node is reachable again", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), startingAfterReconnect, pl.Name, n.title())
 	}
 	if !n.up[at] {
 		return
@@ -130,9 +130,9 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	case period == 0 || p.input.previewSkipsWaits:
 		n.editPlacement(at).Unverified = nil
 		if pl.State != api.PlacementReserved { // markPlaced reports a reserved placement
-			p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), placementUp, pl.Name, n.title())
 		} else if n.mustKeepPlacements() {
-			p.reportDone(n.subjectOf(pl), "%s on %s is verified", pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), placementVerified, pl.Name, n.title())
 		}
 		return
 	case isNewHealthyPeriod(&v, seen):
@@ -146,10 +146,10 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		v.HealthyAt, v.HealthySince = now, seen.Since
 		due = now.Add(period)
 		n.editPlacement(at).Unverified = new(v)
-		p.reportDone(n.subjectOf(pl), "%s on %s is healthy; verifying it for %v", pl.Name, n.title(), period)
+		p.reportDone(n.subjectOf(pl), verificationStarted, pl.Name, n.title(), period)
 	case !seen.Failing && !n.probedAt(now).Before(due):
 		n.editPlacement(at).Unverified = nil
-		p.reportDone(n.subjectOf(pl), "%s on %s is verified: it stayed healthy for %v", pl.Name, n.title(), period)
+		p.reportDone(n.subjectOf(pl), verifiedAfterPeriod, pl.Name, n.title(), period)
 		return
 	}
 	if now.Before(due) {
@@ -160,7 +160,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if n.stoppedGuests != nil && n.stoppedGuests.ids[pl.Guest] { // an operator's stop of the guest needs no verification
 		return
 	}
-	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
+	p.reportWait(n.subjectOf(pl), verificationAwaitsPeriod, pl.Name, n.title(), period)
 }
 
 // isNewHealthyPeriod reports whether the agent's report on a healthy placement shows a period of health
