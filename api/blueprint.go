@@ -14,7 +14,7 @@ type BlueprintService interface {
 	Blueprints(ctx context.Context, f BlueprintFilter) (Page[BlueprintEntry], error)
 	// Blueprint returns a blueprint by number, by ID, or by the name "target".
 	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
-	// BlueprintDiff compares two blueprints. If the argument from is empty, it compares the second
+	// BlueprintDiff compares two blueprints. If the first is given as "", it compares the second
 	// blueprint with its parent.
 	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
 	// Target returns the target blueprint and whether planning is enabled.

@@ -93,7 +93,7 @@ type BooterKeys struct {
 // it is refused if it names a different booter.
 type BooterService interface {
 	// Feed returns the changes to boot records, the boot policy and approved setups that the booter
-	// has not seen. The argument after is the Seq of the previous response, or 0 to get everything.
+	// has not seen. The caller passes the Seq of the previous response, or 0 to get everything.
 	// If nothing has changed, Feed waits for a change, for at most the given duration.
 	Feed(ctx context.Context, booter string, after int64, wait time.Duration) (BooterFeed, error)
 	// ReportSightings reports boot requests seen on the network and returns the resulting boot

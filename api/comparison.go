@@ -101,8 +101,10 @@ type ComparedProperty struct {
 	UsualCount int    `json:"usual_count,omitempty"`
 	Compared   int    `json:"compared,omitempty"`
 	// Message describes a difference, or otherwise explains why Verdict is not ComparedSame.
-	Message    string      `json:"message,omitempty"`
-	Detail     string      `json:"detail,omitempty"`     // the part of Message that names missing parts
+	Message string `json:"message,omitempty"`
+	// Detail names the hardware, such as DIMMs, that has disappeared from the machine, or the slots that are
+	// empty in this machine and filled in the usual one. It is empty for other differences.
+	Detail     string      `json:"detail,omitempty"`
 	Acceptance *Acceptance `json:"acceptance,omitempty"` // only in a MachineComparison
 }
 

@@ -43,9 +43,10 @@ func (d Disk) serialIdentity() string {
 	return "serial " + normalizeField(d.Vendor) + "|" + normalizeField(d.Model) + "|" + normalizeField(d.Serial)
 }
 
-// Identities returns every identity under which the disk may have been recorded: its Identity
-// without regard to KnownAs, and its PreciseIdentity if that differs. The list is empty if the disk
-// reports only placeholders.
+// Identities returns the identifiers under which the disk may have been recorded. The first is made from
+// the disk's WWN or, if it has none, from its serial number. A disk that has both gets a second identifier,
+// which combines them (see PreciseIdentity). d.KnownAs is ignored. The list is empty if the WWN and the
+// serial number are both missing or dummy values, such as all zeros.
 func (d Disk) Identities() []string {
 	all := slices.Compact([]string{d.reportedIdentity(), d.PreciseIdentity()})
 	return slices.DeleteFunc(all, func(id string) bool { return id == "" })
@@ -86,15 +87,15 @@ func (d Disk) WithIdentity(identity string) Disk {
 	return d
 }
 
-// Matches reports whether a disk that is attached to a machine now (the argument found) can be the
-// disk that was recorded earlier as d. For a match, the Identity of d must be among the attached
-// disk's Identities, and the serial numbers must be equal if both disks have one.
-func (d Disk) Matches(found Disk) bool {
-	wantedSerial, foundSerial := normalizeField(d.Serial), normalizeField(found.Serial)
+// Matches reports whether a disk that is attached to a machine now (attachedDisk) can be the disk that
+// was recorded earlier as d. For a match, the Identity of d must be among the attached disk's
+// Identities, and the serial numbers must be equal if both disks have one.
+func (d Disk) Matches(attachedDisk Disk) bool {
+	wantedSerial, foundSerial := normalizeField(d.Serial), normalizeField(attachedDisk.Serial)
 	if wantedSerial != "" && foundSerial != "" && wantedSerial != foundSerial {
 		return false
 	}
-	return found.AnswersTo(d.Identity())
+	return attachedDisk.AnswersTo(d.Identity())
 }
 
 // DeviceKeys returns strings that identify the physical device of which an attached disk is a part.

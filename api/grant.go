@@ -30,7 +30,7 @@ type GrantService interface {
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
 	// RevokeGrant starts revoking a node's credential. The credential stops working once the
 	// grant's state is GrantRevoked. A revocation does not wait for the disruption budget, so
-	// the caller must accept the disruption by listing, in the argument confirm, each module that
+	// the caller must accept the disruption by listing, in the final arguments, each module that
 	// uses the credential on the node.
 	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
 }

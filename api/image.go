@@ -21,7 +21,7 @@ type ImageService interface {
 	// PutBlob stores the content of r, which must match digest and size (in bytes).
 	PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error
 	// AddImage stores a manifest, whose blobs must all be stored already. If another image has the
-	// same name, AddImage returns CodeConflict, unless the argument replace is true and both images
+	// same name, AddImage returns CodeConflict, unless the last argument is true and both images
 	// are of the same kind.
 	AddImage(ctx context.Context, i Image, replace bool) (Image, error)
 	// RemoveImage deletes every image with this name, or the one with this digest.

@@ -136,11 +136,11 @@ const (
 	SourceSerial   CollectionSource = "serial"
 )
 
-// Pending returns the hostname or serial number that the machine has reported and that awaits an
-// admin's acceptance, or "". The argument from selects which: SourceHostname or SourceSerial.
-func (r *Registration) Pending(from CollectionSource) string {
+// Pending returns the hostname or serial number that the machine has reported and that awaits an admin's
+// acceptance, or "". warningSource selects which: SourceHostname or SourceSerial.
+func (r *Registration) Pending(warningSource CollectionSource) string {
 	for _, w := range r.Warnings {
-		if w.Source == from {
+		if w.Source == warningSource {
 			return w.Pending
 		}
 	}

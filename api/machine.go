@@ -126,7 +126,7 @@ type Kept struct {
 func (k Kept) IsZero() bool { return k.Hostname == "" }
 
 // OfferedLabels returns the labels to propose in the plan of the machine's next setup: those of its
-// former node or, if k is zero, the argument. The argument holds the labels that an operator has
+// former node or, if k is zero, the labels passed in, which are those that an operator has
 // imported for the machine. The two sets need no merging, because the former node's labels already
 // include every change that an import has made.
 func (k Kept) OfferedLabels(imported map[string]string) map[string]string {

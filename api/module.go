@@ -9,7 +9,7 @@ import (
 
 // ModuleService manages modules and their versions. A change that is dangerous to a module, for
 // example because it would end most of the module's placements (see Impact), is refused unless the
-// caller lists the module's name in the argument confirm.
+// caller lists the module's name in the method's "confirm" argument.
 type ModuleService interface {
 	// AddModule stores a module version and, unless n.StoreOnly is set, makes it the desired
 	// version, which is the one that the planner deploys.

@@ -183,14 +183,14 @@ func (u UndoneVersion) Accepted() *UndoneVersion {
 }
 
 // Revocations returns the SSH keys that must be withheld from placements of the given module version,
-// although that version declares them. The argument declared lists the keys that the version grants.
-// If the version is older than u.Version, the result has a revocation for each of those keys that is
-// in u.RevokedKeys. Otherwise, or if u is nil, the result is nil.
-func (u *UndoneVersion) Revocations(version int64, declared []resource.Access) (all []resource.Revocation) {
+// although that version declares them. declaredKeys lists the keys that the version grants. If the
+// version is older than u.Version, the result has a revocation for each of those keys that is in
+// u.RevokedKeys. Otherwise, or if u is nil, the result is nil.
+func (u *UndoneVersion) Revocations(version int64, declaredKeys []resource.Access) (all []resource.Revocation) {
 	if u == nil || version >= u.Version {
 		return nil
 	}
-	for _, a := range declared {
+	for _, a := range declaredKeys {
 		if slices.Contains(u.RevokedKeys, a) {
 			all = append(all, resource.Revocation{Access: a, Version: u.Version})
 		}

@@ -35,16 +35,16 @@ func JoinList[S ~string](of []S) string {
 	return strings.Join(Strings(of), ", ")
 }
 
-// Count formats a quantity, as in "1 node" or "2 nodes". The argument one is the singular noun.
-// The plural adds an "s", unless the optional argument many gives an irregular form.
-func Count[N ~int | ~int64](n N, one string, many ...string) string {
+// Count formats a quantity, as in "1 node" or "2 nodes". singularNoun is the singular noun. The plural
+// adds an "s", unless the optional argument many gives an irregular form.
+func Count[N ~int | ~int64](n N, singularNoun string, many ...string) string {
 	switch {
 	case n == 1:
-		return "1 " + one
+		return "1 " + singularNoun
 	case len(many) > 0:
 		return fmt.Sprintf("%d %s", n, many[0])
 	}
-	return fmt.Sprintf("%d %ss", n, one)
+	return fmt.Sprintf("%d %ss", n, singularNoun)
 }
 
 // Times formats a frequency, as in "once" or "3 times".
@@ -55,15 +55,15 @@ func Times[N ~int | ~int64](n N) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// Mask replaces invalid UTF-8 and control or format characters in s with the given mask rune, or
-// removes them if that rune is negative. Characters that occur in the argument keep are left alone.
-func Mask(s string, mask rune, keep string) string {
+// Mask replaces invalid UTF-8 and control or format characters in s with the given mask rune, or removes
+// them if that rune is negative. Characters that occur in keptChars are left alone.
+func Mask(s string, mask rune, keptChars string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= ' ' && r <= '~' {
 			return r // printable ASCII needs no lookup in the Unicode tables
 		}
 		isUnprintable := r == utf8.RuneError || IsControlOrFormat(r)
-		if isUnprintable && !strings.ContainsRune(keep, r) {
+		if isUnprintable && !strings.ContainsRune(keptChars, r) {
 			return mask
 		}
 		return r

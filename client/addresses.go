@@ -60,9 +60,8 @@ func (f Failover) String() string {
 // user name.
 //
 // To remember addresses across restarts, supply a save callback that stores the list it is given, and
-// pass the most recently stored list as the argument saved. Both may be nil. The callback must not
-// call a Client.
-func NewAddresses(configured string, saved []string, save func([]string)) (*Addresses, error) {
+// pass the most recently stored list as savedList. Both may be nil. The callback must not call a Client.
+func NewAddresses(configured string, savedList []string, save func([]string)) (*Addresses, error) {
 	a := &Addresses{save: save}
 	for _, text := range strings.Split(configured, ",") {
 		text = strings.TrimSuffix(strings.TrimSpace(text), "/")
@@ -74,8 +73,8 @@ func NewAddresses(configured string, saved []string, save func([]string)) (*Addr
 		}
 		a.configured = append(a.configured, text)
 	}
-	saved = slices.DeleteFunc(slices.Clone(saved), func(s string) bool { return !isOrigin(s) && !slices.Contains(a.configured, s) })
-	a.list = union(saved, a.configured)
+	savedList = slices.DeleteFunc(slices.Clone(savedList), func(s string) bool { return !isOrigin(s) && !slices.Contains(a.configured, s) })
+	a.list = union(savedList, a.configured)
 	a.saved = a.list
 	return a, nil
 }

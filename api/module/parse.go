@@ -39,11 +39,11 @@ const maxVersion = 1_000_000_000_000
 // assigns the next version number.
 func ParseDraft(source string, text []byte) (Module, error) { return ParseDirectory(source, text, nil) }
 
-// ParseDirectory is like ParseDraft for the main file of a module directory (see DirectoryFile).
-// Unless the argument read is nil, each source and template_source field is replaced with the
-// content of the file that the field names.
-func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
-	return ParseWith(source, text, func(converted []byte) (Module, []resource.FieldError) { return Decode(converted, read) })
+// ParseDirectory is like ParseDraft for the main file of a module directory (see DirectoryFile). Unless
+// readFile is nil, each source and template_source field is replaced with the content of the file that
+// the field names.
+func ParseDirectory(source string, text []byte, readFile SourceReader) (Module, error) {
+	return ParseWith(source, text, func(converted []byte) (Module, []resource.FieldError) { return Decode(converted, readFile) })
 }
 
 // ParseWith is like ParseDraft, but calls the given function instead of Decode to decode and
@@ -68,16 +68,16 @@ func toJSON(text []byte) ([]byte, error) {
 	return resource.ToJSON(text)
 }
 
-// Decode decodes and validates a module written in JSON, which may omit its version. It uses the
-// argument read as ParseDirectory does. It returns as much of the module as it could decode, and
-// errors that have no line numbers.
-func Decode(text []byte, read SourceReader) (m Module, errs []resource.FieldError) {
+// Decode decodes and validates a module written in JSON, which may omit its version. It uses readFile as
+// ParseDirectory does. It returns as much of the module as it could decode, and errors that have no line
+// numbers.
+func Decode(text []byte, readFile SourceReader) (m Module, errs []resource.FieldError) {
 	errs, complete := resource.Decode(text, &m)
 	if !complete {
 		return m, errs
 	}
-	if read != nil {
-		errs = resource.Combine(errs, m.inlineSources(read))
+	if readFile != nil {
+		errs = resource.Combine(errs, m.inlineSources(readFile))
 	}
 	numbered := m // a draft may omit its version, which Validate would reject
 	numbered.Version = cmp.Or(m.Version, 1)

@@ -402,11 +402,10 @@ const (
 	LinkUp = "up"
 )
 
-// LeaseRoutes returns the value of the property LinkLeaseRoutes. The argument used says whether the
-// interface installs the routes of its DHCPv4 lease, and metric is the route metric that those routes
-// get.
-func LeaseRoutes(used bool, metric Number) string {
-	if !used {
+// LeaseRoutes returns the value of the property LinkLeaseRoutes. usesRoutes says whether the interface
+// installs the routes of its DHCPv4 lease, and metric is the route metric that those routes get.
+func LeaseRoutes(usesRoutes bool, metric Number) string {
+	if !usesRoutes {
 		return "ignored"
 	}
 	return fmt.Sprint("metric ", metric)

@@ -192,8 +192,8 @@ func (f *NetworkFile) withoutUnchecked(value any, path string) any {
 	return value
 }
 
-// restoreUnchecked undoes withoutUnchecked. It copies the keys listed in f.Unchecked from the
-// argument original to the argument into, and returns the result. Both arguments are decoded JSON
+// restoreUnchecked undoes withoutUnchecked. It copies the keys listed in f.Unchecked from its
+// second argument to its first, and returns the result. Both arguments are decoded JSON
 // values at the given path in the file.
 func (f *NetworkFile) restoreUnchecked(into, original any, path string) any {
 	if f.isUnchecked[path] {

@@ -43,7 +43,7 @@ func (c checker) in(path string) checker {
 }
 
 // A claimFunc reserves something that must be unique in the network, such as "the name eth0", for
-// the interface being validated. The argument what describes the thing to reserve. If that thing is
+// the interface being validated. The last argument describes the thing to reserve. If that thing is
 // already reserved, the function reports an error for the given field.
 type claimFunc func(report reportFunc, field, what string)
 

@@ -117,18 +117,18 @@ func digestWithValues(r Resource, values map[string]string) string {
 	return Hash(string(text))
 }
 
-// Reverting returns a copy of d in which the parts with the given IDs have the content that they had
-// in an earlier declaration, the argument before, which may be nil. The other parts keep their
-// content from d. Three things come from d even in a reverted part: credentials (the variables
-// grant_PROVIDER_PART), the placement's tasks, and resources that an unreverted part also declares.
-func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration {
-	if before == nil {
-		before = &Declaration{}
+// Reverting returns a copy of d in which the parts with the given IDs have the content that they had in
+// an earlier declaration, earlierDecl, which may be nil. The other parts keep their content from d.
+// Three things come from d even in a reverted part: credentials (the variables grant_PROVIDER_PART), the
+// placement's tasks, and resources that an unreverted part also declares.
+func (d *Declaration) Reverting(earlierDecl *Declaration, ids []string) *Declaration {
+	if earlierDecl == nil {
+		earlierDecl = &Declaration{}
 	}
-	oldParts, newParts := before.Split(), d.Split()
+	oldParts, newParts := earlierDecl.Split(), d.Split()
 	out := *d
 	out.Values = maps.Clone(d.Values)
-	out.Parts = revertEntries(d.Parts, before.Parts, ids, func(p Part) string { return p.ID })
+	out.Parts = revertEntries(d.Parts, earlierDecl.Parts, ids, func(p Part) string { return p.ID })
 
 	// Find out which parts declare each resource.
 	inKeptPart := map[Ref]bool{}       // in d, a part that is not reverted declares the resource
@@ -154,15 +154,15 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 	// A reverted part may declare a resource that earlier belonged to another part. That resource gets
 	// its earlier content too, instead of being removed. A workload marked Exclusive is still removed,
 	// because another node may be running it by now.
-	for i := range before.Resources {
-		ref := before.Resources[i].Ref()
+	for i := range earlierDecl.Resources {
+		ref := earlierDecl.Resources[i].Ref()
 		wasTakenOver := revertedPartOf[ref] != "" && !isRestored[ref] && !inKeptPart[ref]
-		if wasTakenOver && !before.Resources[i].Exclusive {
+		if wasTakenOver && !earlierDecl.Resources[i].Exclusive {
 			isRestored[ref] = true
 			out.addToPart(newParts[revertedPartOf[ref]].Part, ref)
 		}
 	}
-	out.Resources = out.mergeResources(before, func(ref Ref) (drop, restore bool) {
+	out.Resources = out.mergeResources(earlierDecl, func(ref Ref) (drop, restore bool) {
 		if inKeptPart[ref] {
 			return false, false
 		}
@@ -177,11 +177,11 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 		}
 		return id
 	}
-	out.Checks = revertEntries(d.Checks, before.Checks, ids, func(c Check) string { return partOf(c.ID) })
-	out.Workloads = revertEntries(d.Workloads, before.Workloads, ids, func(w Workload) string { return partOf(w.ID) })
-	out.ClockChecks = revertEntries(d.ClockChecks, before.ClockChecks, ids, partOf)
-	out.Exclusive = revertEntries(d.Exclusive, before.Exclusive, ids, partOf)
-	out.Commands = revertEntries(d.Commands, before.Commands, ids, func(c PlacementCommands) string { return c.ID })
+	out.Checks = revertEntries(d.Checks, earlierDecl.Checks, ids, func(c Check) string { return partOf(c.ID) })
+	out.Workloads = revertEntries(d.Workloads, earlierDecl.Workloads, ids, func(w Workload) string { return partOf(w.ID) })
+	out.ClockChecks = revertEntries(d.ClockChecks, earlierDecl.ClockChecks, ids, partOf)
+	out.Exclusive = revertEntries(d.Exclusive, earlierDecl.Exclusive, ids, partOf)
+	out.Commands = revertEntries(d.Commands, earlierDecl.Commands, ids, func(c PlacementCommands) string { return c.ID })
 	for i := range out.Commands { // tasks are the planner's current requests, so they always come from d
 		c := &out.Commands[i]
 		c.Tasks = nil
@@ -223,23 +223,23 @@ func (d *Declaration) addToPart(p Part, ref Ref) {
 	d.Parts[at].Resources = append(slices.Clip(d.Parts[at].Resources), ref)
 }
 
-// mergeResources merges the resources of d with those of an earlier declaration, the argument
-// before. For each Ref, decide says whether to drop d's resource, and whether to restore the earlier
-// resource in its place. Resources from the same declaration keep their order. The values that the
-// templates of restored files need are added to d.Values.
-func (d *Declaration) mergeResources(before *Declaration, decide func(Ref) (drop, restore bool)) []Resource {
+// mergeResources merges the resources of d with those of an earlier declaration, earlierDecl. For each
+// Ref, decide says whether to drop d's resource, and whether to restore the earlier resource in its
+// place. Resources from the same declaration keep their order. The values that the templates of restored
+// files need are added to d.Values.
+func (d *Declaration) mergeResources(earlierDecl *Declaration, decide func(Ref) (drop, restore bool)) []Resource {
 	all := []Resource{}
-	next := 0 // the first index of before.Resources that has not been considered yet
+	next := 0 // the first index of earlierDecl.Resources that has not been considered yet
 	restoreUpTo := func(end int) {
 		for ; next < end; next++ {
-			if _, restore := decide(before.Resources[next].Ref()); restore {
-				all = append(all, d.withValuesOf(before, before.Resources[next]))
+			if _, restore := decide(earlierDecl.Resources[next].Ref()); restore {
+				all = append(all, d.withValuesOf(earlierDecl, earlierDecl.Resources[next]))
 			}
 		}
 	}
-	indexAfter := make(map[Ref]int, len(before.Resources))
-	for i := range before.Resources {
-		indexAfter[before.Resources[i].Ref()] = i + 1
+	indexAfter := make(map[Ref]int, len(earlierDecl.Resources))
+	for i := range earlierDecl.Resources {
+		indexAfter[earlierDecl.Resources[i].Ref()] = i + 1
 	}
 	for i := range d.Resources {
 		ref := d.Resources[i].Ref()
@@ -250,7 +250,7 @@ func (d *Declaration) mergeResources(before *Declaration, decide func(Ref) (drop
 			all = append(all, d.Resources[i])
 		}
 	}
-	restoreUpTo(len(before.Resources))
+	restoreUpTo(len(earlierDecl.Resources))
 	return all
 }
 

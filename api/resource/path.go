@@ -16,11 +16,11 @@ var forbiddenPaths = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
-// CanAdopt reports whether a resource of kind k can take over what already exists at its path. The
-// argument found is the type of what exists there, as in FieldType. Besides its own kind, a file can
-// take over a link, a link can take over a file, and an archive can take over a directory.
-func (k Kind) CanAdopt(found string) bool {
-	existing := Kind(found)
+// CanAdopt reports whether a resource of kind k can take over what already exists at its path. foundType
+// is the type of what exists there, as in FieldType. Besides its own kind, a file can take over a link,
+// a link can take over a file, and an archive can take over a directory.
+func (k Kind) CanAdopt(foundType string) bool {
+	existing := Kind(foundType)
 	areLeaves := k.IsLeaf() && existing.IsLeaf()
 	isArchiveOverDirectory := k == KindArchive && existing == KindDirectory
 	return existing == k || areLeaves || isArchiveOverDirectory

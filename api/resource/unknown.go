@@ -93,16 +93,16 @@ func guessKind(fields map[string]json.RawMessage) (kind Kind, known bool) {
 	return "", false
 }
 
-// guessKey returns the path or name of a resource, or "". text is the JSON object in its kind field,
-// and the argument known says whether this version knows the kind.
-func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
+// guessKey returns the path or name of a resource, or "". text is the JSON object in its kind field, and
+// isKnownKind says whether this version knows the kind.
+func guessKey(kind Kind, isKnownKind bool, text json.RawMessage) (key string) {
 	if kind == KindNetwork {
 		return NetworkRef.Key()
 	}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields)
 	keyFields := []string{"path", "name"}
-	if known {
+	if isKnownKind {
 		keyFields = []string{kind.traits().keyField}
 	}
 	for _, name := range keyFields {

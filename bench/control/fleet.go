@@ -187,15 +187,15 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// waitUntil calls done at the given interval until it returns true, for at most maxWait. The
-// argument what describes the condition in errors.
-func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool) error {
+// waitUntil calls done at the given interval until it returns true, for at most maxWait. conditionText
+// describes the condition in errors.
+func (f *fleet) waitUntil(conditionText string, interval time.Duration, done func() bool) error {
 	for start := time.Now(); !done(); {
 		if time.Since(start) > maxWait {
-			return fmt.Errorf("waited %v in vain until %s", maxWait, what)
+			return fmt.Errorf("waited %v in vain until %s", maxWait, conditionText)
 		}
 		if err := f.wait(interval); err != nil {
-			return fmt.Errorf("waiting until %s: %w", what, err)
+			return fmt.Errorf("waiting until %s: %w", conditionText, err)
 		}
 	}
 	return nil

@@ -42,10 +42,10 @@ func sampleSoftware(n int, refreshed time.Time) api.Software {
 	return s
 }
 
-// measurePackages prints how many uploads the hosts make when their packages have not changed. It
-// also compares the time of a package query that matches every node with the time to list all
-// machines. The argument lists is the number of distinct package lists in the fleet.
-func measurePackages(ctx context.Context, s settings, lists int) error {
+// measurePackages prints how many uploads the hosts make when their packages have not changed. It also
+// compares the time of a package query that matches every node with the time to list all machines.
+// numLists is the number of distinct package lists in the fleet.
+func measurePackages(ctx context.Context, s settings, numLists int) error {
 	if err := raiseFileLimit(s.hosts); err != nil {
 		return err
 	}
@@ -62,9 +62,9 @@ func measurePackages(ctx context.Context, s settings, lists int) error {
 	today := time.Now().UTC()
 	if err := f.runPhases([]phase{
 		{name: "enroll", do: f.enrollAll},
-		{name: "report", do: func() error { return f.reportSoftware(lists, today.Add(-24*time.Hour), &first) }},
-		{name: "restart", do: func() error { return f.reportSoftware(lists, today.Add(-24*time.Hour), &restarted) }},
-		{name: "refresh", do: func() error { return f.reportSoftware(lists, today, &refreshed) }},
+		{name: "report", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &first) }},
+		{name: "restart", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &restarted) }},
+		{name: "refresh", do: func() error { return f.reportSoftware(numLists, today, &refreshed) }},
 		{name: "query", do: func() (err error) {
 			listing, query, err = f.timePackageQuery(s.samples)
 			return err
@@ -85,9 +85,9 @@ func measurePackages(ctx context.Context, s settings, lists int) error {
 type uploadCount struct{ requests, lists atomic.Int64 }
 
 // reportSoftware simulates a restart of each host's agent, but runs only the step that reports the
-// installed software. The argument lists is the number of distinct package lists in the fleet, and
-// refreshed is the time to report as RefreshedAt. The uploads are added to count.
-func (f *fleet) reportSoftware(lists int, refreshed time.Time, count *uploadCount) error {
+// installed software. numLists is the number of distinct package lists in the fleet, and refreshed is
+// the time to report as RefreshedAt. The uploads are added to count.
+func (f *fleet) reportSoftware(numLists int, refreshed time.Time, count *uploadCount) error {
 	return f.forEach(f.hosts, func(h *simulatedHost) error {
 		h.powerCtx = f.ctx
 		h.boot()
@@ -95,7 +95,7 @@ func (f *fleet) reportSoftware(lists int, refreshed time.Time, count *uploadCoun
 			return err
 		}
 		defer h.boot() // closes the connection
-		s := sampleSoftware(h.index%lists, refreshed)
+		s := sampleSoftware(h.index%numLists, refreshed)
 		return h.upload(s.SoftwareSummary, func() error {
 			return agent.SendSoftware(s, func(s api.Software) (api.SoftwareReceipt, error) {
 				count.requests.Add(1)

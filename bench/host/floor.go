@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 )
 
-// runFloor is the benchmark's baseline: it applies a list of files with the least
-// possible work. It stats each path, hashes each file, and writes those that are
-// missing or differ. It has no validation, ownership records, report or fsync.
-// The argument list names a file in which each line has a path, a tab and the desired content.
-func runFloor(list string) error {
-	text, err := os.ReadFile(list)
+// runFloor is the benchmark's baseline: it applies a list of files with the least possible work. It
+// stats each path, hashes each file, and writes those that are missing or differ. It has no validation,
+// ownership records, report or fsync. listFile names a file in which each line has a path, a tab and the
+// desired content.
+func runFloor(listFile string) error {
+	text, err := os.ReadFile(listFile)
 	if err != nil {
 		return err
 	}

@@ -282,7 +282,7 @@ func (b *bench) compare(ctx context.Context, c *comparison, servers []server, re
 }
 
 // measureServer starts a server, runs the workload against it once, and adds the measurements to r.
-// The argument what becomes part of the file name of the perf profile, if one is taken. The CPU
+// The "what" parameter becomes part of the file name of the perf profile, if one is taken. The CPU
 // seconds per unit of work are multiplied by scale before they are recorded.
 func (b *bench) measureServer(
 	ctx context.Context, s server, what string, r *result, ready func(server) bool, w workload, scale float64,

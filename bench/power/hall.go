@@ -63,9 +63,9 @@ func (h *hall) build(ctx context.Context, n int) error {
 }
 
 // startHealthChecks makes musterd check the health of a tenth of the machines, chosen among those with
-// working BMCs, and returns once musterd has requested the temperature sensors of each of those BMCs.
-// If the argument hang is true, each of them then answers nothing until musterd abandons that request.
-func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
+// working BMCs, and returns once musterd has requested the temperature sensors of each of those BMCs. If
+// shouldHang is true, each of them then answers nothing until musterd abandons that request.
+func (h *hall) startHealthChecks(ctx context.Context, shouldHang bool) error {
 	var waiting atomic.Int32
 	for i := 1; i < len(h.machines); i += hangingShare {
 		m, started := h.machines[i], false
@@ -76,7 +76,7 @@ func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 			}
 			started = true
 			waiting.Add(-1)
-			if hang {
+			if shouldHang {
 				return &redfish.Answer{Hang: true}
 			}
 			return nil
@@ -139,23 +139,23 @@ func (h *hall) close() {
 	}
 }
 
-// powerOff runs one round, in which one request powers the machines off. If the argument hang is
-// true, the request includes machines whose BMCs never answer. powerOff returns the longest time that
-// musterd took to power off a machine with a working BMC.
-func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
+// powerOff runs one round, in which one request powers the machines off. If includeHanging is true, the
+// request includes machines whose BMCs never answer. powerOff returns the longest time that musterd took
+// to power off a machine with a working BMC.
+func (h *hall) powerOff(ctx context.Context, includeHanging bool) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	request := api.PowerRequest{Action: api.PowerActionOff, Force: true}
 	working := map[string]bool{}
 	for _, m := range h.machines {
 		m.power.PowerOn("")
-		m.bmc.SetFaults(redfish.Faults{Hang: hang && m.hangs})
-		if hang || !m.hangs {
+		m.bmc.SetFaults(redfish.Faults{Hang: includeHanging && m.hangs})
+		if includeHanging || !m.hangs {
 			request.Machines = append(request.Machines, m.id)
 		}
 		working[m.id] = !m.hangs
 	}
-	if err := h.startHealthChecks(ctx, hang); err != nil {
+	if err := h.startHealthChecks(ctx, includeHanging); err != nil {
 		return 0, err
 	}
 	if _, err := h.admin.RequestPower(ctx, request); err != nil {
@@ -180,7 +180,7 @@ func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 			return 0, fmt.Errorf("machine %s is %s: %s", s.Name, s.State, o.Error)
 		case working[s.ID]:
 			slowest = max(slowest, o.FinishedAt.Sub(o.StartAt))
-		case hang && o.Outcome == api.PowerSucceeded:
+		case includeHanging && o.Outcome == api.PowerSucceeded:
 			return 0, fmt.Errorf("machine %s counts as off, but its BMC hangs", s.Name)
 		}
 	}

@@ -126,9 +126,9 @@ func (s *site) stopBooter(signal syscall.Signal) {
 	}
 }
 
-// await calls the given function repeatedly until it returns true or an error, or s.timeout has
-// passed. The argument what names the awaited event in the timeout's error.
-func (s *site) await(ctx context.Context, what string, done func() (bool, error)) error {
+// await calls the given function repeatedly until it returns true or an error, or s.timeout has passed.
+// eventName names the awaited event in the timeout's error.
+func (s *site) await(ctx context.Context, eventName string, done func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	for {
@@ -140,7 +140,7 @@ func (s *site) await(ctx context.Context, what string, done func() (bool, error)
 			return nil
 		}
 		if err := ctxtime.Sleep(ctx, 50*time.Millisecond); err != nil {
-			return fmt.Errorf("waiting for %s: %w", what, err)
+			return fmt.Errorf("waiting for %s: %w", eventName, err)
 		}
 	}
 }

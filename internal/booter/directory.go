@@ -219,10 +219,10 @@ func (d *Directory) quirkLoaders() []string {
 	return d.policy.QuirkLoaders()
 }
 
-// Apply updates the directory from f, a response of the change feed. The argument after is the
-// sequence number from which changes were requested. If it is 0, f is a full snapshot and replaces
-// all boot records. Apply skips records with an invalid MAC and returns those MACs.
-func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
+// Apply updates the directory from f, a response of the change feed. afterSeq is the sequence number
+// from which changes were requested. If it is 0, f is a full snapshot and replaces all boot records.
+// Apply skips records with an invalid MAC and returns those MACs.
+func (d *Directory) Apply(afterSeq int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	burnIns := make(map[string]api.BurnInOrder, len(f.BurnIns))
@@ -231,11 +231,11 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	}
 	// Records and the policy are sent only when they change. Installs, Prefetch and BurnIns are in
 	// every response, so they must be compared with their previous values.
-	hasUpdates := after == 0 || len(f.Records) > 0 || f.Policy != nil
+	hasUpdates := afterSeq == 0 || len(f.Records) > 0 || f.Policy != nil
 	sameLists := slices.Equal(d.installs, f.Installs) && slices.Equal(d.prefetch, f.Prefetch) && maps.Equal(d.burnIns, burnIns)
 	changed := hasUpdates || !sameLists || !d.live
 
-	if after == 0 {
+	if afterSeq == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
 		d.reservations = make(map[netip.Addr]dhcp.MAC, len(f.Records))
 	}

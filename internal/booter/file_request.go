@@ -79,18 +79,18 @@ func (q *fileRequest) decideLoader(file string) ([]byte, boot.Decision) {
 	return content, d
 }
 
-// record adds the request to the machine's boot trace and, if d denies it, logs the reason. The
-// argument asked is the file's name or purpose, and size is the file's length in bytes, or 0 if
-// unknown. If the file is served, the caller must call finish afterwards.
-func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
+// record adds the request to the machine's boot trace and, if d denies it, logs the reason. fileLabel is
+// the file's name or purpose, and size is the file's length in bytes, or 0 if unknown. If the file is
+// served, the caller must call finish afterwards.
+func (q *fileRequest) record(fileLabel string, d *boot.Decision, size int64) {
 	b, now := q.b, q.b.now()
-	q.asked = asked
+	q.asked = fileLabel
 	switch {
 	case q.fromMachine:
-		q.trace = b.traces.recordRequest(q.via, asked, d, q.src, size, now)
+		q.trace = b.traces.recordRequest(q.via, fileLabel, d, q.src, size, now)
 	case q.mac != dhcp.MAC{}:
 		b.counters.add(countOtherAddress)
-		b.traces.recordOther(q.via, asked, d, q.src, now)
+		b.traces.recordOther(q.via, fileLabel, d, q.src, now)
 	}
 	switch {
 	case d.Serve:
@@ -99,7 +99,7 @@ func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
 	default:
 		// Invalid requests and those from other hosts go to a log with its own rate limit, so that
 		// they cannot crowd out the denials of real machines.
-		b.faults.recordFrom(q.via, d, q.src.Addr(), asked, q.fromMachine, now)
+		b.faults.recordFrom(q.via, d, q.src.Addr(), fileLabel, q.fromMachine, now)
 	}
 }
 

@@ -397,7 +397,9 @@ func finishDownload(w http.ResponseWriter, r *http.Request, q *fileRequest, file
 	case err != nil:
 		isCut = true
 	case sent < size:
-		// A range or a response without a body may end early, unless the client has disconnected.
+		// The file was not read to its end. That is a failure if the response promised the whole file. It is
+		// normal for a range request, or for a response without a body such as 304 Not Modified, so those
+		// count as cut off only if the client has disconnected.
 		promisedWholeFile := ranges == "" && w.Header().Get("Content-Length") != ""
 		isCut = promisedWholeFile || r.Context().Err() != nil
 	}
@@ -442,9 +444,9 @@ func (w fairWriter) ReadFrom(src io.Reader) (sent int64, err error) {
 }
 
 // authorize records the request and, if d denies it, responds with the reason and returns false.
-// The argument asked names the file in the record. It must not be the URL, which may contain secrets.
-func authorize(w http.ResponseWriter, q *fileRequest, asked string, d *boot.Decision, size int64) bool {
-	q.record(asked, d, size)
+// fileLabel names the file in the record. It must not be the URL, which may contain secrets.
+func authorize(w http.ResponseWriter, q *fileRequest, fileLabel string, d *boot.Decision, size int64) bool {
+	q.record(fileLabel, d, size)
 	if !d.Serve {
 		writeError(w, http.StatusNotFound, d.Why())
 	}

@@ -106,12 +106,12 @@ func (s *imageStager) run(ctx context.Context) error {
 	}
 }
 
-// awaitChangeOrRetry waits for a change to the boot records or policy or, after a
-// failure, for the backoff delay. The argument failed counts the consecutive passes that have failed.
-func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
+// awaitChangeOrRetry waits for a change to the boot records or policy or, after a failure, for the
+// backoff delay. failedPasses counts the consecutive passes that have failed.
+func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failedPasses int) {
 	var retryDue <-chan time.Time
-	if failed > 0 {
-		retryDue = time.After(retryDelay(failed - 1))
+	if failedPasses > 0 {
+		retryDue = time.After(retryDelay(failedPasses - 1))
 	}
 	select {
 	case <-ctx.Done():

@@ -61,7 +61,7 @@ func (e *entry) succeeded() bool {
 // disk is the journal's file system. Tests replace it to simulate power failures.
 type disk interface {
 	ReadFile(path string) ([]byte, error)
-	// Append opens a file for appending. If the argument create is true, it truncates the file first.
+	// Append opens a file for appending. If the second argument is true, it truncates the file first.
 	Append(path string, create bool) (diskFile, error)
 	// Rename renames a file, replacing any file at the new path, and makes the change durable.
 	Rename(from, to string) error

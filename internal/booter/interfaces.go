@@ -157,19 +157,18 @@ func (n *hostNetwork) addFirst(l *link) {
 	}
 }
 
-// checkNetworks adds a problem for each admin network that is meant for this booter, but whose
-// machines cannot reach the booter. A network is meant for this booter if it names one of the
-// interfaces in the argument served, or if it is the only network and names no interface. Any other
-// network may belong to another booter, and becomes a problem only when one of its machines sends a
-// request here.
-func (n *hostNetwork) checkNetworks(served []link, networks []api.AdminNetwork) {
+// checkNetworks adds a problem for each admin network that is meant for this booter, but whose machines
+// cannot reach the booter. A network is meant for this booter if it names one of the interfaces in
+// servedInterfaces, or if it is the only network and names no interface. Any other network may belong to
+// another booter, and becomes a problem only when one of its machines sends a request here.
+func (n *hostNetwork) checkNetworks(servedInterfaces []link, networks []api.AdminNetwork) {
 	for _, an := range networks {
 		prefix, err := netip.ParsePrefix(an.Prefix)
 		if err != nil {
 			continue
 		}
 		isOnlyNetwork := len(networks) == 1 && an.Interface == ""
-		namesOurInterface := slices.ContainsFunc(served, func(l link) bool { return l.name == an.Interface })
+		namesOurInterface := slices.ContainsFunc(servedInterfaces, func(l link) bool { return l.name == an.Interface })
 		canReach := an.Gateway != "" || n.within(prefix, 0).IsValid()
 		if (isOnlyNetwork || namesOurInterface) && !canReach {
 			n.addProblem(unreachableFrom(prefix))
@@ -207,10 +206,10 @@ type arrival struct {
 	to    netip.Addr // the datagram's destination
 }
 
-// serverFor returns the booter address to advertise to a machine on the given network, and whether
-// the machine can reach that address. Pass the zero Prefix if the machine's network is unknown.
-// The argument routed says whether the machine has a gateway.
-func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) (server netip.Addr, reachable bool) {
+// serverFor returns the booter address to advertise to a machine on the given network, and whether the
+// machine can reach that address. Pass the zero Prefix if the machine's network is unknown. hasGateway
+// says whether the machine has a gateway.
+func (n *hostNetwork) serverFor(network netip.Prefix, hasGateway bool, via arrival) (server netip.Addr, reachable bool) {
 	if len(n.addresses) == 0 {
 		return n.main, false
 	}
@@ -218,7 +217,7 @@ func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) 
 		return a, true
 	}
 	// The booter has no address in the machine's network, or that network is unknown.
-	reachable = routed || !network.IsValid() || n.main.IsLoopback()
+	reachable = hasGateway || !network.IsValid() || n.main.IsLoopback()
 	for i := range n.addresses {
 		a := &n.addresses[i]
 		// Config.Address, which has index 0, is preferred. But a machine whose network is unknown

@@ -58,14 +58,14 @@ func newSightings(booter string, control api.BooterService, dir *Directory, log 
 		seen: map[dhcp.MAC]*sighted{}, more: make(chan struct{}, 1)}
 }
 
-// recordPacket records a DHCP request, and queues a report to the control plane unless the machine
-// was recently reported with the same architecture. q is the boot request in packet p, and d is the
-// booter's decision on it. The argument known says whether the machine has a boot record, and index
-// identifies the network interface on which the packet arrived.
-func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
+// recordPacket records a DHCP request, and queues a report to the control plane unless the machine was
+// recently reported with the same architecture. q is the boot request in packet p, and d is the booter's
+// decision on it. hasRecord says whether the machine has a boot record, and index identifies the network
+// interface on which the packet arrived.
+func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decision, hasRecord bool, index int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.entryFor(q.MAC, known, now)
+	e := s.entryFor(q.MAC, hasRecord, now)
 	if e == nil {
 		return
 	}
@@ -148,14 +148,14 @@ func (s *sightings) recordBuildArch(m dhcp.MAC, known bool, arch uint16, now tim
 	}
 }
 
-// entryFor returns a machine's entry in s.seen, and creates it if necessary. The argument known says
-// whether the machine has a boot record. If it has none, and too many such machines are tracked
-// already, the result is nil. The caller holds s.mu.
-func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
+// entryFor returns a machine's entry in s.seen, and creates it if necessary. hasRecord says whether the
+// machine has a boot record. If it has none, and too many such machines are tracked already, the result
+// is nil. The caller holds s.mu.
+func (s *sightings) entryFor(m dhcp.MAC, hasRecord bool, now time.Time) *sighted {
 	if e := s.seen[m]; e != nil {
 		return e
 	}
-	if !known {
+	if !hasRecord {
 		if s.unknown >= maxUnknownSightings {
 			s.evictUnknown(now)
 		}
@@ -165,7 +165,7 @@ func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 		}
 		s.unknown++
 	}
-	e := &sighted{Sighting: api.Sighting{MAC: m.String()}, unknown: !known}
+	e := &sighted{Sighting: api.Sighting{MAC: m.String()}, unknown: !hasRecord}
 	s.seen[m] = e
 	return e
 }

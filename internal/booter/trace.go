@@ -271,10 +271,10 @@ func (t *traces) nextSlot(m *machineTrace, via boot.Via, now time.Time) *exchang
 	return e
 }
 
-// markDue queues a machine's trace for reporting. The argument changed is false if the machine
-// only repeated a request, which is reported less often. The caller holds t.mu.
-func (t *traces) markDue(m *machineTrace, changed bool) {
-	m.changed = m.changed || changed
+// markDue queues a machine's trace for reporting. hasChanged is false if the machine only repeated a
+// request, which is reported less often. The caller holds t.mu.
+func (t *traces) markDue(m *machineTrace, hasChanged bool) {
+	m.changed = m.changed || hasChanged
 	if m.queued {
 		return
 	}
@@ -434,21 +434,21 @@ func (m *machineTrace) copyExchanges() []exchange {
 	return out
 }
 
-// toAPI converts a machine's exchanges to an api.BootTrace. The argument steps holds the machine's
-// own requests, and the argument others holds other hosts' requests for its files. Only the
-// machine's own requests set the trace's time, so that other hosts cannot make a trace look newer
-// than one that the control plane has stored.
-func (t *traces) toAPI(mac dhcp.MAC, steps, others []exchange) api.BootTrace {
-	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
-	for i := range steps {
-		s := t.toStep(&steps[i])
+// toAPI converts a machine's exchanges to an api.BootTrace. ownSteps holds the machine's own requests,
+// and otherSteps holds other hosts' requests for its files. Only the machine's own requests set the
+// trace's time, so that other hosts cannot make a trace look newer than one that the control plane has
+// stored.
+func (t *traces) toAPI(mac dhcp.MAC, ownSteps, otherSteps []exchange) api.BootTrace {
+	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(ownSteps))}
+	for i := range ownSteps {
+		s := t.toStep(&ownSteps[i])
 		b.Steps = append(b.Steps, s)
 		if s.At.After(b.At) {
 			b.At = s.At
 		}
 	}
-	for i := range others {
-		b.Others = append(b.Others, t.toStep(&others[i]))
+	for i := range otherSteps {
+		b.Others = append(b.Others, t.toStep(&otherSteps[i]))
 	}
 	return b
 }

@@ -18,15 +18,15 @@ type CA struct {
 	saved atomic.Pointer[[]byte] // the CA in the file, or else the configured CA
 }
 
-// OpenCA reads the CA file at path. The argument configured holds the CA or fingerprint from the client's
+// OpenCA reads the CA file at path. configuredCA holds the CA or fingerprint from the client's
 // configuration. The file is ignored if either has changed since the file was saved. If saving a new CA
 // fails later, the error is passed to warn.
-func OpenCA(path string, configured client.Trust, warn func(error)) *CA {
-	f := &CA{Trust: configured}
-	fingerprint, _ := api.ParseFingerprint(configured.Fingerprint) // package client reports an invalid fingerprint
+func OpenCA(path string, configuredCA client.Trust, warn func(error)) *CA {
+	f := &CA{Trust: configuredCA}
+	fingerprint, _ := api.ParseFingerprint(configuredCA.Fingerprint) // package client reports an invalid fingerprint
 	// This hash is stored in the file, to detect a change of the configured fingerprint or CA.
-	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(fingerprint), configured.CA...)))
-	f.saved.Store(&configured.CA)
+	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(fingerprint), configuredCA.CA...)))
+	f.saved.Store(&configuredCA.CA)
 	if saved := load(path, id).CA; saved != "" {
 		f.Trust.Learned = []byte(saved)
 		f.saved.Store(new(f.Trust.Learned))

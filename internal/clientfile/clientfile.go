@@ -19,9 +19,9 @@ type contents struct {
 	CA         string   `json:"ca,omitempty"`
 }
 
-// load returns the contents of the file at path. The argument configured identifies the client's current
-// configuration. The result is empty if the file is unreadable, or was saved for another configuration.
-func load(path, configured string) (saved contents) {
+// load returns the contents of the file at path. configID identifies the client's current configuration.
+// The result is empty if the file is unreadable, or was saved for another configuration.
+func load(path, configID string) (saved contents) {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return contents{}
@@ -29,7 +29,7 @@ func load(path, configured string) (saved contents) {
 	if err := json.Unmarshal(b, &saved); err != nil {
 		return contents{}
 	}
-	if saved.Configured != configured {
+	if saved.Configured != configID {
 		return contents{}
 	}
 	return saved

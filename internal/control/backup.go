@@ -42,10 +42,10 @@ type BackupSummary struct {
 // running. It does not migrate the database. If blobs are missing, it writes everything else,
 // lists the missing blobs in the summary, and does not record in the database that a backup was made.
 //
-// The archive is encrypted for the recipients in the argument to. Before writing, Backup deletes the
+// The archive is encrypted for the recipients in recipientKeys. Before writing, Backup deletes the
 // earlier archives whose age exceeds the duration keep; see backup.Prune.
-func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient, keep time.Duration) (BackupSummary, error) {
-	b := &backupJob{cfg: cfg, recipients: to}
+func Backup(ctx context.Context, cfg Config, file string, recipientKeys []age.Recipient, keep time.Duration) (BackupSummary, error) {
+	b := &backupJob{cfg: cfg, recipients: recipientKeys}
 	err := b.run(ctx, file, keep)
 	switch {
 	case errors.Is(err, db.ErrNoDatabase):

@@ -32,16 +32,16 @@ func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
 	return base64.StdEncoding.EncodeToString(signature), err
 }
 
-// VerifyTombstone reports whether the argument signed is a result of SignTombstone for the given
-// agent key, made with the key of one of the PEM certificates in ca. If so, the machine was expunged.
-func VerifyTombstone(ca []byte, key, signed string) bool {
-	return isSignedBy(ca, tombstoneDigest(KeyID(key)), signed)
+// VerifyTombstone reports whether signatureText is a result of SignTombstone for the given agent key,
+// made with the key of one of the PEM certificates in ca. If so, the machine was expunged.
+func VerifyTombstone(ca []byte, key, signatureText string) bool {
+	return isSignedBy(ca, tombstoneDigest(KeyID(key)), signatureText)
 }
 
-// isSignedBy reports whether the argument signed is a base64 ECDSA signature of the digest, made with
-// the key of one of the PEM certificates in ca.
-func isSignedBy(ca, digest []byte, signed string) bool {
-	signature, err := base64.StdEncoding.DecodeString(signed)
+// isSignedBy reports whether signatureText is a base64 ECDSA signature of the digest, made with the key
+// of one of the PEM certificates in ca.
+func isSignedBy(ca, digest []byte, signatureText string) bool {
+	signature, err := base64.StdEncoding.DecodeString(signatureText)
 	if err != nil {
 		return false
 	}

@@ -35,12 +35,12 @@ type diskWatcher struct {
 	fileSystems []*inventory.Pool
 }
 
-// pollIfDue makes the watcher look for changes, unless it did so recently. The argument up is the time since
-// boot. The agent's main loop calls pollIfDue before each long poll of the control plane, because a separate
-// timer would wake an idle agent more often.
-func (w *diskWatcher) pollIfDue(up time.Duration) {
-	if up-w.polledAt >= minStoragePollInterval {
-		w.polledAt = up
+// pollIfDue makes the watcher look for changes, unless it did so recently. sinceBoot is the time since
+// boot. The agent's main loop calls pollIfDue before each long poll of the control plane, because a
+// separate timer would wake an idle agent more often.
+func (w *diskWatcher) pollIfDue(sinceBoot time.Duration) {
+	if sinceBoot-w.polledAt >= minStoragePollInterval {
+		w.polledAt = sinceBoot
 		notify(w.polls)
 	}
 }

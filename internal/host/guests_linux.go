@@ -126,14 +126,16 @@ func (l *link) describeHypervisor() *resource.Hypervisor {
 	return h
 }
 
-// withoutOwnGuests removes the virtual machines that the agent manages from a list of unmanaged workloads.
-// The argument owned is the set of workloads that the agent has recorded as its own.
-func (l *link) withoutOwnGuests(all []api.ForeignName, owned map[resource.Ref]bool) []api.ForeignName {
+// withoutOwnGuests removes the virtual machines that the agent manages from a list of unmanaged
+// workloads. ownedWorkloads is the set of workloads that the agent has recorded as its own.
+func (l *link) withoutOwnGuests(all []api.ForeignName, ownedWorkloads map[resource.Ref]bool) []api.ForeignName {
 	guests := l.e.linuxMachine().Guests
 	return slices.DeleteFunc(all, func(w api.ForeignName) bool {
 		if w.Kind != "vm" || guests == nil {
 			return false
 		}
-		return owned[resource.NewRef(resource.KindVM, w.Name)] && !guests.IsForeign(w.Name)
+		// The agent's record is not enough, because it goes by name. IsForeign reports whether the libvirt
+		// domain that now has this name was created by someone other than muster.
+		return ownedWorkloads[resource.NewRef(resource.KindVM, w.Name)] && !guests.IsForeign(w.Name)
 	})
 }

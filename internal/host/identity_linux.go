@@ -46,12 +46,12 @@ func loadOrCreateIdentity(dir string) (credential.Identity, error) {
 }
 
 // Certify makes sure that the node has a valid certificate, and a client that uses it. It renews the
-// certificate halfway through its lifetime, or at once if the argument renew is true. If a routine renewal
-// fails, it keeps using a certificate that is still valid. If the argument rekey is true, it also replaces
-// the certificate's key pair and the agent's API key.
-func (l *link) Certify(renew, rekey bool) error {
+// certificate halfway through its lifetime, or at once if forceRenew is true. If a routine renewal
+// fails, it keeps using a certificate that is still valid. If forceRekey is true, it also replaces the
+// certificate's key pair and the agent's API key.
+func (l *link) Certify(forceRenew, forceRekey bool) error {
 	now := time.Now()
-	if renew && l.credentialReplaced() {
+	if forceRenew && l.credentialReplaced() {
 		return agent.ErrReplaced
 	}
 	saveErr := l.saveNewCA()
@@ -65,18 +65,18 @@ func (l *link) Certify(renew, rekey bool) error {
 		if err := l.activateNextKey(); err != nil {
 			return err
 		}
-		renew, rekey = false, false // if still needed, the control plane requests renewal or rotation again
+		forceRenew, forceRekey = false, false // if still needed, the control plane requests renewal or rotation again
 	}
-	if rekey && l.identity.Valid(now) {
+	if forceRekey && l.identity.Valid(now) {
 		return l.rotateKey()
 	}
-	if l.identity.Fresh(now) && !renew && !l.mustConfirmCA() {
+	if l.identity.Fresh(now) && !forceRenew && !l.mustConfirmCA() {
 		return l.connect()
 	}
 
 	err := l.renewCertificate()
 	rejected := api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)
-	certificateIsUsable := l.identity.Valid(now) && !renew && !rejected
+	certificateIsUsable := l.identity.Valid(now) && !forceRenew && !rejected
 	if err != nil && certificateIsUsable {
 		if !l.renewalOverdue {
 			validUntil := l.identity.Certificate.NotAfter.Local().Format(time.DateTime)

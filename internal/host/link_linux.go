@@ -26,9 +26,9 @@ import (
 )
 
 // runNode runs a node that has the state directory dir and receives declarations from the control plane.
-// The argument supervised says that a service manager restarts the agent when it exits, which lets the
-// agent update itself. runNode returns when ctx ends, or with one of the errors of agent.Run.
-func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
+// isSupervised says that a service manager restarts the agent when it exits, which lets the agent update
+// itself. runNode returns when ctx ends, or with one of the errors of agent.Run.
+func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupervised bool) error {
 	checkpoint := credential.LoadCheckpoint(dir)
 	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
@@ -55,7 +55,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 		return err
 	}
 	l.image = bootedImage()
-	if supervised {
+	if isSupervised {
 		if l.program, err = ownProgram(); err != nil {
 			return err
 		}

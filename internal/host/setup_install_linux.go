@@ -33,8 +33,9 @@ const (
 	// netbootFile holds the device path of the UEFI entry that booted the machine for its setup, and is
 	// empty under BIOS. It is in the cloud-init seed, and later in the state directory.
 	netbootFile = "netboot-entry"
-	// booterFile holds the URL at which the machine asks the booter what its next network boot would do,
-	// such as erase or enroll it. Like netbootFile, it is in the seed and later in the state directory.
+	// booterFile holds a URL of the booter. The agent queries that URL to learn whether the machine would be
+	// erased or enrolled if it booted from the network now. The installation puts the file in the cloud-init
+	// seed (the data for the installed system's first boot), from where it reaches the agent's state directory.
 	booterFile = "booter-url"
 	// rebootsFile, in the state directory, has a line for each reboot that was meant to netboot the machine.
 	rebootsFile = "netboot-attempts"

@@ -351,16 +351,16 @@ func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any
 	return v, nil
 }
 
-// writeCompressed writes an initrd to the given file. The initrd begins with the argument early, which is
-// empty or an uncompressed cpio archive of CPU microcode. The tree t follows as a compressed cpio archive.
-// The kernel unpacks both archives.
-func (t tree) writeCompressed(file string, early []byte, compress string) error {
+// writeCompressed writes an initrd to the given file. The initrd begins with earlyArchive, which is
+// empty or an uncompressed cpio archive of CPU microcode. The tree t follows as a compressed cpio
+// archive. The kernel unpacks both archives.
+func (t tree) writeCompressed(file string, earlyArchive []byte, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if _, err := f.Write(early); err != nil {
+	if _, err := f.Write(earlyArchive); err != nil {
 		return err
 	}
 	var z io.WriteCloser

@@ -74,8 +74,8 @@ func isBelow(module string, prefixes []string) bool {
 }
 
 // selectForInitrd returns the sorted names of the kernel modules for an initrd: those in initrdModules
-// but not in unwantedModules, those that the argument extra names, and all that they depend on.
-func (m *modules) selectForInitrd(extra []string) ([]string, error) {
+// but not in unwantedModules, those that extraModules names, and all that they depend on.
+func (m *modules) selectForInitrd(extraModules []string) ([]string, error) {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(m.path)) {
 		source := m.sourcePath(name)
@@ -93,7 +93,7 @@ func (m *modules) selectForInitrd(extra []string) ([]string, error) {
 		}
 		all = append(all, needed...)
 	}
-	for _, name := range extra {
+	for _, name := range extraModules {
 		if n := moduleName(name); m.path[n] == "" && !m.builtin[n] {
 			return nil, fmt.Errorf("cannot add module %s: kernel %s has no such module%s", name, filepath.Base(m.dir), m.hint(n))
 		}

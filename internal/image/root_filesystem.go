@@ -133,9 +133,9 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 	return append(args, sources...), packages, nil
 }
 
-// runMmdebstrap runs mmdebstrap and saves the reproducible part of its output as a compressed tar archive.
-// The argument to is the path of the archive, which is created atomically.
-func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
+// runMmdebstrap runs mmdebstrap and saves the reproducible part of its output as a compressed tar
+// archive. archivePath is the path of the archive, which is created atomically.
+func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, archivePath string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
 	cancelAsGroup(c) // lets mmdebstrap unmount and remove its temporary root after a cancellation
@@ -149,7 +149,7 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to strin
 	if err := c.Start(); err != nil {
 		return err
 	}
-	tmp := to + ".part"
+	tmp := archivePath + ".part"
 	defer os.Remove(tmp)
 	err = writeTar(tmp, false, func(w *tar.Writer) error { return normalizeTar(w, out) })
 	io.Copy(io.Discard, out) // drain the pipe so that the process can exit
@@ -162,12 +162,12 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to strin
 	if err != nil {
 		return fmt.Errorf("processing mmdebstrap output: %w", err)
 	}
-	return os.Rename(tmp, to)
+	return os.Rename(tmp, archivePath)
 }
 
-// writeTar writes a zstd-compressed tar archive. Unless the argument last is true, it omits the
-// end-of-archive marker, so that parts can be concatenated.
-func writeTar(file string, last bool, write func(*tar.Writer) error) error {
+// writeTar writes a zstd-compressed tar archive. Unless isLast is true, it omits the end-of-archive
+// marker, so that parts can be concatenated.
+func writeTar(file string, isLast bool, write func(*tar.Writer) error) error {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
@@ -182,7 +182,7 @@ func writeTar(file string, last bool, write func(*tar.Writer) error) error {
 		return err
 	}
 	end := w.Flush
-	if last {
+	if isLast {
 		end = w.Close
 	}
 	return errors.Join(end(), z.Close(), f.Close())

@@ -94,11 +94,11 @@ func ImportPlatform(p Platform) (api.Image, error) {
 
 var buildStamp = regexp.MustCompile(`^\d{8}T\d{6}Z$`)
 
-// platformName derives an image name from a build stamp, such as 20190228T233723Z. It looks for the stamp
-// first in the argument top, the directory that contains i86pc/ within the imported files, and then in the
-// base name of the imported directory or tar file (the argument from).
-func platformName(from, top string) string {
-	for _, s := range []string{top, filepath.Base(from)} {
+// platformName derives an image name from a build stamp, such as 20190228T233723Z. It looks for the
+// stamp first in topDir, the directory that contains i86pc/ within the imported files, and then in the
+// base name of the imported directory or tar file (importPath).
+func platformName(importPath, topDir string) string {
+	for _, s := range []string{topDir, filepath.Base(importPath)} {
 		for _, w := range strings.FieldsFunc(s, func(r rune) bool { return r == '-' || r == '.' || r == '/' }) {
 			if buildStamp.MatchString(w) {
 				return "smartos-" + w
@@ -191,14 +191,14 @@ func (in *platformImporter) readTar(file string) error {
 	}
 }
 
-// storePart validates and stores the file platformParts[i], whose content is read from r. The
-// argument top is the directory that contains i86pc/ within the imported files.
-func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
+// storePart validates and stores the file platformParts[i], whose content is read from r. topDir is the
+// directory that contains i86pc/ within the imported files.
+func (in *platformImporter) storePart(i int, topDir string, r io.Reader) error {
 	p := platformParts[i]
 	if _, twice := in.found[p.role]; twice {
 		return fmt.Errorf("it contains %s twice: specify a single platform", p.path)
 	}
-	in.top = top
+	in.top = topDir
 	tmp, err := os.CreateTemp(in.blobs.dir, tempPrefix)
 	if err != nil {
 		return err

@@ -12,13 +12,13 @@ import (
 // owner, and a directory under the home directory for other users.
 func Default() string { return defaultDir("/var/lib/musterd", os.Geteuid()) }
 
-// defaultDir returns the argument packaged, which is the state directory of the system package, if the
-// user with the given ID is root or owns that directory. Otherwise it returns a directory under the
-// current user's home, or the relative path "musterd" if there is no home.
-func defaultDir(packaged string, uid int) string {
+// defaultDir returns packagedDir, which is the state directory of the system package, if the user with
+// the given ID is root or owns that directory. Otherwise it returns a directory under the current user's
+// home, or the relative path "musterd" if there is no home.
+func defaultDir(packagedDir string, uid int) string {
 	var st syscall.Stat_t
-	if uid == 0 || syscall.Stat(packaged, &st) == nil && int(st.Uid) == uid {
-		return packaged
+	if uid == 0 || syscall.Stat(packagedDir, &st) == nil && int(st.Uid) == uid {
+		return packagedDir
 	}
 	home, err := os.UserHomeDir()
 	if err != nil {

@@ -25,6 +25,8 @@ func ExtendPatience(limit time.Duration) {
 	extendedPatience.Store(max(extendedPatience.Load(), int64(limit)))
 }
 
+// currentPatience returns how long a test waits for a condition before it gives up: the default, Patience,
+// or a longer timeout that a test in this process has requested with ExtendPatience.
 func currentPatience() time.Duration { return max(Patience, time.Duration(extendedPatience.Load())) }
 
 // WaitFor calls the callback until it returns true, and fails the test if that takes longer than Poll

@@ -132,14 +132,14 @@ func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 }
 
 // exportEntries writes the audit entries that match the filter, including archived ones, and returns how
-// many it wrote. The argument last is the highest sequence number to write.
-func exportEntries(ctx context.Context, f api.AuditService, filter api.AuditFilter, last int64, w io.Writer) (n int, _ error) {
+// many it wrote. lastSeq is the highest sequence number to write.
+func exportEntries(ctx context.Context, f api.AuditService, filter api.AuditFilter, lastSeq int64, w io.Writer) (n int, _ error) {
 	filter.Archived = true
 	for e, err := range api.Each(ctx, f.Audit, filter) {
 		if err != nil {
 			return n, err
 		}
-		if e.Seq > last {
+		if e.Seq > lastSeq {
 			break
 		}
 		if err := audit.WriteLine(w, e); err != nil {

@@ -106,19 +106,19 @@ func searchAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter
 	return entries, next, nil
 }
 
-// warnIncomplete tells the user how to continue a search that stopped early. The argument next is the
-// cursor at which it stopped. Nothing is printed if the search reached the end of the log, or if it
-// found filter.Limit entries and the user did not ask for a whole period with --since.
-func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, filter api.AuditFilter, found int, next string) error {
+// warnIncomplete tells the user how to continue a search that stopped early. nextCursor is the cursor at
+// which it stopped. Nothing is printed if the search reached the end of the log, or if it found
+// filter.Limit entries and the user did not ask for a whole period with --since.
+func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, filter api.AuditFilter, found int, nextCursor string) error {
 	switch {
-	case next == "" || found == filter.Limit && filter.Since == "":
+	case nextCursor == "" || found == filter.Limit && filter.Since == "":
 		return nil
 	case !filter.NewestFirst:
-		fmt.Fprintf(a.Stderr, "later entries were not searched; continue with --after %s\n", next)
+		fmt.Fprintf(a.Stderr, "later entries were not searched; continue with --after %s\n", nextCursor)
 		return nil
 	}
 	// A backward search continues with --until, so look up the time of the entry at the cursor.
-	older, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: next, Limit: 1}, NewestFirst: true})
+	older, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: nextCursor, Limit: 1}, NewestFirst: true})
 	for _, e := range older.Items {
 		fmt.Fprintf(a.Stderr, "older entries were not searched; continue with --until %s\n", e.At.UTC().Format(time.RFC3339))
 	}
@@ -148,13 +148,13 @@ func auditCells(e api.AuditEntry, wide bool) []string {
 	return []string{e.At.UTC().Format(time.DateTime), actor, action, subject, audit.Summary(e)}
 }
 
-// printAuditTable prints entries as a table. The argument complete says whether the whole log was
-// searched, which decides the message for an empty result.
-func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {
+// printAuditTable prints entries as a table. searchedAll says whether the whole log was searched, which
+// decides the message for an empty result.
+func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, searchedAll bool) error {
 	wide := a.Output == "wide" || a.Output == "csv"
 	list := cmdutil.List[api.AuditEntry]{Columns: []string{"TIME (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, Empty: "no match so far"}
 	list.Name = func(e api.AuditEntry) string { return fmt.Sprint(e.Seq) }
-	if complete {
+	if searchedAll {
 		list.Empty = "no audit entry matches all of the filters; archived entries are not searched"
 	}
 

@@ -206,11 +206,11 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	return a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNICs, ""), "NIC")
 }
 
-// buildChange returns the change that the flags of c ask for. The argument was is the current record.
-// The API replaces a record's network settings as a whole, so if a flag changes one of them, the others
-// are copied from the current record. The change then carries the record's sequence number, so that it
-// fails if the record has changed since it was read.
-func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
+// buildChange returns the change that the flags of c ask for. oldRecord is the current record. The API
+// replaces a record's network settings as a whole, so if a flag changes one of them, the others are
+// copied from the current record. The change then carries the record's sequence number, so that it fails
+// if the record has changed since it was read.
+func (o *bootFlags) buildChange(c *cobra.Command, oldRecord api.BootRecord) (api.BootChange, error) {
 	set := c.Flags().Changed
 	var b api.BootChange
 	if set("mode") {
@@ -230,7 +230,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		b.KernelArgs = new(slices.DeleteFunc(append([]string{}, o.args...), func(arg string) bool { return arg == "" }))
 	}
 	if slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname"}, set) {
-		n := cmdutil.OrZero(was.Networking)
+		n := cmdutil.OrZero(oldRecord.Networking)
 		if set("address") {
 			n.Address = o.address
 		}
@@ -243,7 +243,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		if set("hostname") {
 			n.Hostname = o.hostname
 		}
-		b.Networking, b.Seq = &n, api.ExpectSeq(was.Seq)
+		b.Networking, b.Seq = &n, api.ExpectSeq(oldRecord.Seq)
 	}
 	if set("uuid") {
 		b.AssignedUUID = &o.uuid

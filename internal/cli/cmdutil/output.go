@@ -140,11 +140,11 @@ func (a *App) PrintSecret(v any, secret, description, lostMessage, lostHint stri
 	return nil
 }
 
-// PrintHiddenCount prints how many decommissioned objects a list omits. The argument what is the
-// singular noun for them.
-func (a *App) PrintHiddenCount(n int, what string) {
+// PrintHiddenCount prints how many decommissioned objects a list omits. singularNoun is the singular
+// noun for them.
+func (a *App) PrintHiddenCount(n int, singularNoun string) {
 	if n > 0 {
-		fmt.Fprintf(a.Stderr, "%s not shown; use --all to include decommissioned ones\n", api.Count(n, what))
+		fmt.Fprintf(a.Stderr, "%s not shown; use --all to include decommissioned ones\n", api.Count(n, singularNoun))
 	}
 }
 

@@ -31,9 +31,9 @@ type Condition func(ctx context.Context) (pending string, err error)
 const temporaryErrorTimeout = 2 * time.Minute
 
 // MayPass marks a Condition's error as temporary: its cause can go away by itself, for example when an
-// agent reconnects. WaitUntil keeps waiting, and prints the text in the argument pending instead of
-// the error. It returns the error only once temporary errors have lasted for two minutes.
-func MayPass(pending string, err error) error { return &temporaryError{err, pending} }
+// agent reconnects. WaitUntil keeps waiting, and prints the text in pendingText instead of the error. It
+// returns the error only once temporary errors have lasted for two minutes.
+func MayPass(pendingText string, err error) error { return &temporaryError{err, pendingText} }
 
 type temporaryError struct {
 	error
@@ -189,20 +189,20 @@ func (w *waiter) poll(ctx context.Context) (string, error) {
 	return cmp.Or(w.stage, pending), nil
 }
 
-// printChanges prints what the condition is waiting for (the argument pending) and the detail that it
-// passed to NoteStage, each only if it has changed since the previous poll. After a long wait it also
-// prints the command that would end the wait.
-func (w *waiter) printChanges(pending string) {
+// printChanges prints what the condition is waiting for (pendingText) and the detail that it passed to
+// NoteStage, each only if it has changed since the previous poll. After a long wait it also prints the
+// command that would end the wait.
+func (w *waiter) printChanges(pendingText string) {
 	a := w.app
-	if pending != w.pending && !a.Structured() {
-		fmt.Fprintln(a.Stderr, waitingFor+display.Clean(pending))
+	if pendingText != w.pending && !a.Structured() {
+		fmt.Fprintln(a.Stderr, waitingFor+display.Clean(pendingText))
 	}
 	isNewStage := w.notes.stage != "" && w.notes.stage != w.stage
 	if isNewStage && !a.Structured() {
 		a.stages.set(waitingFor + w.notes.stage)
 		a.stages.print()
 	}
-	w.pending, w.stage = pending, w.notes.stage
+	w.pending, w.stage = pendingText, w.notes.stage
 	isNewExit := w.notes.exit.Command != "" && w.notes.exit != w.printedExit
 	if isNewExit && a.Now().Sub(w.began) >= work.LongWait {
 		a.Warn(a.Stderr, "still waiting after %s; %s", display.ExactDuration(work.LongWait), w.notes.exit)
@@ -210,10 +210,10 @@ func (w *waiter) printChanges(pending string) {
 	}
 }
 
-// WithBlocker takes a text that says what a command is waiting for (the argument pending), and appends
-// the planner's reason why the node or disk with the given ID is not making progress, if there is one.
-func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string) (string, error) {
-	return withBlocker(ctx, f, kind, id, pending, func(api.PlanLine) bool { return false })
+// WithBlocker takes a text that says what a command is waiting for (pendingText), and appends the
+// planner's reason why the node or disk with the given ID is not making progress, if there is one.
+func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pendingText string) (string, error) {
+	return withBlocker(ctx, f, kind, id, pendingText, func(api.PlanLine) bool { return false })
 }
 
 // WithPolicyBlocker is like WithBlocker, for a node that has yet to reach the state that its policy asks

@@ -84,9 +84,9 @@ func (t nftTable) rules(statements []map[string]any) (all []rule) {
 	return append(all, r)
 }
 
-// verdictMapRules returns one rule for each entry of an nftables vmap statement. The argument preceding
+// verdictMapRules returns one rule for each entry of an nftables vmap statement. precedingConditions
 // holds the conditions that come before the statement in its nftables rule.
-func (t nftTable) verdictMapRules(vmap any, preceding []condition) (all []rule) {
+func (t nftTable) verdictMapRules(vmap any, precedingConditions []condition) (all []rule) {
 	entries, _ := jsonAt(vmap, "data", "set").([]any)
 	if entries == nil {
 		// The statement refers to a named map, whose entries are not read. It may accept or drop any packet.
@@ -97,7 +97,7 @@ func (t nftTable) verdictMapRules(vmap any, preceding []condition) (all []rule) 
 		if pair, _ := entry.([]any); len(pair) == 2 { // a key and its verdict
 			verdict, _ := pair[1].(map[string]any)
 			mapped := t.rules([]map[string]any{verdict})[0]
-			mapped.conditions = slices.Concat(preceding, t.conditions(jsonAt(vmap, "key"), "==", pair[0]))
+			mapped.conditions = slices.Concat(precedingConditions, t.conditions(jsonAt(vmap, "key"), "==", pair[0]))
 			all = append(all, mapped)
 		}
 	}

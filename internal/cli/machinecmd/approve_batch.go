@@ -207,14 +207,14 @@ func printConfirmHint(w io.Writer, digest string, withData int) {
 	fmt.Fprintf(w, "to approve exactly this in a script, replace --dry-run with %s\n", flags)
 }
 
-// requireSerials returns a usage error unless the argument missing is empty. That argument lists the
-// serial numbers that --serial lacks, of machines whose disks hold data.
-func requireSerials(missing []string) error {
-	if len(missing) == 0 {
+// requireSerials returns a usage error unless missingSerials is empty. It holds the serial numbers of
+// the machines that have data on their disks but are not listed in --serial.
+func requireSerials(missingSerials []string) error {
+	if len(missingSerials) == 0 {
 		return nil
 	}
 	return cmdutil.Usagef("nothing was changed: machines with data also need their serial numbers in --serial: %s",
-		display.Clean(strings.Join(missing, ",")))
+		display.Clean(strings.Join(missingSerials, ",")))
 }
 
 // confirmBySerialFlag confirms every machine of the review without a prompt. The argument serials is the
@@ -282,9 +282,12 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 	return confirmed, nil
 }
 
-// withDataFirst moves the machines that have data to the front, and otherwise keeps the order. If two
-// machines share a serial number that --serial lists once, this order makes confirmBySerialFlag use that
-// entry for the machine with data, which cannot be approved without it.
+// withDataFirst sorts entries in place so that the machines whose disks hold data come first, and
+// otherwise keeps their order.
+//
+// A machine with data can be approved only if the operator lists its serial number in --serial, and
+// confirmBySerialFlag lets each listed number confirm only the first machine that has it. So if two machines
+// have the same serial number, the one with data must come first.
 func withDataFirst(entries []approval.Entry) []approval.Entry {
 	hasData := func(e approval.Entry) int { return min(len(e.Data), 1) } // 1 for yes, 0 for no
 	slices.SortStableFunc(entries, func(a, b approval.Entry) int { return hasData(b) - hasData(a) })

@@ -88,14 +88,14 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 	}
 }
 
-// printMachineComparison prints how a machine compares with others of its model. Unless the argument all
-// is true, the table has only the properties that display.IsNotable selects, such as those that differ.
-func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison, all bool) {
+// printMachineComparison prints how a machine compares with others of its model. Unless showAll is true,
+// the table has only the properties that display.IsNotable selects, such as those that differ.
+func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison, showAll bool) {
 	var rows [][]any
 	counts := map[api.ComparisonVerdict]int{}
 	for _, p := range m.Properties {
 		counts[p.Verdict]++
-		if !all && !display.IsNotable(m, p) {
+		if !showAll && !display.IsNotable(m, p) {
 			continue
 		}
 		var verdict any = p.Verdict

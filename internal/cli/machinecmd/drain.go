@@ -59,9 +59,9 @@ func addForceFlag(c *cobra.Command, o *api.Override) {
 
 // followDrain prints the result of a request to drain or remove a node. It adds what can delay the work:
 // other schedulers that still use the node (workload claims), and a registration that is pending or
-// disabled. With --wait, it then waits until the condition done is met. The argument before is the node
-// as it was before the request, and n is the node after it.
-func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, before api.Node, n *api.Node, done cmdutil.Condition,
+// disabled. With --wait, it then waits until the condition done is met. nodeBefore is the node as it was
+// before the request, and n is the node after it.
+func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, nodeBefore api.Node, n *api.Node, done cmdutil.Condition,
 	printResult func(io.Writer)) error {
 	claims, err := api.All(ctx, f.Claims, api.ClaimFilter{NodeID: n.ID})
 	if err != nil {
@@ -78,7 +78,7 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, before ap
 			a.Warn(w, "%s", warning)
 		}
 		if n.State != api.NodeDecommissioned {
-			configcmd.WarnHeld(a, before)
+			configcmd.WarnHeld(a, nodeBefore)
 		}
 		modulecmd.PrintClaims(a, w, claims, disks...)
 		a.PrintProgressHint(api.SubjectNode, n.Ref())

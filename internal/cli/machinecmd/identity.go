@@ -70,11 +70,11 @@ func identityLs(a *cmdutil.App) *cobra.Command {
 }
 
 // identityResolution returns a command that resolves an identity conflict with the lifecycle event e.
-// The argument meaning is help text that says what the operator asserts by running the command.
-func identityResolution(a *cmdutil.App, e api.Event, name, meaning string) *cobra.Command {
+// helpText is help text that says what the operator asserts by running the command.
+func identityResolution(a *cmdutil.App, e api.Event, name, helpText string) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " MACHINE",
-		Short:   "Resolve an identity conflict: " + meaning,
+		Short:   "Resolve an identity conflict: " + helpText,
 		Example: "  muster machine identity " + name + " 52:54:00:77:00:66",
 		RunE: cmdutil.WithResolved(a, find.Conflicts.ID, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			m, err := f.TransitionMachine(c.Context(), id, e)

@@ -63,18 +63,17 @@ func (o *remover) checkArgs(c *cobra.Command, args []string) error {
 	return nil
 }
 
-// run confirms and requests the removal of one node. The argument was holds the node's state before
-// the request.
-func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err error) {
+// run confirms and requests the removal of one node. oldState holds the node's state before the request.
+func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, oldState api.Node) (err error) {
 	ctx := c.Context()
 	r := o.request // a copy, because run is called for each of several nodes
-	change := o.describe(ctx, f, was)
+	change := o.describe(ctx, f, oldState)
 	if o.erase {
-		if r.Erase, err = planMachineErasure(ctx, o.App, f, was, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
+		if r.Erase, err = planMachineErasure(ctx, o.App, f, oldState, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
 			return err
 		}
 	}
-	earlierErasure, err := o.describeEarlierErasure(ctx, f, was)
+	earlierErasure, err := o.describeEarlierErasure(ctx, f, oldState)
 	if err != nil {
 		return err
 	}
@@ -84,11 +83,11 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	// If a removal is requested again without --keep-boot-records, keep the value of that option from
 	// the earlier request.
 	if !o.erase && !c.Flags().Changed("keep-boot-records") {
-		r.KeepBootRecords = was.KeepBootRecords
+		r.KeepBootRecords = oldState.KeepBootRecords
 	}
 
 	n, err := cmdutil.Perform(o.App, c, &change, func(ctx context.Context) (api.Node, error) {
-		return f.RemoveNode(ctx, was.ID, r)
+		return f.RemoveNode(ctx, oldState.ID, r)
 	})
 	if err != nil {
 		return err
@@ -102,7 +101,7 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	if o.erase {
 		conditions = append(conditions, machineIsErased(o.App, f, &api.NodeDetail{Node: n}))
 	}
-	return followDrain(ctx, o.App, f, was, &n, cmdutil.WaitForAll(conditions), func(w io.Writer) {
+	return followDrain(ctx, o.App, f, oldState, &n, cmdutil.WaitForAll(conditions), func(w io.Writer) {
 		result := "will be removed once it is evacuated"
 		if n.State == api.NodeDecommissioned {
 			result = "decommissioned"

@@ -196,20 +196,20 @@ func (o *settingFlags) reservoirChange(c *cobra.Command) (r api.ReservoirChange)
 	return r
 }
 
-// setOwnership adds a change of ownership to the request. The argument was holds the machine's present
+// setOwnership adds a change of ownership to the request. oldMachine holds the machine's present
 // ownership and BMC. If the machine stops belonging to the fleet, setOwnership also edits *change so
 // that the operator is warned and asked to confirm.
-func (r *settingsRequest) setOwnership(m api.MachineDetail, was api.MachinePower, to api.Ownership, change *cmdutil.Change) {
+func (r *settingsRequest) setOwnership(m api.MachineDetail, oldMachine api.MachinePower, to api.Ownership, change *cmdutil.Change) {
 	word := string(to)
 	if to == api.FleetOwned {
 		word = "fleet-owned"
 	}
 	result := "marked as " + word
-	if to == api.SharedMachine && was.Ownership != to {
+	if to == api.SharedMachine && oldMachine.Ownership != to {
 		change.Harmless = false
 		change.Warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
 	}
-	if to == api.SharedMachine && was.BMC != nil {
+	if to == api.SharedMachine && oldMachine.BMC != nil {
 		result += "; its BMC was removed"
 	}
 	r.Ownership = to

@@ -333,7 +333,10 @@ func completeClaims(ctx context.Context, f cmdutil.Fleet, req cmdutil.Completion
 	}), err
 }
 
+// completeHolders returns the shell completions for --holder: the names of the other schedulers, such as
+// kubernetes/prod, that have recorded a claim, which says that they still need a node or disk.
 func completeHolders(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	// Ended adds the claims that ended recently to the active ones. The completions have no description.
 	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: true})
 	return cmdutil.Candidates(all, func(c api.Claim) (string, string) { return c.Holder, "" }), err
 }

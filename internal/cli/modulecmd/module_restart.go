@@ -101,23 +101,23 @@ func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
 }
 
 // restartFailure returns why a placement will not complete its restart, or "" if it has or still may.
-// The argument asked describes the placement as it was when the restart was requested. p is its current
+// whenRequested describes the placement as it was when the restart was requested. p is its current
 // state, or nil if the placement has ended.
-func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
+func restartFailure(whenRequested api.RestartTarget, p *api.BlueprintPlacement) string {
 	if p == nil {
 		return "it has ended"
 	}
-	if p.ID != asked.ID {
-		// The placement is a virtual machine that has migrated to another node. asked.RestartedIn is a
+	if p.ID != whenRequested.ID {
+		// The placement is a virtual machine that has migrated to another node. whenRequested.RestartedIn is a
 		// generation of the old node's declaration, and cannot be compared with those of the new node.
-		asked.RestartedIn = 0
+		whenRequested.RestartedIn = 0
 	}
 	switch {
 	case p.RestartRequested:
 		return ""
 	case p.IsSuspended():
 		return "it has been stopped"
-	case p.RestartedIn <= asked.RestartedIn: // no declaration has ordered a restart since the request
+	case p.RestartedIn <= whenRequested.RestartedIn: // no declaration has ordered a restart since the request
 		return "the request was withdrawn"
 	}
 	return cmdutil.OrZero(p.Progress).Overdue

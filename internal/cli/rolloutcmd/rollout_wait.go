@@ -70,10 +70,11 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 }
 
 // checkReplacedVersion decides how the wait for a module version ends when the version is no longer
-// desired. It returns nil if the version's rollout completed before the version was replaced, and otherwise
-// an error. The argument started says whether the caller has seen the rollout during this wait. If not, a
-// completed rollout does not count, because it may date from an earlier deployment of the same version.
-func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
+// desired. It returns nil if the version's rollout completed before the version was replaced, and
+// otherwise an error. sawRollout says whether the caller has seen the rollout during this wait. If not,
+// a completed rollout does not count, because it may date from an earlier deployment of the same
+// version.
+func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, sawRollout bool) error {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
@@ -82,7 +83,7 @@ func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version
 		if all[i].State == api.RolloutRolledBack {
 			return rolloutFailure(all[i])
 		}
-		if all[i].State == api.RolloutCompleted && started {
+		if all[i].State == api.RolloutCompleted && sawRollout {
 			return nil
 		}
 	}

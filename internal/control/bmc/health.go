@@ -62,13 +62,13 @@ func (h *healthCheck) add(f condition.Finding) {
 }
 
 // skip records that the faults whose keys start with prefix could not be checked, because a read from
-// the BMC failed with err. The argument part names what was being read, for the message. If skip is
-// called again for the same prefix, the first message stays.
-func (h *healthCheck) skip(prefix, part string, err error) {
+// the BMC failed with err. partName names what was being read, for the message. If skip is called again
+// for the same prefix, the first message stays.
+func (h *healthCheck) skip(prefix, partName string, err error) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = errors.New("the BMC is too slow")
 	}
-	h.Unchecked[prefix] = cmp.Or(h.Unchecked[prefix], h.redact(fmt.Sprintf("cannot read %s: %v", part, err)))
+	h.Unchecked[prefix] = cmp.Or(h.Unchecked[prefix], h.redact(fmt.Sprintf("cannot read %s: %v", partName, err)))
 }
 
 // A partKind is a kind of hardware. Its value appears in the keys that identify hardware faults.

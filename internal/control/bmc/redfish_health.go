@@ -70,15 +70,15 @@ func (s ratedSystem) faultyParts() []string {
 	return slices.Sorted(maps.Keys(ratings))
 }
 
-// addRating adds a finding for a part whose Redfish status s has a bad health rating. The argument what
-// names the part, such as "the memory". The message lists the given causes and those in s.Conditions.
-func (h *healthCheck) addRating(key, what string, s status, causes []string) {
+// addRating adds a finding for a part whose Redfish status s has a bad health rating. partName names the
+// part, such as "the memory". The message lists the given causes and those in s.Conditions.
+func (h *healthCheck) addRating(key, partName string, s status, causes []string) {
 	for _, c := range s.Conditions {
 		causes = append(causes, cleanText(c.Message))
 	}
 	f := condition.Finding{
 		Key: keyHealth + key, Severity: s.severity(), Remedy: remedies[kindOther],
-		Message: fmt.Sprintf("the BMC rates %s as %s", what, describeSeverity(s.severity())),
+		Message: fmt.Sprintf("the BMC rates %s as %s", partName, describeSeverity(s.severity())),
 	}
 	if len(causes) > 0 {
 		// A change of Occurrence withdraws an operator's acknowledgement, so the fault must be acknowledged

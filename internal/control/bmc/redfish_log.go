@@ -168,27 +168,27 @@ func (w *walk) newestEntries(path string) (_ []logEntry, count int, err error) {
 }
 
 // olderEvents returns the critical events that were logged since the previous health check, but before
-// the entries in the argument newest. The argument last is the number of the last entry that the previous
-// check read, or "" on the first check, and count is the length of the log. If some entries in that gap
-// cannot be read, olderEvents adds a warning to h, except on the first check.
-func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count int, last string) ([]event, error) {
+// the entries in newestEntries. lastRead is the number of the last entry that the previous check read,
+// or "" on the first check, and count is the length of the log. If some entries in that gap cannot be
+// read, olderEvents adds a warning to h, except on the first check.
+func (w *walk) olderEvents(h *healthCheck, path string, newestEntries []logEntry, count int, lastRead string) ([]event, error) {
 	var first uint64
 	// If the last entry read has a higher number than the newest entry, the log has been cleared, and
 	// is read from its start.
-	if n, err := strconv.ParseUint(last, 10, 64); err == nil && n <= newest[len(newest)-1].number() {
+	if n, err := strconv.ParseUint(lastRead, 10, 64); err == nil && n <= newestEntries[len(newestEntries)-1].number() {
 		first = n + 1
 	}
-	before := newest[0].number()
-	if count <= len(newest) || before <= first {
+	before := newestEntries[0].number()
+	if count <= len(newestEntries) || before <= first {
 		return nil, nil
 	}
 	older, complete := w.entriesBetween(path, count, first, before)
 	if w.failure != nil {
 		return nil, w.failure
 	}
-	if !complete && last != "" {
+	if !complete && lastRead != "" {
 		h.add(condition.Finding{
-			Key: keyLog + "missed", Severity: api.SeverityWarning, OneTime: true, Occurrence: last,
+			Key: keyLog + "missed", Severity: api.SeverityWarning, OneTime: true, Occurrence: lastRead,
 			Message: "the BMC logged more events than muster could read", Remedy: "look for faults in the BMC's event log",
 		})
 	}

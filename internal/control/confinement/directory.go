@@ -102,9 +102,9 @@ func (s *Service) catchUp(r *db.ReadTx) error {
 }
 
 // readRows returns, by ID, the nodes whose latest change has an audit sequence number greater than
-// the argument after. With -1, it returns all nodes.
-func readRows(r *db.ReadTx, after int64) (map[string]nodeRow, error) {
-	return db.Map[string, nodeRow](r, changedNodesQuery, after)
+// afterSeq. With -1, it returns all nodes.
+func readRows(r *db.ReadTx, afterSeq int64) (map[string]nodeRow, error) {
+	return db.Map[string, nodeRow](r, changedNodesQuery, afterSeq)
 }
 
 func readDirectory(r *db.ReadTx) (_ *directory, err error) {

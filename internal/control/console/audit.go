@@ -307,12 +307,12 @@ var auditActions = []*action{{
 	},
 }}
 
-// compareCheckpoint checks that the audit log still has the entry that a checkpoint names, with the
-// same hash. The argument saved is the checkpoint's text. If the entry is missing or differs,
-// compareCheckpoint turns v, the result of verifying the log, into a failure.
-func compareCheckpoint(ctx context.Context, log api.AuditService, saved string, v *api.AuditVerdict) error {
+// compareCheckpoint checks that the audit log still has the entry that a checkpoint names, with the same
+// hash. savedText is the checkpoint's text. If the entry is missing or differs, compareCheckpoint turns
+// v, the result of verifying the log, into a failure.
+func compareCheckpoint(ctx context.Context, log api.AuditService, savedText string, v *api.AuditVerdict) error {
 	invalid := api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
-	c, err := checkpoint.Parse(strings.ReplaceAll(strings.TrimSpace(saved), "\r", "") + "\n")
+	c, err := checkpoint.Parse(strings.ReplaceAll(strings.TrimSpace(savedText), "\r", "") + "\n")
 	if err != nil {
 		return invalid
 	}

@@ -168,13 +168,13 @@ func bootAction(a action, build func(r *request, d *dialog, s selection[api.Boot
 	return &a
 }
 
-// setBootChange makes the dialog of s apply c to each selected boot record when it is submitted. The
-// argument done is the start of the success message, such as "Changed the image of". The dialog shows
-// the equivalent "muster boot set" command with the given flags.
-func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, flags ...string) {
+// setBootChange makes the dialog of s apply c to each selected boot record when it is submitted.
+// donePrefix is the start of the success message, such as "Changed the image of". The dialog shows the
+// equivalent "muster boot set" command with the given flags.
+func setBootChange(s selection[api.BootRecord], donePrefix string, c api.BootChange, flags ...string) {
 	r := s.dialog.request
 	s.setCommand(func(b api.BootRecord) []string { return append([]string{"boot", "set", b.MAC}, flags...) })
-	s.setRun(done, func(ctx context.Context, b api.BootRecord) error { return errorOf(r.api.SetBootRecord(ctx, b.MAC, c)) })
+	s.setRun(donePrefix, func(ctx context.Context, b api.BootRecord) error { return errorOf(r.api.SetBootRecord(ctx, b.MAC, c)) })
 }
 
 var bootRecordActions = []*action{

@@ -188,10 +188,10 @@ func (d *dialog) duration(f field) (seconds int) {
 	return int(v / time.Second)
 }
 
-// confirmation adds a field into which the operator must type the text in the argument want, and
-// returns what was typed. The argument what names that text in the label, such as "serial number".
-func (d *dialog) confirmation(what, want string) string {
-	return d.namedConfirmation("confirm", what, want)
+// confirmation adds a field into which the operator must type the text in wantText, and returns what was
+// typed. textName names that text in the label, such as "serial number".
+func (d *dialog) confirmation(textName, wantText string) string {
+	return d.namedConfirmation("confirm", textName, wantText)
 }
 
 // namedConfirmation is like confirmation, but takes the field's name, so that a dialog can have several.

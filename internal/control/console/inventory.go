@@ -128,8 +128,8 @@ func noInventory() card {
 }
 
 // inventoryHistory returns a card that lists a machine's hardware snapshots. The card also says how the
-// snapshot that the page displays (the argument shown) differs from the snapshot before it.
-func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (card, error) {
+// snapshot that the page displays (shownSnapshot) differs from the snapshot before it.
+func inventoryHistory(r *request, m api.MachineDetail, shownSnapshot api.Collection) (card, error) {
 	all, err := r.api.NodeInventories(r.ctx, m.ServerUUID)
 	if err != nil {
 		return card{}, err
@@ -142,12 +142,12 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 			Title: link("Snapshot "+number, r.changeQuery("snapshot", number)).withDetail("source: " + string(c.Source)),
 			Aside: at(c.CollectedAt),
 		}
-		if c.Number == shown.Number {
+		if c.Number == shownSnapshot.Number {
 			s.Tone, s.Title.Href = display.Busy, "" // highlight the displayed snapshot, and do not link to it
 		}
 		list = append(list, s)
 		// The list is newest first, so the predecessor is the next item, and the last item has none.
-		if c.Number != shown.Number || i+1 == len(all) {
+		if c.Number != shownSnapshot.Number || i+1 == len(all) {
 			continue
 		}
 		d, err := r.api.DiffInventory(r.ctx, m.ServerUUID, all[i+1].Number, c.Number)

@@ -86,12 +86,11 @@ func warnOfCanceledErasure(d *dialog, m api.MachineDetail) error {
 
 // showMachineErasure shows the plan for erasing a machine's disks, and returns the request that approves
 // the plan. The request's Confirm field is already filled in, so the caller must make the operator type
-// the machine's serial number. The submit button's text is the argument submit, followed by the number
-// of disks.
+// the machine's serial number. The submit button's text is submitText, followed by the number of disks.
 //
 // The list of disks goes last, so that a long list cannot push the warnings out of view. The dialog
 // displays the plan's digest, so the submission fails if the disks have changed since they were shown.
-func showMachineErasure(d *dialog, m api.MachineDetail, submit string) (*api.EraseMachineRequest, error) {
+func showMachineErasure(d *dialog, m api.MachineDetail, submitText string) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
 	if err != nil {
 		return nil, err
@@ -109,7 +108,7 @@ func showMachineErasure(d *dialog, m api.MachineDetail, submit string) (*api.Era
 	if len(skipped.Items) > 0 {
 		d.Consequences = append(d.Consequences, skipped)
 	}
-	d.Submit = submit + " " + api.Count(len(p.Disks), "disk")
+	d.Submit = submitText + " " + api.Count(len(p.Disks), "disk")
 	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}, nil
 }
 

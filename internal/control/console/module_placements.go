@@ -35,20 +35,24 @@ var moduleRestartActions = []*action{{
 	},
 }}
 
-func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done string) error {
+// buildModuleRestart fills in the dialog d, which requests or cancels the restart of all placements of the
+// module named in the URL. doneVerb, "Requested" or "Canceled", begins d.Done, the message that is shown
+// after the dialog's action has succeeded.
+func buildModuleRestart(r *request, d *dialog, restart api.RestartRequest, doneVerb string) error {
 	v, err := findModule(r, r.query("name"))
 	if err != nil {
 		return err
 	}
 	d.Subject = v.Name
-	d.Done = done + " the restart of " + v.Name
-	d.Command = command("module", "restart", v.Name, toggle("cancel", request.Cancel))
+	d.Done = doneVerb + " the restart of " + v.Name
+	d.Command = command("module", "restart", v.Name, toggle("cancel", restart.Cancel))
 	d.Run = func(ctx context.Context) error {
-		result, err := r.api.RestartModule(ctx, v.Name, request)
+		result, err := r.api.RestartModule(ctx, v.Name, restart)
+		// If some placements were left out, say so in the message, with the first as an example.
 		if len(result.Skipped) > 0 {
 			first := result.Skipped[0]
 			d.Done = fmt.Sprintf("%s the restart of %s, except for %s, such as %s: %s",
-				done, v.Name, api.Count(len(result.Skipped), "placement"), first.Name, first.Reason)
+				doneVerb, v.Name, api.Count(len(result.Skipped), "placement"), first.Name, first.Reason)
 		}
 		return err
 	}

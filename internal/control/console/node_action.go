@@ -306,17 +306,17 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	}
 }
 
-// nodeTransition returns an action that sends lifecycle event e to each selected node. The argument
-// verb names the equivalent CLI command, the argument done begins the message that reports success,
-// and the argument effect is the dialog's text.
-func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
+// nodeTransition returns an action that sends lifecycle event e to each selected node. The argument verb
+// names the equivalent CLI command, donePrefix begins the message that reports success, and the argument
+// effect is the dialog's text.
+func nodeTransition(id, label, verb string, e api.Event, donePrefix, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Operation: api.OpTransitionNode, Reason: true, DryRun: true},
 		Blocker: nodeAccepts(e),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = effect
 			s.setCommand(nodeCommand(verb))
-			s.setRun(done, func(ctx context.Context, m api.MachineDetail) error {
+			s.setRun(donePrefix, func(ctx context.Context, m api.MachineDetail) error {
 				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
 			})
 			return nil
@@ -525,11 +525,12 @@ func overrideFields(d *dialog) (o api.Override) {
 	return o
 }
 
-// overrideFor returns the override to send. In a dry run, a forced override gets a placeholder as its
-// reason, so that the dialog can show the impact before the operator has typed a reason.
+// overrideFor prepares o, the option that exempts a drain or removal from the disruption budget, for an
+// API request. The API refuses o.Force without a reason. But a dialog previews the request in a dry run
+// before the operator has typed a reason, so if ctx marks a dry run, the result has a placeholder reason.
 func overrideFor(ctx context.Context, o api.Override) api.Override {
 	if o.Force {
-		o.Reason = reasonInput{text: o.Reason}.value(ctx)
+		o.Reason = reasonInput{text: o.Reason}.value(ctx) // unchanged, except in a dry run
 	}
 	return o
 }

@@ -72,6 +72,9 @@ func placementLink(id, name string) value {
 	return link(cmp.Or(name, api.ShortID(id)), href("/placements", id))
 }
 
+// placementHealth returns a badge with a placement's health, and a line of explanation below it. If the
+// module's evacuate or forget command is in progress for the placement, the explanation is that command's
+// progress (s.HandOver). For a placement that has no health to show, the progress replaces the badge.
 func placementHealth(s api.PlacementStatus) value {
 	if s.Health == "" && s.HandOver != "" {
 		return text(s.HandOver)

@@ -198,12 +198,12 @@ func isSound(pool *inventory.Pool, identity string) bool {
 }
 
 // poolMember describes a member of an existing pool for the diagram. The disk's model and size come from
-// the first matching element of the argument adopted, which lists the node's disk records.
-func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
+// the first matching element of adoptedDisks, which lists the node's disk records.
+func poolMember(m inventory.PoolMember, adoptedDisks []api.NodeDisk) poolDisk {
 	disk := poolDisk{Name: m.Name, Size: "Unknown disk"}
-	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Is(k.Disk.Identity()) }); i >= 0 {
-		disk = newPoolDisk(adopted[i].Disk, "")
-		disk.Href = href("/disks", adopted[i].ID)
+	if i := slices.IndexFunc(adoptedDisks, func(k api.NodeDisk) bool { return m.Is(k.Disk.Identity()) }); i >= 0 {
+		disk = newPoolDisk(adoptedDisks[i].Disk, "")
+		disk.Href = href("/disks", adoptedDisks[i].ID)
 		disk.Contents = ""
 	}
 	disk.Status = value{Text: stateLabel(m.State), Badge: display.Danger}

@@ -128,10 +128,10 @@ var registrationActions = []machineAction{
 	},
 }
 
-// registrationTransition returns an action that sends lifecycle event e to a machine's registration.
-// The argument verb names the equivalent CLI subcommand. The success message is the argument done
-// followed by the machine's name. The argument effect is the text of the dialog.
-func registrationTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
+// registrationTransition returns an action that sends lifecycle event e to a machine's registration. The
+// argument verb names the equivalent CLI subcommand. The success message is donePrefix followed by the
+// machine's name. The argument effect is the text of the dialog.
+func registrationTransition(id, label, verb string, e api.Event, donePrefix, effect string) machineAction {
 	return machineAction{
 		action: action{
 			ID:          id,
@@ -151,7 +151,7 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			}
 			d.Text = effect
 			d.Command = command(verbCommand(lifecycle.Registrations, verb, m.ServerUUID)...)
-			d.Done = done + " " + m.Name
+			d.Done = donePrefix + " " + m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
 			return nil
 		},

@@ -95,10 +95,10 @@ func (d *dialog) selectedIDs() []string {
 	return slices.Compact(ids)
 }
 
-// withSelection returns the URL of another action on the objects of the current dialog. The argument
-// from is the ID of the action to which the new dialog's Back button leads, or "" for no such button.
-func (r *request) withSelection(actionID, from string) string {
-	pairs := []string{fromParam, from, listParam, r.query(listParam)}
+// withSelection returns the URL of another action on the objects of the current dialog. backActionID is
+// the ID of the action to which the new dialog's Back button leads, or "" for no such button.
+func (r *request) withSelection(actionID, backActionID string) string {
+	pairs := []string{fromParam, backActionID, listParam, r.query(listParam)}
 	for _, id := range r.URL.Query()["id"] {
 		pairs = append(pairs, "id", id)
 	}
@@ -278,12 +278,12 @@ func (s selection[T]) setCommand(args func(T) []string) {
 	s.dialog.commands, s.dialog.Command = lines, strings.Join(lines, "\n")
 }
 
-// setRun makes the dialog, when it is submitted, call the function request for each object. With
-// several objects, a failure does not stop the others, and the dialog lists the failures afterwards.
-// The argument done is the past-tense verb that begins the message about the result.
-func (s selection[T]) setRun(done string, request func(context.Context, T) error) {
+// setRun makes the dialog, when it is submitted, call the function request for each object. With several
+// objects, a failure does not stop the others, and the dialog lists the failures afterwards. doneVerb is
+// the past-tense verb that begins the message about the result.
+func (s selection[T]) setRun(doneVerb string, request func(context.Context, T) error) {
 	d := s.dialog
-	d.Done = done + " " + d.Subject
+	d.Done = doneVerb + " " + d.Subject
 	d.Run = func(ctx context.Context) error {
 		if len(s.items) == 1 {
 			return request(ctx, s.items[0])
@@ -299,7 +299,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 			}
 		}
 		if len(failures) > 0 {
-			d.Done = fmt.Sprintf("%s %d of %s", done, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
+			d.Done = fmt.Sprintf("%s %d of %s", doneVerb, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
 			d.Result = append(d.Result, notice{
 				Tone:  display.Danger,
 				Title: d.Done + ". These failed:",

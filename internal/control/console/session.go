@@ -136,9 +136,9 @@ func requireSignIn(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, withQuery("/signin", "next", r.URL.RequestURI()), http.StatusSeeOther)
 }
 
-// startSession stores the token in the browser's cookies, and redirects to the path in the argument
-// next, or to "/" if that path is not on this site.
-func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Token, next string) {
+// startSession stores the token in the browser's cookies, and redirects to the path in nextPath, or to
+// "/" if that path is not on this site.
+func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Token, nextPath string) {
 	cookie := newCookie(r, sessionCookie)
 	cookie.Value = t.Token
 	cookie.MaxAge = int(t.ExpiresAt.Sub(c.now()).Seconds())
@@ -149,7 +149,7 @@ func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Tok
 		device.MaxAge = int(deviceCookieTTL.Seconds())
 		http.SetCookie(w, device)
 	}
-	http.Redirect(w, r, localPath(next), http.StatusSeeOther)
+	http.Redirect(w, r, localPath(nextPath), http.StatusSeeOther)
 }
 
 func endSession(w http.ResponseWriter, r *http.Request) { deleteCookie(w, r, sessionCookie) }

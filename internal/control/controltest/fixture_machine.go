@@ -60,12 +60,12 @@ func LoadMachine(t testing.TB, s *Fixture, uuid string) (st lifecycle.State, m *
 	return m.State(), m
 }
 
-// WantLifecycleState checks that the stored state of a machine equals the state that the lifecycle
-// rules produce when they apply the events to the starting state, which is the argument before.
-// f says which preconditions of the transitions hold.
-func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
+// WantLifecycleState checks that the stored state of a machine equals the state that the lifecycle rules
+// produce when they apply the events to the starting state, which is startState. f says which
+// preconditions of the transitions hold.
+func WantLifecycleState(t testing.TB, s *Fixture, startState lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
 	t.Helper()
-	want := before
+	want := startState
 	for _, e := range events {
 		var err error
 		// -1 applies the event to the machine itself, not to one of its disks or boot records.

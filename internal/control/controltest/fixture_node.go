@@ -86,7 +86,7 @@ func SampleDeclaration(t testing.TB, motd string) resource.Declaration {
 {"file": {"path": "/etc/secret", "content": "`+FileSecret+`", "secret": true}}]}`)))
 }
 
-// SampleReport returns an agent's report on applying generation 1 of its declaration. The argument at
+// SampleReport returns an agent's report on applying generation 1 of its declaration. The first argument
 // is the report's time, as an offset from StartTime.
 func SampleReport(at time.Duration, o resource.Outcome, lines ...resource.Line) resource.Report {
 	return resource.Report{Generation: 1, Trigger: "timer", Started: StartTime.Add(at), Finished: StartTime.Add(at), Version: "1", Outcome: o, Lines: lines}
@@ -114,7 +114,7 @@ func ExerciseLink(t testing.TB, s *Fixture, node string) {
 }
 
 // NodeAuditActions returns the actions of the audit entries about a node whose sequence numbers are
-// greater than the argument after.
+// greater than the given number.
 func NodeAuditActions(t testing.TB, s *Fixture, node string, after int64) (actions []string) {
 	t.Helper()
 	for _, e := range Must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Subject: store.NodeSubject(node)})) {

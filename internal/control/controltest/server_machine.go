@@ -196,11 +196,11 @@ func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	return b
 }
 
-// Complete reports a successful setup. The argument others lists the MAC addresses of additional
-// NICs that the booter saw.
-func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
+// Complete reports a successful setup. otherMACs lists the MAC addresses of additional NICs that the
+// booter saw.
+func (m *BareMachine) Complete(b setup.Bundle, otherMACs ...string) error {
 	return m.Server.Booter.SetupComplete(m.Server.Context(), m.UUID, api.SetupOutcome{
-		Attempt: b.Attempt, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Attempt), MACs: append(others, m.MAC)})
+		Attempt: b.Attempt, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Attempt), MACs: append(otherMACs, m.MAC)})
 }
 
 // TokenRequest issues a token and returns a request that redeems it for machine n.

@@ -59,10 +59,13 @@ func (c *Clock) Step() time.Duration {
 // was set, either of the two may be the correct time.
 func (c *Clock) Latest() time.Time { return c.Now().Add(max(c.Offset(), 0)) }
 
-// SetClockFloor tells the control plane's clock the latest time that is known to have passed. If the
-// clock started at an earlier time, it follows the next correction of the system clock instead of
-// ignoring it. A clock starts too early if its server has no battery-backed clock and starts musterd
-// before NTP has set the time.
+// SetClockFloor lets musterd recover from having started while the system time was too early, as happens
+// on a server that boots without knowing the time and starts musterd before NTP has set it.
+//
+// musterd keeps its own time in c.Clock, which starts at the system time and normally does not follow
+// when the system time jumps. SetClockFloor gives c.Clock a floor: a time that has certainly passed,
+// according to the database. If c.Clock is behind the floor, it does follow once the system time is set
+// to the floor or later.
 func (c *Core) SetClockFloor(ctx context.Context) error {
 	if c.Clock.Simulated() {
 		return nil

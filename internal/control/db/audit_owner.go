@@ -17,7 +17,9 @@ type ownedType struct {
 	// the subject's ID is itself the node ID or server UUID, and needs no lookup.
 	table, id string
 	link      string // the column by which the table nodes is joined: node_id or server_uuid
-	isWork    bool   // the subject is work that runs on a machine, and not a part of the machine
+	// isWork is set for placements and rollouts, which run on a machine but, unlike its disks or NICs, do not
+	// describe the machine itself. MachineSubjects leaves these types out.
+	isWork bool
 }
 
 // ownedTypes is the definition of what belongs to a node. Any other subject concerns the whole fleet.

@@ -85,12 +85,14 @@ type auditSource struct {
 	first     int64 // the lowest sequence number that the caller may see
 }
 
-// auditSources chooses the indexes from which the candidates for q are read. No audit entry is in two
-// of the sources.
+// auditSources returns the SQL conditions with which the search q reads the audit log. Each condition can
+// be answered from one database index. Together they select every entry that may match q, and the caller
+// then applies q's other filters. No entry meets two of the conditions, so none is read twice.
 func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource, _ error) {
 	switch {
 	case len(q.Subjects) > 0:
 		for _, subject := range q.Subjects {
+			// An operator who is limited to some nodes may see only the later entries about a subject, or none.
 			first, err := d.FirstVisible(ctx, subject)
 			if err != nil {
 				return nil, err
@@ -101,6 +103,8 @@ func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource
 		}
 		return all, nil
 	case q.Actor != "":
+		// Select what the actor did, and what others did at the actor's request. The test for an empty
+		// requested_by looks redundant, but lets the database use the partial index audit_by_requester.
 		return []auditSource{
 			{condition: "actor = $1", args: []any{q.Actor}},
 			{condition: "requested_by <> '' AND requested_by = $1", args: []any{q.Actor}},
@@ -109,7 +113,7 @@ func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource
 		// The condition must have the same text as that of the partial index audit_of_people.
 		return []auditSource{{condition: "substr(actor, 1, 9) = 'operator:'"}}, nil
 	}
-	return []auditSource{{}}, nil
+	return []auditSource{{}}, nil // no index helps, so read the whole log
 }
 
 // An auditSearch is the state of one call of SearchAudit, with its read transaction.
@@ -122,8 +126,8 @@ type auditSearch struct {
 	first, end int64 // the sequence numbers to examine; end is exclusive, and 0 means unbounded
 }
 
-// run returns up to limit matching entries. The argument after is the cursor at which to start.
-func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
+// run returns up to limit matching entries. startCursor is the cursor at which to start.
+func (s auditSearch) run(startCursor string, limit int) (page AuditPage, err error) {
 	// Turn the period into a range of sequence numbers, widened because times can be out of order.
 	if s.first, err = s.seqAt(s.query.Since, -auditDisorder); err != nil {
 		return page, err
@@ -132,13 +136,13 @@ func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 		return page, err
 	}
 	if s.within == nil {
-		return s.scan(after, limit)
+		return s.scan(startCursor, limit)
 	}
-	end, more, err := s.narrow(after)
+	end, more, err := s.narrow(startCursor)
 	if err != nil {
 		return page, err
 	}
-	page, err = s.scan(after, limit)
+	page, err = s.scan(startCursor, limit)
 	if page.Next == "" { // the narrowed range is exhausted, so the next page starts at its end
 		page.End = api.AfterSeq(end).After
 		if more {

@@ -35,7 +35,7 @@ type engine interface {
 	dialect() goose.Dialect
 	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
 	rewritePlaceholders(text string) string
-	// beginWriteSQL returns the statement that starts a write transaction. If the argument slow is
+	// beginWriteSQL returns the statement that starts a write transaction. If its argument is
 	// true, other replicas wait longer before they abort the transaction as stalled; see slowStalledAfter.
 	beginWriteSQL(slow bool) string
 	classifyError(err error) errorClass

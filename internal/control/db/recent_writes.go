@@ -157,15 +157,15 @@ func (c *writeConn) noteWrite(q *Query, args []any) {
 	}
 }
 
-// saveRecentWrite adds a row for the current commit to recent_writes. The argument changed is false if the
-// commit wrote only bookkeeping, such as last-seen times. Such a commit gets no row, unless it wrote to
-// one of watchedTables.
+// saveRecentWrite adds a row for the current commit to recent_writes. hasChanges is false if the commit
+// wrote only bookkeeping, such as last-seen times. Such a commit gets no row, unless it wrote to one of
+// watchedTables.
 //
 // The new row's number is the previous row's plus the count of keys in written, so the difference of two
 // numbers tells about how many keys lie between them. Write transactions run one at a time, so the
 // numbers follow the order of commits.
-func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
-	if !changed && len(written) == 0 {
+func saveRecentWrite(t *Tx, written RowKeys, hasChanges bool) error {
+	if !hasChanges && len(written) == 0 {
 		return nil
 	}
 	var count, number int64
@@ -179,7 +179,7 @@ func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Get(addWriteQuery, []any{count, changed, string(text)}, &number); err != nil {
+	if _, err := t.Get(addWriteQuery, []any{count, hasChanges, string(text)}, &number); err != nil {
 		return err
 	}
 	crossedStep := number/pruneStep != (number-count)/pruneStep

@@ -28,7 +28,7 @@ func Fields[T any](of *T) any { return fieldsDest{reflect.ValueOf(of).Elem()} }
 
 type fieldsDest struct{ row reflect.Value }
 
-// JSON returns a Scan destination that decodes a column of JSON text. The argument points to the
+// JSON returns a Scan destination that decodes a column of JSON text. The caller passes a pointer to the
 // value that receives the result. NULL leaves that value unchanged.
 func JSON(into any) any { return jsonDest{into} }
 

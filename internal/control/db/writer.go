@@ -377,8 +377,8 @@ func (w *groupWriter) begin() error {
 }
 
 // end commits the transaction, or rolls it back if no job wrote. The argument chain is the new head of
-// the audit log. The argument changed is true if a job wrote more than bookkeeping such as last-seen times.
-func (w *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
+// the audit log. hasChanges is true if a job wrote more than bookkeeping such as last-seen times.
+func (w *groupWriter) end(chain auditHead, wrote, hasChanges bool) (outcomeUnknown bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
 	c := w.conn
@@ -390,14 +390,14 @@ func (w *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 		return false, err
 	}
 	audited := slices.ContainsFunc(w.audited, func(e api.AuditEntry) bool { return !api.IsRefusalSubject(e.Subject) })
-	if err = saveRecentWrite(&Tx{ctx: ctx, conn: c}, c.written, changed || audited); err != nil {
+	if err = saveRecentWrite(&Tx{ctx: ctx, conn: c}, c.written, hasChanges || audited); err != nil {
 		return false, err
 	}
 	if err = w.db.checkUsable(); err != nil {
 		return false, err
 	}
 	err = c.execSimple(ctx, "COMMIT")
-	if changed {
+	if hasChanges {
 		w.db.changes.Add(1) // count the change even after an error: the commit may have succeeded
 	}
 	if err != nil {

@@ -161,16 +161,16 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 	return t.RetryOwnDeclaration(m.Node.ID)
 }
 
-// checkBaseGeneration prevents lost updates. base is the generation on which an operator's edit is based,
-// or 0 to skip the check. The argument own is the stored declaration that the edit would replace. The
+// checkBaseGeneration prevents lost updates. base is the generation on which an operator's edit is
+// based, or 0 to skip the check. storedDecl is the stored declaration that the edit would replace. The
 // result is a conflict if that declaration is newer than base, or if generation base does not exist yet.
-func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, base int64) error {
+func checkBaseGeneration(t *store.Tx, n api.Node, storedDecl store.OwnDeclarationRow, base int64) error {
 	newest, err := store.FindLatestGeneration(t, n.ID)
 	if err != nil {
 		return err
 	}
-	newest = max(newest, own.Generation)
-	isCurrent := own.Generation <= base && base <= newest
+	newest = max(newest, storedDecl.Generation)
+	isCurrent := storedDecl.Generation <= base && base <= newest
 	if base == 0 || isCurrent {
 		return nil
 	}

@@ -14,10 +14,10 @@ import (
 )
 
 // checkNotTaken checks the resources that an operator declares directly on node n, which are given in
-// the argument own. It returns an error if one of them needs a port or a disk that one of the node's
+// directResources. It returns an error if one of them needs a port or a disk that one of the node's
 // placements in blueprint b uses.
-func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own) error {
-	disks, err := store.FindOwnDisks(t, n.ID, own)
+func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, directResources blueprint.Own) error {
+	disks, err := store.FindOwnDisks(t, n.ID, directResources)
 	if err != nil {
 		return err
 	}
@@ -26,7 +26,7 @@ func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own)
 		if m == nil || p.Gone() {
 			continue
 		}
-		if ref, port := own.PortConflict(m, p.Port); ref != "" {
+		if ref, port := directResources.PortConflict(m, p.Port); ref != "" {
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s publishes port %s, which %s uses; choose another port",
 				n.Title(), ref, port, p.Name)
 		}

@@ -37,10 +37,10 @@ func finishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) er
 	return nil
 }
 
-// recordReplacement records that disk d has replaced disk old in the pool. The argument synced says
-// whether the pool has finished copying data to d. Until it has, d stays marked as replacing the old
-// disk, because the agent still has work to do.
-func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
+// recordReplacement records that disk d has replaced disk old in the pool. isSynced says whether the
+// pool has finished copying data to d. Until it has, d stays marked as replacing the old disk, because
+// the agent still has work to do.
+func recordReplacement(t *store.Tx, d, old api.NodeDisk, isSynced bool) error {
 	m, err := t.LoadMachineByNode(d.NodeID)
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 			return err
 		}
 	}
-	if synced {
+	if isSynced {
 		// Attribute the audit entry to whoever requested the replacement.
 		cause, err := db.FindCause(t, "disk/"+old.ID, hardware.ActionReplaceDisk, "")
 		if err != nil {

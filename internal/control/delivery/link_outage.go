@@ -96,10 +96,10 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	return all, err
 }
 
-// recordOutage stores the start of a node's outage, and audits the change. The argument since is a
-// time.Time, or nil to end the outage.
-func recordOutage(t *store.Tx, node string, since any, action string, d db.Detail) error {
-	if err := t.UpdateOne(setOutageQuery, node, since); err != nil {
+// recordOutage stores the start of a node's outage, and audits the change. outageStart is a time.Time,
+// or nil to end the outage.
+func recordOutage(t *store.Tx, node string, outageStart any, action string, d db.Detail) error {
+	if err := t.UpdateOne(setOutageQuery, node, outageStart); err != nil {
 		return err
 	}
 	_, err := t.Audit(action, store.NodeSubject(node), d)

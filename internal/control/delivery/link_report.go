@@ -305,16 +305,16 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	return at, title, true, json.Unmarshal(document, v)
 }
 
-// SetLinkOwnedJSON stores the complete list of resources that the calling agent manages. The argument list
-// is a []resource.Owned encoded as JSON, and count is the number of its elements.
-func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {
+// SetLinkOwnedJSON stores the complete list of resources that the calling agent manages. ownedJSON is a
+// []resource.Owned encoded as JSON, and count is the number of its elements.
+func (op Operations) SetLinkOwnedJSON(ctx context.Context, ownedJSON string, count int) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
 	}
 	if count > 2*resource.MaxResources {
 		return api.Invalid("owned", "an agent may own at most %d resources", 2*resource.MaxResources)
 	}
-	return op.saveEncodedMirror(ctx, op.Now(), op.by, store.OwnedMirror, list, nil)
+	return op.saveEncodedMirror(ctx, op.Now(), op.by, store.OwnedMirror, ownedJSON, nil)
 }
 
 // LinkOwnedJSON returns what SetLinkOwnedJSON stored for the calling node, or an empty list.

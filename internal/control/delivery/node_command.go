@@ -132,10 +132,10 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 	})
 }
 
-// hasStaleBooter reports whether a booter has yet to apply the latest change to a node's
-// boot records. It ignores booters that have stopped, that serve none of the machine's networks, or
-// whose last contact is older than the argument since.
-func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.Time) (stale bool, err error) {
+// hasStaleBooter reports whether a booter has yet to apply the latest change to a node's boot records.
+// It ignores booters that have stopped, that serve none of the machine's networks, or whose last contact
+// is older than cutoffTime.
+func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, cutoffTime time.Time) (stale bool, err error) {
 	err = s.Snapshot(ctx, "reading the booters' positions", func(r *db.ReadTx) error {
 		stale = false
 		var seq int64
@@ -161,7 +161,7 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 		booters = slices.DeleteFunc(booters, func(b api.BooterStatus) bool { return elsewhere[b.Booter] })
 		confirmations, err := s.BooterConfirmations(r, seq)
 		stale = slices.ContainsFunc(confirmations, func(c api.BooterConfirmation) bool {
-			if c.Confirmed || c.LastSeen.Before(since) {
+			if c.Confirmed || c.LastSeen.Before(cutoffTime) {
 				return false
 			}
 			return slices.ContainsFunc(booters, func(b api.BooterStatus) bool {

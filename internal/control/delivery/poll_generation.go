@@ -75,7 +75,10 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll a
 		return 0, nil, err
 	}
 	if !h.Held {
-		if !h.Unchecked { // otherwise the next poll must be checked against the database again
+		// Caching the generation lets the node's later polls skip CheckHold. They must not skip it while
+		// h.Unchecked is set, which means that CheckHold has yet to compare the node's list of WireGuard
+		// peers with the restored database.
+		if !h.Unchecked {
 			s.generations.set(by.NodeID, h.Issued)
 		}
 		return reported, refusal, nil

@@ -16,14 +16,14 @@ const (
 	missedTurnPause = 10 * time.Second
 )
 
-// checkInTurn waits for a turn in the queue that all nodes share, and then calls Check. One change can wake
-// the long polls of many agents, and without the queue their database queries would crowd out operators and
-// the planner. The argument ends is the time at which the poll should return.
+// checkInTurn waits for a turn in the queue that all nodes share, and then calls Check. One change can
+// wake the long polls of many agents, and without the queue their database queries would crowd out
+// operators and the planner. returnAt is the time at which the poll should return.
 //
 // A poll that gets no turn receives only updates of the DNS zone and the overlay's peers, which need no query,
 // and its node stays connected. A poll that must ask its agent for a health probe skips the queue, because the
 // planner can use the probe's result only within seconds of having asked for it.
-func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
+func (q *Poll) checkInTurn(ctx context.Context, returnAt time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
 	if err := q.saveProbeAnswer(ctx); err != nil {
 		return a, false, err
 	}
@@ -33,7 +33,7 @@ func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkRespo
 	q.missedTurn = false
 	if !q.handle.IsProbeWanted() {
 		queue, node := q.service.FleetQueue, q.by.NodeID
-		if queue.Acquire(ctx, node, min(ratelimit.TurnTimeout, time.Until(ends)+maxTurnOvertime)) != nil {
+		if queue.Acquire(ctx, node, min(ratelimit.TurnTimeout, time.Until(returnAt)+maxTurnOvertime)) != nil {
 			q.missedTurn = true
 			a = api.LinkResponse{Shared: q.sharedUpdates(), NextSeconds: nextPollSeconds()}
 			return a, len(a.Shared) > 0, nil

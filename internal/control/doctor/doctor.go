@@ -90,21 +90,21 @@ func okCheck(format string, args ...any) api.DoctorCheck {
 	return api.DoctorCheck{Status: api.CheckOK, Message: fmt.Sprintf(format, args...)}
 }
 
-// warningCheck returns a warning with a formatted message. The argument next tells the operator what to do.
-func warningCheck(next, format string, args ...any) api.DoctorCheck {
-	return api.DoctorCheck{Status: api.CheckWarning, Message: fmt.Sprintf(format, args...), Next: next}
+// warningCheck returns a warning with a formatted message. nextStep tells the operator what to do.
+func warningCheck(nextStep, format string, args ...any) api.DoctorCheck {
+	return api.DoctorCheck{Status: api.CheckWarning, Message: fmt.Sprintf(format, args...), Next: nextStep}
 }
 
-// failedCheck returns a failure with a formatted message. The argument next tells the operator what to do.
-func failedCheck(next, format string, args ...any) api.DoctorCheck {
-	return api.DoctorCheck{Status: api.CheckFailed, Message: fmt.Sprintf(format, args...), Next: next}
+// failedCheck returns a failure with a formatted message. nextStep tells the operator what to do.
+func failedCheck(nextStep, format string, args ...any) api.DoctorCheck {
+	return api.DoctorCheck{Status: api.CheckFailed, Message: fmt.Sprintf(format, args...), Next: nextStep}
 }
 
 // maxFindings is the number of findings that one check describes.
 const maxFindings = 3
 
 // summarize combines the findings of a check into one result, which has the status of the worst finding
-// and describes up to maxFindings findings, worst first. Without findings, it returns the argument ok.
+// and describes up to maxFindings findings, worst first. Without findings, it returns its second argument.
 func summarize(findings []api.DoctorCheck, ok api.DoctorCheck) api.DoctorCheck {
 	if len(findings) == 0 {
 		return ok

@@ -230,10 +230,10 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	return erasing[d.PreciseIdentity()], err
 }
 
-// erasureBlocker returns the reason why d must not be erased, or "". It runs at the approval,
-// and again whenever the agent starts or resumes the erasure. The argument removing is true if the
-// approval also removes the disk from service; it is then no obstacle that d is still in service.
-func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
+// erasureBlocker returns the reason why d must not be erased, or "". It runs at the approval, and again
+// whenever the agent starts or resumes the erasure. alsoRemoves is true if the approval also removes the
+// disk from service; it is then no obstacle that d is still in service.
+func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, alsoRemoves bool) (string, error) {
 	if m.CheckNodeActive() != nil {
 		return "the node has left the fleet, so no agent can erase it; " +
 			"to erase all disks of its machine, run muster machine erase " + m.Node.ID, nil
@@ -260,7 +260,7 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 		return reason, nil
 	}
 	switch {
-	case removing:
+	case alsoRemoves:
 		return "", nil
 	case d.InService() && d.Record.Policy == api.DiskPolicyInService:
 		return "it is in service; to remove it and then erase it, use muster disk remove --erase", nil

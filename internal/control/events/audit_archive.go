@@ -286,7 +286,7 @@ func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.Au
 			return v, err
 		}
 		// Each archive must begin where the previous archive ended, and the final archive must equal the
-		// argument newest.
+		// one that the caller passed as the newest.
 		isContiguous := len(next) > 0 && next[0].First == v.VerifiedTo+1
 		if !isContiguous || (next[0].Last >= newest.Last && next[0] != newest) {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1

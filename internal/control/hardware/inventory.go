@@ -101,8 +101,8 @@ func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.
 }
 
 // DiffInventory compares two hardware snapshots of a node's machine, given by their numbers. A
-// number of 0 selects a default: the newest snapshot for the argument to, and an earlier snapshot for
-// the argument from (see defaultDiffRange).
+// number of 0 selects a default: the newest snapshot in place of the second number, and an earlier
+// snapshot in place of the first (see defaultDiffRange).
 func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
 	if to == 0 || from == 0 {
 		all, err := s.NodeInventories(ctx, nodeID)

@@ -221,10 +221,10 @@ func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	return i, err
 }
 
-// SaveImage stores a manifest whose digest and blobs the caller has verified. If the argument replace
-// is true, the new image may take over the name of an existing image. Boot records and policies that
-// refer to the old image keep using it, because they store its digest.
-func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image, replace bool) (api.Image, error) {
+// SaveImage stores a manifest whose digest and blobs the caller has verified. If mayReplace is true, the
+// new image may take over the name of an existing image. Boot records and policies that refer to the old
+// image keep using it, because they store its digest.
+func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image, mayReplace bool) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
 		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
@@ -251,7 +251,7 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 			// The image was replaced earlier, and now takes its name back.
 			added.Replaced = false
 		}
-		if err := checkImageName(t, i, replace); err != nil {
+		if err := checkImageName(t, i, mayReplace); err != nil {
 			return err
 		}
 		manifest, err := json.Marshal(added)

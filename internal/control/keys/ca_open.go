@@ -83,10 +83,10 @@ func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
 	return all, nil
 }
 
-// NewStoredCA creates a version of the CA, in the form in which it is stored. Its lifetime counts from the
-// argument latest, an upper bound of the current time, so that a slow clock does not shorten it.
-func NewStoredCA(version int64, latest time.Time) (store.Authority, error) {
-	ca, err := pki.NewCA(version, latest)
+// NewStoredCA creates a version of the CA, in the form in which it is stored. Its lifetime counts from
+// latestNow, an upper bound of the current time, so that a slow clock does not shorten it.
+func NewStoredCA(version int64, latestNow time.Time) (store.Authority, error) {
+	ca, err := pki.NewCA(version, latestNow)
 	if err != nil {
 		return store.Authority{}, err
 	}

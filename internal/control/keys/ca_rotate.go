@@ -18,7 +18,7 @@ SELECT node_id, hostname FROM nodes WHERE ca_version < $1 AND state <> 'decommis
 SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
 )
 
-// isRotating reports whether the previous version of the CA is still trusted. The argument lists the
+// isRotating reports whether the previous version of the CA is still trusted. The given slice holds the
 // CA's versions, oldest first.
 func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil

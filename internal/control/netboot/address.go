@@ -204,10 +204,10 @@ func booterAddresses(from db.Querier) (all []string, err error) {
 }
 
 // usage counts the pool's used and free addresses. The map used has every address that is in use, with
-// the network of its boot record, or "" if it has none. The argument unannounced is the number of this
-// pool's addresses that are held by NICs with no identified machine.
-func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
-	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
+// the network of its boot record, or "" if it has none. numUnannounced is the number of this pool's
+// addresses that are held by NICs with no identified machine.
+func (p addressPool) usage(used map[netip.Addr]string, numUnannounced int) api.NetworkUsage {
+	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: numUnannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
 		switch {
 		case p.contains(at) && !p.excluded[at]:

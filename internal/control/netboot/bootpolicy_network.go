@@ -22,13 +22,13 @@ func networkAt(networks []api.AdminNetwork, address string) *api.AdminNetwork {
 	return nil
 }
 
-// newNames maps the name of each old network to the name of the new network that has the same
-// prefix. It leaves out an old network whose prefix is not among the new networks (the argument next).
-func newNames(old, next []api.AdminNetwork) map[string]string {
+// newNames maps the name of each old network to the name of the new network that has the same prefix. It
+// leaves out an old network whose prefix is not among the new networks (newNetworks).
+func newNames(old, newNetworks []api.AdminNetwork) map[string]string {
 	newName := map[string]string{}
 	for _, was := range old {
-		if i := slices.IndexFunc(next, func(n api.AdminNetwork) bool { return n.Prefix == was.Prefix }); i >= 0 {
-			newName[was.Name] = next[i].Name
+		if i := slices.IndexFunc(newNetworks, func(n api.AdminNetwork) bool { return n.Prefix == was.Prefix }); i >= 0 {
+			newName[was.Name] = newNetworks[i].Name
 		}
 	}
 	return newName

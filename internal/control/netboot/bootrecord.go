@@ -236,18 +236,22 @@ func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 	})
 }
 
-// expireRecord applies the expiry event e to a boot record, and reports whether the record changed. The
-// function argument reports whether the record's deadline has passed.
-func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootRecord) bool) (bool, error) {
+// expireRecord ends a temporary state of the boot record with the given MAC address, and reports whether
+// the record changed. e is lifecycle.ExpireRescue to end rescue mode, or lifecycle.ExpireProbe to stop
+// waiting for the machine's service tag (serial number). The callback isOverdue reports whether the
+// deadline of that state has passed, which is the precondition for ending it.
+func expireRecord(t *store.Tx, mac string, e api.Event, isOverdue func(*store.BootRecord) bool) (bool, error) {
 	m, i, err := LoadMachineByMAC(t, mac)
 	if err != nil {
 		return false, err
 	}
 	c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
-	if _, err := c.Transition(e, lifecycle.Facts{Overdue: due(c.Record)}); err != nil {
+	if _, err := c.Transition(e, lifecycle.Facts{Overdue: isOverdue(c.Record)}); err != nil {
 		return false, err
 	}
 	if e == lifecycle.ExpireProbe {
+		// The machine was booted only to compare its service tag with the allowlist. Tell the operator why
+		// it was not admitted.
 		c.Record.SetNote(api.NoteAllowlist, "it never reported its service tag, which the allowlist requires")
 	}
 	return c.Changed, c.Save(e, db.Detail{"state": c.Record.State})

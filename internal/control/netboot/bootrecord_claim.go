@@ -25,13 +25,13 @@ const (
 )
 
 // FindAdmittedOwner returns the registration of the machine that has the NIC of r, if that machine is
-// being set up, is a node or is being erased. Otherwise it returns nil. If several machines have reported
-// the MAC address, claimedUUID selects one of them. The argument shared lists the MAC addresses that many
-// machines have, and that therefore identify none.
-func FindAdmittedOwner(t *store.Tx, shared *inventory.Shared, r *store.BootRecord, claimedUUID string) (*store.Registration, error) {
+// being set up, is a node or is being erased. Otherwise it returns nil. If several machines have
+// reported the MAC address, claimedUUID selects one of them. sharedMACs lists the MAC addresses that
+// many machines have, and that therefore identify none.
+func FindAdmittedOwner(t *store.Tx, sharedMACs *inventory.Shared, r *store.BootRecord, claimedUUID string) (*store.Registration, error) {
 	holders := []string{r.ServerUUID}
 	if r.ServerUUID == "" {
-		if _, isShared := shared.MAC(r.MAC); isShared {
+		if _, isShared := sharedMACs.MAC(r.MAC); isShared {
 			return nil, nil
 		}
 		var err error
@@ -201,9 +201,9 @@ func (op Operations) recordForeignSightings(ctx context.Context, foreignSighting
 }
 
 // joinMachine lets a node boot from a further NIC, such as the second member of a bond. That NIC's boot
-// record r gets its settings from the argument first, a boot record from which the node already boots.
-// The machine's approval covers the NIC, so the boot policy is not applied.
-func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwork) error {
+// record r gets its settings from existingRecord, a boot record from which the node already boots. The
+// machine's approval covers the NIC, so the boot policy is not applied.
+func (a *admission) joinMachine(r, existingRecord *store.BootRecord, net *api.AdminNetwork) error {
 	soleOwner, err := a.machineForNIC(r.MAC)
 	if err != nil {
 		return err
@@ -234,13 +234,13 @@ func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwor
 	if next.State != api.Enrolled {
 		return nil
 	}
-	next.AssignedImage, next.KernelArgs = first.AssignedImage, first.KernelArgs
-	next.AssignedUUID, next.AwaitsUUID = first.AssignedUUID, false
-	next.Arch, next.ServiceTag = first.Arch, first.ServiceTag
+	next.AssignedImage, next.KernelArgs = existingRecord.AssignedImage, existingRecord.KernelArgs
+	next.AssignedUUID, next.AwaitsUUID = existingRecord.AssignedUUID, false
+	next.Arch, next.ServiceTag = existingRecord.Arch, existingRecord.ServiceTag
 	next.ClearNote()
 	// The mode is copied too, so that a node in rescue mode cannot start its workloads through this NIC.
 	if next.Mode == api.NormalMode {
-		next.Mode, next.RescueUntil = first.Mode, first.RescueUntil
+		next.Mode, next.RescueUntil = existingRecord.Mode, existingRecord.RescueUntil
 	}
 	*r = next
 	a.reserved = nil // the NIC may have taken an address, so discard the cached set of reserved addresses

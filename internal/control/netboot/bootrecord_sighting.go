@@ -269,14 +269,14 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 }
 
 // applyTransition puts a boot record into the given state, which results from the event e. If that state
-// needs an address and the record has none, it reserves the argument free, an unused address in net. It
-// keeps the caches a.reserved and a.unannounced up to date.
-func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr) {
+// needs an address and the record has none, it reserves freeAddress, an unused address in net. It keeps
+// the caches a.reserved and a.unannounced up to date.
+func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, freeAddress netip.Addr) {
 	oldAddress := r.Address
 	r.ApplyState(next, "", nil)
 	if next.Address == lifecycle.AddressReserved && oldAddress == "" {
-		r.ReserveAddress(net, free)
-		a.reserved[free] = true
+		r.ReserveAddress(net, freeAddress)
+		a.reserved[freeAddress] = true
 		if a.unannounced != nil {
 			a.unannounced.ByNetwork[net.Name]++
 			a.unannounced.ByBooter[r.Origin]--

@@ -10,11 +10,11 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ApplyLabels gives each listed node exactly its listed labels. If prune is true, every other node
-// loses its labels, except those that it got from an imported list of machines. Mistakes in the list
-// are collected in the argument invalid instead of being returned. The caller must check the effect on
-// placements with planning.ReviewChange.
-func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.FieldErrors) error {
+// ApplyLabels gives each listed node exactly its listed labels. If prune is true, every other node loses
+// its labels, except those that it got from an imported list of machines. Mistakes in the list are
+// collected in invalidList instead of being returned. The caller must check the effect on placements
+// with planning.ReviewChange.
+func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalidList *store.FieldErrors) error {
 	all, err := store.FindLiveNodes(t)
 	if err != nil {
 		return err
@@ -25,15 +25,15 @@ func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.
 		path := fmt.Sprintf("nodes[%d]", i)
 		switch found := index[strings.ToLower(want.Node)]; {
 		case len(found) == 0:
-			invalid.Addf(path+".node", "no node has the hostname, serial number or ID %.64q; "+
+			invalidList.Addf(path+".node", "no node has the hostname, serial number or ID %.64q; "+
 				"to label a machine before it joins, use an expected_machine document", want.Node)
 		case len(found) > 1:
-			invalid.Addf(path+".node", "%d nodes are named %s; use the node ID", len(found), want.Node)
+			invalidList.Addf(path+".node", "%d nodes are named %s; use the node ID", len(found), want.Node)
 		case listed[found[0].ID]:
-			invalid.Addf(path+".node", "node %s is defined more than once", found[0].Title())
+			invalidList.Addf(path+".node", "node %s is defined more than once", found[0].Title())
 		default:
 			listed[found[0].ID] = true
-			if err := invalid.Collect(path, replaceLabels(t, found[0], want.Labels)); err != nil {
+			if err := invalidList.Collect(path, replaceLabels(t, found[0], want.Labels)); err != nil {
 				return err
 			}
 		}

@@ -117,10 +117,10 @@ func eventApplies(n api.Node, e api.Event) bool {
 var automaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
 // AdvanceNode moves the node of the machine with the given UUID toward the node's policy, as far as the
-// preconditions of the transitions allow, and reports whether the node's state changed. The argument retired
-// is true if the node's agent has completed a retire command; the node can then be decommissioned regardless
-// of the target blueprint.
-func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error) {
+// preconditions of the transitions allow, and reports whether the node's state changed. hasRetired is
+// true if the node's agent has completed a retire command; the node can then be decommissioned
+// regardless of the target blueprint.
+func AdvanceNode(t *store.Tx, uuid string, hasRetired bool) (moved bool, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return false, err
@@ -135,7 +135,7 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 	}
 	targetEntry := targetEntryOf(m.Node.ID)
 	for _, e := range automaticNodeEvents {
-		endsRetirement := retired && e == lifecycle.DecommissionNode
+		endsRetirement := hasRetired && e == lifecycle.DecommissionNode
 		if !targetEntry.AllowsTransition(m.Node, e) && !endsRetirement {
 			continue
 		}
@@ -152,7 +152,7 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 			KeepRecords: m.Node.KeepBootRecords,
 		}
 		blockers.SetFacts(e, &f)
-		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
+		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !hasRetired {
 			waits, err := awaitAgent(t, m, f)
 			if err != nil {
 				return moved, err

@@ -39,14 +39,14 @@ func takesLabelAway(c api.LabelChange, labels map[string]string) bool {
 	return !module.Selects(labels, next)
 }
 
-// guardLabels calls the function change, which modifies labels. It fails if the new labels have an impact
-// on a module that the operator has not listed in the argument confirm. takesAway says whether the change
-// removes or overwrites any label. A change that only adds labels gets a much cheaper check.
-func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() error) error {
+// guardLabels calls the function change, which modifies labels. It fails if the new labels have an
+// impact on a module that the operator has not listed in confirmedModules. takesAway says whether the
+// change removes or overwrites any label. A change that only adds labels gets a much cheaper check.
+func guardLabels(t *store.Tx, takesAway bool, confirmedModules []string, change func() error) error {
 	if !takesAway {
-		return planning.GuardAddedLabels(t, confirm, change)
+		return planning.GuardAddedLabels(t, confirmedModules, change)
 	}
-	return planning.GuardChange(t, confirm, change)
+	return planning.GuardChange(t, confirmedModules, change)
 }
 
 // LabelDisks sets and removes labels on all the given disks, or on none.

@@ -32,9 +32,9 @@ type CA struct {
 	Retired     bool
 }
 
-// NewCA creates a self-signed CA. The argument latest is the latest that the real time could be now. The
-// CA's expiry is computed from it, so that a clock that is behind does not shorten the CA's lifetime.
-func NewCA(version int64, latest time.Time) (CA, error) {
+// NewCA creates a self-signed CA. latestNow is the latest that the real time could be now. The CA's
+// expiry is computed from it, so that a clock that is behind does not shorten the CA's lifetime.
+func NewCA(version int64, latestNow time.Time) (CA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return CA{}, err
@@ -49,7 +49,7 @@ func NewCA(version int64, latest time.Time) (CA, error) {
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: name},
-		NotBefore: validFrom, NotAfter: laterOf(latest, EarliestTime).Add(caTTL),
+		NotBefore: validFrom, NotAfter: laterOf(latestNow, EarliestTime).Add(caTTL),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}

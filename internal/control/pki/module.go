@@ -151,11 +151,11 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 	return out, nil
 }
 
-// RevocationList returns a certificate revocation list with the given revocations, in PEM format. The
-// argument earlier is a previous list or "". If this authority signed the previous list, that list's
+// RevocationList returns a certificate revocation list with the given revocations, in PEM format.
+// earlierList is a previous list or "". If this authority signed the previous list, that list's
 // permanent entries are carried over, unless they are older than RevocationTTL.
-func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (string, error) {
-	entries := m.lastingEntries(earlier)
+func (m ModuleAuthority) RevocationList(revoked []Revocation, earlierList string) (string, error) {
+	entries := m.lastingEntries(earlierList)
 	listed := map[string]bool{}
 	for _, e := range entries {
 		listed[e.SerialNumber.String()] = true

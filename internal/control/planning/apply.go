@@ -10,10 +10,10 @@ import (
 )
 
 // ApplyModules stores each given module and makes it the desired version. If prune is true, it removes
-// all other modules. Mistakes in the modules are collected in the argument invalid instead of being
-// returned. The notes are remarks for the operator, for example about missing dependencies. The caller
-// must check the effect on placements with ReviewChange.
-func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *store.FieldErrors) (notes []string, err error) {
+// all other modules. Mistakes in the modules are collected in invalidList instead of being returned. The
+// notes are remarks for the operator, for example about missing dependencies. The caller must check the
+// effect on placements with ReviewChange.
+func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalidList *store.FieldErrors) (notes []string, err error) {
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {
 		return nil, err
@@ -35,14 +35,14 @@ func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *sto
 	for i, m := range modules {
 		path := fmt.Sprintf("modules[%d]", i)
 		if listed[m.Name] {
-			invalid.Addf(path+".module", "module %s is defined more than once", m.Name)
+			invalidList.Addf(path+".module", "module %s is defined more than once", m.Name)
 			continue
 		}
 		listed[m.Name] = true
 		if isDesired(m, desired) {
 			continue
 		}
-		if err := invalid.Collect(path, makeDesired(m)); err != nil {
+		if err := invalidList.Collect(path, makeDesired(m)); err != nil {
 			return nil, err
 		}
 	}

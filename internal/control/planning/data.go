@@ -103,22 +103,22 @@ func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 }
 
 // checkLoss refuses to treat the given nodes or disks as lost if one of them still works and has the
-// last copy of a module's data, unless the argument abandon lists that module.
+// last copy of a module's data, unless abandonedModules lists that module.
 //
-// The argument seen is the planner's input as read before the transaction, and supplies the agents'
-// reports. The target blueprint and the expunged hardware are read again within the transaction.
-// Otherwise two concurrent requests could each expunge one of the last two copies.
-func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
-	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
+// earlierInput is the planner's input as read before the transaction, and supplies the agents' reports.
+// The target blueprint and the expunged hardware are read again within the transaction. Otherwise two
+// concurrent requests could each expunge one of the last two copies.
+func checkLoss(t *store.Tx, earlierInput planner.Input, nodeIDs, diskIDs, abandonedModules []string) (err error) {
+	if _, earlierInput.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return err
 	}
 	isLost, err := findLostHardware(t)
 	if err != nil {
 		return err
 	}
-	planner.AssumeExpunged(&seen, isLost)
-	impacts := slices.DeleteFunc(planner.LossImpacts(seen, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
-	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
+	planner.AssumeExpunged(&earlierInput, isLost)
+	impacts := slices.DeleteFunc(planner.LossImpacts(earlierInput, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
+	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandonedModules, i.Module) }) {
 		return nil
 	}
 	return api.Unconfirmed("abandon_data", impacts)

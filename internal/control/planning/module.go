@@ -126,9 +126,9 @@ func isRemoved(versions []api.ModuleVersion) bool {
 
 // deployModule makes v the desired version at an operator's request, and sets v.Notes. It refuses a
 // change that would harm a module, for example by ending most of its placements, unless the operator has
-// listed that module in the argument confirm. wasRemoved says that v's module had no desired version.
-func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []string) (err error) {
-	if err := GuardChange(t, confirm, func() error { return setDesiredModule(t, v) }); err != nil {
+// listed that module in confirmedModules. wasRemoved says that v's module had no desired version.
+func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirmedModules []string) (err error) {
+	if err := GuardChange(t, confirmedModules, func() error { return setDesiredModule(t, v) }); err != nil {
 		return err
 	}
 	v.Notes, err = deploymentNotes(t, v.Document, wasRemoved)
@@ -168,19 +168,19 @@ func duplicateCandidate(m module.Module, versions []api.ModuleVersion) int {
 }
 
 // nextVersion returns m with its version number assigned, after validating it. If a stored version has
-// identical content, it returns that version as the result found instead. The argument all holds the
+// identical content, it returns that version as the result found instead. storedVersions holds the
 // module's stored versions, newest first. The one that duplicateCandidate selects must have its document
 // loaded.
-func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Module, found *api.ModuleVersion, err error) {
+func nextVersion(m module.Module, storedVersions []api.ModuleVersion) (numbered module.Module, found *api.ModuleVersion, err error) {
 	newest := int64(0)
-	if len(all) > 0 {
-		newest = all[0].Version
+	if len(storedVersions) > 0 {
+		newest = storedVersions[0].Version
 	}
-	if i := duplicateCandidate(m, all); i >= 0 {
+	if i := duplicateCandidate(m, storedVersions); i >= 0 {
 		same := m
-		same.Version = all[i].Version
-		if all[i].Document.Equal(&same) {
-			return m, &all[i], nil
+		same.Version = storedVersions[i].Version
+		if storedVersions[i].Document.Equal(&same) {
+			return m, &storedVersions[i], nil
 		}
 		if m.Version != 0 {
 			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s already exists with different content; "+
@@ -300,15 +300,15 @@ func findDesiredModule(from db.Querier, name string) (module.Module, error) {
 	return *all[0].Document, nil
 }
 
-// clearDesiredModule leaves a module without a desired version. The argument next holds the resources of
-// the version that will become desired, or is nil if the module is being removed. Access that only the old
+// clearDesiredModule leaves a module without a desired version. nextResources holds the resources of the
+// version that will become desired, or is nil if the module is being removed. Access that only the old
 // version granted, such as an SSH key, is audited as revoked.
-func clearDesiredModule(t *store.Tx, name string, next []resource.Resource) error {
+func clearDesiredModule(t *store.Tx, name string, nextResources []resource.Resource) error {
 	prev, err := findDesiredModule(t, name)
 	if err != nil {
 		return err
 	}
-	if err := t.AuditRevokedAccess("module/"+name, prev.Resources, next); err != nil {
+	if err := t.AuditRevokedAccess("module/"+name, prev.Resources, nextResources); err != nil {
 		return err
 	}
 	return t.UpdateOne(clearDesiredQuery, name)

@@ -248,20 +248,20 @@ func (p patchSchedule) describe(nodeIDs []string) api.RecurringPatch {
 	}
 }
 
-// reschedulePatch checks how replacing the disruption budget with the argument next affects recurring
-// patching. It returns the time from which maintenance windows need a patch (patchSchedule.dueFrom).
-// Unless the operator has confirmed it, it refuses a change that selects other nodes for patching, adds
-// reboots, or makes a patch due now.
-func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) (dueFrom time.Time, err error) {
+// reschedulePatch checks how replacing the disruption budget with newBudget affects recurring patching.
+// It returns the time from which maintenance windows need a patch (patchSchedule.dueFrom). Unless the
+// operator has confirmed it, it refuses a change that selects other nodes for patching, adds reboots, or
+// makes a patch due now.
+func (s *Service) reschedulePatch(t *store.Tx, newBudget api.Budget, confirmed bool) (dueFrom time.Time, err error) {
 	before, err := s.findSchedule(t, t.Now)
 	if err != nil {
 		return dueFrom, err
 	}
 	after := before
-	after.Budget, after.window = next, windowStatus(next.Windows, t.Now)
+	after.Budget, after.window = newBudget, windowStatus(newBudget.Windows, t.Now)
 	// With a new selector or new windows, past windows must not count as having missed their patch.
 	switch {
-	case next.PatchSelector == before.PatchSelector && next.Windows.String() == before.Windows.String():
+	case newBudget.PatchSelector == before.PatchSelector && newBudget.Windows.String() == before.Windows.String():
 		dueFrom = before.dueFrom
 	case after.isDue():
 		dueFrom = after.window.OpenedAt
@@ -269,17 +269,17 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 		dueFrom = t.Now
 	}
 
-	changesSelector := next.PatchSelector != before.PatchSelector
-	addsReboot := before.PatchNoReboot && !next.PatchNoReboot
+	changesSelector := newBudget.PatchSelector != before.PatchSelector
+	addsReboot := before.PatchNoReboot && !newBudget.PatchNoReboot
 	becomesDue := after.isDue() && !before.isDue()
 	disrupts := changesSelector || addsReboot || becomesDue
-	if next.PatchSelector == "" || !disrupts {
+	if newBudget.PatchSelector == "" || !disrupts {
 		return dueFrom, nil
 	}
 	if changesSelector {
 		// SelectNodes refuses a label or name that no node has, as a probable typo. An unchanged selector
 		// is not checked, because it stays valid when its last node is gone.
-		if _, err := store.SelectNodes(t, next.PatchSelector); err != nil {
+		if _, err := store.SelectNodes(t, newBudget.PatchSelector); err != nil {
 			return dueFrom, err
 		}
 	}
@@ -294,14 +294,14 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 }
 
 // explainsUnpatchedNodes reports whether an ended rollout must stay in the blueprint when a new rollout,
-// the argument next, starts. That is so for a recurring patch that is the fleet status's only record of
-// why a node was left unpatched, or of why the patch reached no node at all.
-func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
+// newRollout, starts. That is so for a recurring patch that is the fleet status's only record of why a
+// node was left unpatched, or of why the patch reached no node at all.
+func explainsUnpatchedNodes(ended api.Rollout, newRollout *api.Rollout) bool {
 	if !ended.Recurring {
 		return false
 	}
 	reachedNone := ended.Verified == 0 && len(ended.Deferred) > 0
-	if reachedNone && next.Patch == nil {
+	if reachedNone && newRollout.Patch == nil {
 		return true
 	}
 	return slices.ContainsFunc(ended.Nodes, func(n api.RolloutNode) bool { return len(n.Difference) > 0 })

@@ -353,17 +353,17 @@ func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 }
 
 // needsDelivery reports whether a node's declaration from the target blueprint should be published now.
-// The argument planned is the node's entry in that blueprint. Decommissioned and expunged nodes get no
+// plannedNode is the node's entry in that blueprint. Decommissioned and expunged nodes get no
 // declaration.
-func (p *planLoop) needsDelivery(n *FleetNode, planned *api.BlueprintNode) bool {
+func (p *planLoop) needsDelivery(n *FleetNode, plannedNode *api.BlueprintNode) bool {
 	switch {
-	case planned.Generation <= n.DeclaredGeneration, planned.State == api.NodeDecommissioned:
+	case plannedNode.Generation <= n.DeclaredGeneration, plannedNode.State == api.NodeDecommissioned:
 		return false
 	case hasLeftFleet(&n.Node):
 		return false
 	}
 	e := n.DeliveryFailure
-	return e == nil || e.Generation != planned.Generation || RetryDue(*e, p.service.Now())
+	return e == nil || e.Generation != plannedNode.Generation || RetryDue(*e, p.service.Now())
 }
 
 // deliver publishes a node's declaration. If that fails for a reason that concerns only this node, it

@@ -28,13 +28,13 @@ func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 }
 
 // whyUnreachable returns why a node's agent receives no commands until an operator acts, or "" if it
-// receives them. The argument held says that nothing is sent to the node because it runs a
-// declaration that the database lost in a restore; see findRollbackHolds.
-func whyUnreachable(n *api.Node, held bool) string {
+// receives them. isHeld says that nothing is sent to the node because it runs a declaration that the
+// database lost in a restore; see findRollbackHolds.
+func whyUnreachable(n *api.Node, isHeld bool) string {
 	switch {
 	case n.Held != "":
 		return "its registration is " + string(n.Held) + ", so its agent receives nothing; see muster machine explain " + n.Ref()
-	case held:
+	case isHeld:
 		return "it is held, so its agent receives nothing; see muster admin recovery show"
 	}
 	return ""
@@ -56,12 +56,12 @@ func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
 }
 
-// whyNoTurn returns why a rollout cannot reboot a node, or "" if no reason is known. The argument held
-// is as for whyUnreachable, and obstacle is any other operation on the machine that conflicts with a
-// reboot. Being disconnected is no reason, because the node may come back by itself; the rollout
-// postpones such a node.
-func whyNoTurn(n *api.Node, held bool, obstacle work.Obstacle) string {
-	if reason := whyUnreachable(n, held); reason != "" {
+// whyNoTurn returns why a rollout cannot reboot a node, or "" if no reason is known. isHeld is as for
+// whyUnreachable, and obstacle is any other operation on the machine that conflicts with a reboot. Being
+// disconnected is no reason, because the node may come back by itself; the rollout postpones such a
+// node.
+func whyNoTurn(n *api.Node, isHeld bool, obstacle work.Obstacle) string {
+	if reason := whyUnreachable(n, isHeld); reason != "" {
 		return reason
 	}
 	if n.State == api.NodeInitializing {

@@ -129,11 +129,11 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// saveServices copies a node's latest report of its services, to record what ran before the node's turn in
-// a rollout. The argument repairs says that this turn retries or rolls back a failed turn. An existing
-// copy is then kept, because the failure may have stopped services.
-func saveServices(t *store.Tx, nodeID string, repairs bool) error {
-	if !repairs {
+// saveServices copies a node's latest report of its services, to record what ran before the node's turn
+// in a rollout. isRepair says that this turn retries or rolls back a failed turn. An existing copy is
+// then kept, because the failure may have stopped services.
+func saveServices(t *store.Tx, nodeID string, isRepair bool) error {
+	if !isRepair {
 		if _, err := t.Exec(dropServicesQuery, nodeID); err != nil {
 			return err
 		}

@@ -23,7 +23,7 @@ import (
 // transaction, and again if that is retried. If it changes no rollout, no blueprint is created.
 //
 // A rollback changes a module's desired version, which can cause disruption or loss (an api.Impact).
-// It is then refused, unless the argument confirm names each affected module.
+// It is then refused, unless the caller confirms it by listing the name of each affected module.
 func (s *Service) ChangeRollouts(
 	ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error,
 ) error {

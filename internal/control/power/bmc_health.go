@@ -208,12 +208,12 @@ func (s *Service) pollDuringCheck(ctx context.Context, controller bmc.Controller
 	}
 }
 
-// saveHealthCheck stores the result of a health check. The argument found holds the BIOS settings and
-// firmware versions, or is nil if they were not read. If nothing has changed, saveHealthCheck starts
-// no write transaction.
-func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc.Health, found *bmc.Inventory) error {
+// saveHealthCheck stores the result of a health check. foundSettings holds the BIOS settings and
+// firmware versions, or is nil if they were not read. If nothing has changed, saveHealthCheck starts no
+// write transaction.
+func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc.Health, foundSettings *bmc.Inventory) error {
 	now := s.Now()
-	if found == nil && health.LogCursor == c.logCursor {
+	if foundSettings == nil && health.LogCursor == c.logCursor {
 		var differ bool
 		if err := s.Read(ctx, "reading a machine's conditions", func(r *db.ReadTx) (err error) {
 			differ, err = store.ConditionsDiffer(r, c.ServerUUID, health.Report, now)
@@ -234,12 +234,12 @@ func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc
 			return nil // the BMC was removed or replaced during the check
 		}
 		inventoryDue := c.inventoryDueAt
-		if found != nil {
+		if foundSettings != nil {
 			inventoryDue = now.Add(inventoryInterval)
-			if found.Settings == nil || found.Firmware == nil {
+			if foundSettings.Settings == nil || foundSettings.Firmware == nil {
 				inventoryDue = now.Add(inventoryRetryInterval)
 			}
-			if err := t.SaveBMCInventory(c.ServerUUID, found.Settings, found.Firmware); err != nil {
+			if err := t.SaveBMCInventory(c.ServerUUID, foundSettings.Settings, foundSettings.Firmware); err != nil {
 				return err
 			}
 		}

@@ -70,14 +70,14 @@ func findNameRefusals(from db.Querier, now time.Time, name string) (r refusals, 
 	return r, nil
 }
 
-// countRefusal counts a refused login under one name of a BMC account (see accountNames). The argument
-// proven says that the login used the stored password, which had worked before.
-func countRefusal(t *store.Tx, name string, proven bool) error {
+// countRefusal counts a refused login under one name of a BMC account (see accountNames). isProven says
+// that the login used the stored password, which had worked before.
+func countRefusal(t *store.Tx, name string, isProven bool) error {
 	r, err := findNameRefusals(t, t.Now, name)
 	if err != nil {
 		return err
 	}
-	if proven {
+	if isProven {
 		r.proven++
 	}
 	_, err = t.Exec(putRefusalsQuery, name, int64(r.count+1), int64(r.proven), r.outdated, t.Now)
@@ -158,11 +158,11 @@ func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
 }
 
 // Check implements bmc.LoginRecord. It returns an error if this connection may not use another of the
-// account's login attempts; loginRecord describes the rules. The argument proven says that the password
-// has worked before. If such a password was just refused, the BMC may be starting, so Check waits for
+// account's login attempts; loginRecord describes the rules. isProven says that the password has worked
+// before. If such a password was just refused, the BMC may be starting, so Check waits for
 // bmc.LoginPause, and justRefused reports whether the refusal was less than bmc.StartTime ago.
-func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool, _ error) {
-	l.proven, l.answered = proven, false
+func (l *loginRecord) Check(ctx context.Context, isProven bool) (justRefused bool, _ error) {
+	l.proven, l.answered = isProven, false
 	exists := true
 	if err := l.s.Snapshot(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
 		if l.bmc != nil {
@@ -178,7 +178,7 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 
 	now := l.s.Now()
 	age := max(now.Sub(l.seen.lastAt), 0)
-	onlyOthersRefused := proven && l.seen.proven == 0
+	onlyOthersRefused := isProven && l.seen.proven == 0
 	hasSpareAttempt := l.isFence && onlyOthersRefused
 	switch {
 	case !exists: // the password that this connection has loaded may be outdated
@@ -194,7 +194,7 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	case l.isPoll:
 		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for an action or a fence; "+
 			"to end that, run muster machine bmc confirm %s", bmc.ErrCredentials, l.seen.end(), l.bmc.MachineID())
-	case !proven || onlyOthersRefused:
+	case !isProven || onlyOthersRefused:
 		// Do not wait. Only the refusal of a password that has worked suggests that the BMC is starting.
 		return false, nil
 	case age < bmc.LoginPause && !l.paused:
@@ -204,7 +204,7 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 			}
 		}
 		l.paused = true
-		return l.Check(ctx, proven) // the count may have changed during the pause
+		return l.Check(ctx, isProven) // the count may have changed during the pause
 	}
 	return age < bmc.StartTime, nil
 }

@@ -75,8 +75,8 @@ func (q rabbitMQ) Values(r Role) map[string]string {
 
 var errNoObject = errors.New("RabbitMQ has no such object")
 
-// call makes a request to a path below /api of the management API. The argument in is sent as the
-// JSON body, and the response is decoded into the argument out. Either may be nil.
+// call makes a request to a path below /api of the management API. It sends the value "in" as the
+// JSON body, and decodes the response into the value "out". Either may be nil.
 func (q rabbitMQ) call(ctx context.Context, method string, in, out any, path ...string) error {
 	var body []byte
 	if in != nil {

@@ -14,10 +14,10 @@ type Budget struct {
 	taken map[string]int64
 }
 
-// NewBudget returns a Budget with the given total. The argument share is the most that one caller may
-// borrow at a time.
-func NewBudget(total, share int64) *Budget {
-	return &Budget{total: total, free: total, share: share, taken: map[string]int64{}}
+// NewBudget returns a Budget with the given total. maxShare is the most that one caller may borrow at a
+// time.
+func NewBudget(total, maxShare int64) *Budget {
+	return &Budget{total: total, free: total, share: maxShare, taken: map[string]int64{}}
 }
 
 // Describe describes the limits, for an error message. unit is what the budget counts.

@@ -58,16 +58,16 @@ func forgotten(columns string) []rewindRule {
 	return rules
 }
 
-// deadline returns the rule for a column of deadlines. The argument longest is the furthest that such a
-// deadline can be in the future when it is stored. A later deadline is set to that long from now.
-func deadline(column string, longest time.Duration) rewindRule {
+// deadline returns the rule for a column of deadlines. maxAhead is the furthest that such a deadline can
+// be in the future when it is stored. A later deadline is set to that long from now.
+func deadline(column string, maxAhead time.Duration) rewindRule {
 	rule := newRewindRule(column, "")
-	rule.longest = longest
+	rule.longest = maxAhead
 	return rule
 }
 
-// lifetime returns the rule for a validity period, such as a token's. The argument start is the TABLE.COLUMN
-// of the period's beginning, and the argument end names the column of its end in the same table.
+// lifetime returns the rule for a validity period, such as a token's. The caller names the column of
+// the period's beginning, as TABLE.COLUMN, and then the column of its end in the same table.
 //
 // Both times first move back by the amount that the clock was ahead, so a
 // period that had ended by the wrong clock stays ended. A period that still starts in the future is then
@@ -111,13 +111,13 @@ UPDATE claims SET expires_at = $1 + lease_seconds * 1000000 WHERE expires_at > $
 	},
 )
 
-// apply corrects the rule's column. The argument lead is how far the clock was ahead. It returns the number
-// of row updates.
-func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, err error) {
+// apply corrects the rule's column. clockLead is how far the clock was ahead. It returns the number of
+// row updates.
+func (rule rewindRule) apply(t *store.Tx, clockLead time.Duration) (shifted int64, err error) {
 	latest := t.Now.Add(rule.longest)
 	plausible := db.Micros(clock.Horizon(t.Now, rule.longest))
-	if rule.shift != nil && lead > 0 {
-		if shifted, err = t.Exec(rule.shift, lead.Microseconds(), plausible); err != nil {
+	if rule.shift != nil && clockLead > 0 {
+		if shifted, err = t.Exec(rule.shift, clockLead.Microseconds(), plausible); err != nil {
 			return 0, err
 		}
 	}

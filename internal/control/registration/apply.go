@@ -14,10 +14,10 @@ func FindAllExpected(from db.Querier) ([]api.ExpectedMachine, error) {
 }
 
 // ApplyExpected imports rows as expected machines, which are machines that an operator lists before they
-// enroll. With prune, it removes all other expected machines. Mistakes in the rows are added to the
-// argument invalid instead of being returned. The caller must check the change's impact on placements with
+// enroll. With prune, it removes all other expected machines. Mistakes in the rows are added to
+// invalidList instead of being returned. The caller must check the change's impact on placements with
 // planning.ReviewChange.
-func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalid *store.FieldErrors) error {
+func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalidList *store.FieldErrors) error {
 	if prune { // pruning comes first, so that the rows can take over the hostnames that it frees
 		if err := pruneExpected(t, rows); err != nil {
 			return err
@@ -26,7 +26,7 @@ func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalid *sto
 	steps, err := importMachines(t, rows)
 	for i := range steps {
 		for _, e := range steps[i].Line.Errors {
-			invalid.Addf(fmt.Sprintf("expected_machines[%d].%s", i, e.Field), "%s", e.Message)
+			invalidList.Addf(fmt.Sprintf("expected_machines[%d].%s", i, e.Field), "%s", e.Message)
 		}
 	}
 	return err

@@ -251,18 +251,18 @@ func acceptMachine(t *store.Tx, hw *api.Machine, otherUUID string) error {
 }
 
 // separateMachine records that the conflicting machine hw is distinct from the machine registered under
-// otherUUID, so that the two no longer conflict. hw takes the NICs that it reports. The argument assigned is
-// the UUID that hw uses from now on, which is a new one if hw had the other machine's.
-func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assigned string) error {
-	existing, err := store.FindRegistration(t, assigned)
+// otherUUID, so that the two no longer conflict. hw takes the NICs that it reports. assignedUUID is the
+// UUID that hw uses from now on, which is a new one if hw had the other machine's.
+func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assignedUUID string) error {
+	existing, err := store.FindRegistration(t, assignedUUID)
 	if err != nil {
 		return err
 	}
-	if existing != nil && assigned != hw.UUID {
+	if existing != nil && assignedUUID != hw.UUID {
 		return api.Problemf(api.CodeConflict, "its derived UUID %s is already registered; "+
-			"accept it as that machine, or assign another with muster boot set %s --uuid UUID", assigned, hw.BootMAC)
+			"accept it as that machine, or assign another with muster boot set %s --uuid UUID", assignedUUID, hw.BootMAC)
 	}
-	if _, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(assigned)); err != nil {
+	if _, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(assignedUUID)); err != nil {
 		return err
 	}
 	// If two machines share a MAC address, the boot record stays where it is. Otherwise
@@ -272,13 +272,13 @@ func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assigned string) e
 			return err
 		}
 	}
-	if assigned == hw.UUID {
+	if assignedUUID == hw.UUID {
 		hw.Reason = "it is a separate machine and will be admitted at its next announcement"
 		return nil
 	}
-	hw.Reason = "it is a separate machine; restart it so that it uses the UUID " + assigned +
-		" (if it does not boot from the network, run muster-host register --uuid " + assigned + ")"
-	return assignUUIDToNICs(t, &api.Machine{BootMAC: hw.BootMAC}, assigned, "an operator separated it from machine "+otherUUID)
+	hw.Reason = "it is a separate machine; restart it so that it uses the UUID " + assignedUUID +
+		" (if it does not boot from the network, run muster-host register --uuid " + assignedUUID + ")"
+	return assignUUIDToNICs(t, &api.Machine{BootMAC: hw.BootMAC}, assignedUUID, "an operator separated it from machine "+otherUUID)
 }
 
 // checkMachineQuota returns an error if the quotas do not allow another unapproved machine, in total or

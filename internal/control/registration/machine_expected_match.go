@@ -9,10 +9,12 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// matchKnownMachines links x, a row of an import of machines, to the machine that it describes, if that
-// machine has already registered. If the row matches only some identifiers of a known machine, it
-// records a refusal in step. shared holds the identifiers that many machines have, which prove nothing.
-func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.ImportStep, shared *inventory.Shared) error {
+// matchKnownMachines links x to the machine that x describes, if that machine has already registered.
+// x is one row of a list of expected machines that an operator is importing, and step collects the outcome
+// of importing that row. If only some of the row's identifiers (such as the serial number and MAC
+// addresses) match a registered machine, matchKnownMachines marks the row as refused in step. The
+// identifiers in sharedIDs are ignored, because many machines report the same value.
+func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.ImportStep, sharedIDs *inventory.Shared) error {
 	type known struct{ MachineID, ServerUUID string }
 	all, err := db.Select[known](t, machinesMatchingExpectedQuery, x.ID)
 	if err != nil {
@@ -34,11 +36,11 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.Imp
 		// was not linked to it, the node began to report the matching identifiers only after it was
 		// approved. Nobody has checked those identifiers, so the edit must not link the node to the row.
 		if step.Old != nil && r.NodeID != "" {
-			if inventory.MatchExpected(step.Old.ExpectedRow, shared.EvidenceOf(r.Registration)).Outcome == inventory.Same {
+			if inventory.MatchExpected(step.Old.ExpectedRow, sharedIDs.EvidenceOf(r.Registration)).Outcome == inventory.Same {
 				continue
 			}
 		}
-		match, v, err := t.SelectExpected(candidates, r, shared)
+		match, v, err := t.SelectExpected(candidates, r, sharedIDs)
 		switch {
 		case err != nil:
 			return err

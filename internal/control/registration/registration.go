@@ -239,9 +239,9 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 }
 
 // FactoryReset returns a machine to awaiting setup. It erases no data and does not restart the machine.
-// The argument restart says how the caller is going to restart the machine, and is only recorded in the
-// audit entry.
-func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
+// restartMethod says how the caller is going to restart the machine, and is only recorded in the audit
+// entry.
+func FactoryReset(t *store.Tx, m *store.Machine, restartMethod api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
@@ -277,8 +277,8 @@ func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) erro
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
 	}
-	if restart != "" {
-		d["restart"] = restart
+	if restartMethod != "" {
+		d["restart"] = restartMethod
 	}
 
 	// Forget the node, its setup and the machine's last session. The setup attempt counter stays, so that

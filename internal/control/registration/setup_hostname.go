@@ -42,19 +42,19 @@ func hostnameConflict(format string, args ...any) error {
 
 // chooseHostname returns the hostname that a setup gives to a machine. It is the first of these:
 //
-//   - the argument requested, unless it is empty
+//   - requestedName, unless it is empty
 //   - the hostname that an operator imported for the machine, unless the machine has kept the name that it
 //     had as a node before
 //   - the first free name among the machine's current hostname and those of inventory.DefaultHostname
 //
 // In the first two cases, it is an error if another machine has the name.
-func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested string) (name string, err error) {
+func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requestedName string) (name string, err error) {
 	r := in.Registration
-	if requested == "" && in.Expected != nil && in.Kept.IsZero() {
-		requested = in.Expected.Hostname
+	if requestedName == "" && in.Expected != nil && in.Kept.IsZero() {
+		requestedName = in.Expected.Hostname
 	}
-	if requested != "" {
-		return requested, s.CheckHostnameAvailable(ctx, requested, r.ServerUUID)
+	if requestedName != "" {
+		return requestedName, s.CheckHostnameAvailable(ctx, requestedName, r.ServerUUID)
 	}
 	var earlier []string // the machine's current name, if that is usable
 	label := firstLabel(r.Hostname)

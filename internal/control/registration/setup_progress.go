@@ -156,25 +156,25 @@ func findLogLines(from db.Querier, operation string, after int64) ([]api.Install
 	return db.OrEmpty(db.Select[api.InstallLine](from, linesAfterQuery, operation, after))
 }
 
-// InstallProgressSince returns the logs of running installs, each with only the lines that were added since
-// the previous call. The argument seen maps each install's operation ID to the number of the last line that
-// was read, and the result next is the map to pass in the following call. An install that has ended since
-// the previous call is returned with its remaining lines.
-func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
+// InstallProgressSince returns the logs of running installs, each with only the lines that were added
+// since the previous call. lastLines maps each install's operation ID to the number of the last line
+// that was read, and the result next is the map to pass in the following call. An install that has ended
+// since the previous call is returned with its remaining lines.
+func (s *Service) InstallProgressSince(ctx context.Context, lastLines map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
 	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
 		logs, next = nil, map[string]int64{}
 		var grown []api.InstallLog
 		if err := r.Each(runningLogsQuery, nil, func(scan db.Scan) error {
 			l, err := store.ScanInstallLog(scan)
 			next[l.OperationID] = l.Last
-			if l.Last > seen[l.OperationID] {
+			if l.Last > lastLines[l.OperationID] {
 				grown = append(grown, l)
 			}
 			return err
 		}); err != nil {
 			return err
 		}
-		for id := range seen {
+		for id := range lastLines {
 			if _, running := next[id]; running {
 				continue
 			}
@@ -182,13 +182,13 @@ func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int6
 			if err != nil {
 				return err
 			}
-			if l != nil && l.Last > seen[id] {
+			if l != nil && l.Last > lastLines[id] {
 				grown = append(grown, *l)
 			}
 		}
 		for _, l := range grown {
 			var err error
-			if l.Lines, err = findLogLines(r, l.OperationID, seen[l.OperationID]); err != nil {
+			if l.Lines, err = findLogLines(r, l.OperationID, lastLines[l.OperationID]); err != nil {
 				return err
 			}
 			logs = append(logs, l)

@@ -127,16 +127,16 @@ func (p *layout) protection() Protection {
 	return found
 }
 
-// databaseReason says why musterd's database cannot do without the node of machine m, or without one of the
-// node's disks if diskID is set. It returns "" if the database would survive. The argument how is the way in
-// which the node or disk would leave.
-func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how departure) (string, error) {
+// databaseReason says why musterd's database cannot do without the node of machine m, or without one of
+// the node's disks if diskID is set. It returns "" if the database would survive. wayOfLeaving is the
+// way in which the node or disk would leave.
+func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, wayOfLeaving departure) (string, error) {
 	modules := p.databaseModules()
 	if diskID == "" && (len(modules) == 0 || modules[0].Place.Replicas < 2) {
 		// The database has no replicated module, so its primary cannot move. If the node is being disabled,
 		// ignore the address that its agent reports. Otherwise a node could avoid being disabled by falsely
 		// reporting the primary's address.
-		addresses, err := nodeAddresses(t, m, how != isDisabled)
+		addresses, err := nodeAddresses(t, m, wayOfLeaving != isDisabled)
 		if err != nil {
 			return "", err
 		}
@@ -149,7 +149,7 @@ func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how
 		if err != nil {
 			return "", err
 		}
-		movesFirst := how == leavesGracefully && needed.Place.Replicas > 1
+		movesFirst := wayOfLeaving == leavesGracefully && needed.Place.Replicas > 1
 		if movesFirst || !p.runsOn(needed.Name, m.Node.ID, diskID) {
 			continue
 		}

@@ -213,15 +213,15 @@ func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.
 }
 
 // endsDatabase reports whether x, the impact of a change on a module that the database needs, would stop
-// the database. It would if it ends all of the module's placements. If the module's new version, the
-// argument next, is not replicated, ending the placement on the node of the database's primary is enough.
-func (p *layout) endsDatabase(x api.Impact, next *module.Module) bool {
+// the database. It would if it ends all of the module's placements. If the module's new version,
+// newVersion, is not replicated, ending the placement on the node of the database's primary is enough.
+func (p *layout) endsDatabase(x api.Impact, newVersion *module.Module) bool {
 	switch {
 	case x.Ended == 0:
 		return false
 	case x.Ended == x.Total:
 		return true
-	case next.Place.Replicas != 0:
+	case newVersion.Place.Replicas != 0:
 		return false
 	}
 	return slices.ContainsFunc(p.target.Nodes, func(n api.BlueprintNode) bool {

@@ -187,10 +187,10 @@ func (s *Service) endDeniedKeyHolder(ctx context.Context, now time.Time, nodeID 
 	})
 }
 
-// revokeKeyHolder disables the database login of h's node, and records that. The argument shared is true
-// if a trusted node uses the same login, which then stays enabled.
-func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.KeyHolder, shared bool) error {
-	if h.Login == "" || shared {
+// revokeKeyHolder disables the database login of h's node, and records that. isShared is true if a
+// trusted node uses the same login, which then stays enabled.
+func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.KeyHolder, isShared bool) error {
+	if h.Login == "" || isShared {
 		return s.releaseKeyHolder(ctx, now, h.NodeID, "")
 	}
 	if h.Login == s.OwnLogin() {
@@ -203,8 +203,8 @@ func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.Ke
 }
 
 // releaseKeyHolder records that a node's database access has ended, and deletes the record of its
-// replica, so that clients are no longer sent there. The argument revoked is the login that was disabled, or "".
-func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, revoked string) error {
+// replica, so that clients are no longer sent there. revokedLogin is the login that was disabled, or "".
+func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, revokedLogin string) error {
 	return s.Write(ctx, "recording the end of a replica's access", now, api.SystemCaller, func(t *store.Tx) error {
 		released, err := t.Exec(releaseKeyHolderQuery, nodeID)
 		if err != nil {
@@ -216,10 +216,10 @@ func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, r
 		if _, err := t.Exec(dropNodeReplicasQuery, nodeID); err != nil {
 			return err
 		}
-		if revoked == "" {
+		if revokedLogin == "" {
 			return nil
 		}
-		_, err = t.Audit(actionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
+		_, err = t.Audit(actionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revokedLogin})
 		return err
 	})
 }

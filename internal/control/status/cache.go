@@ -105,7 +105,7 @@ type statusVersion struct {
 }
 
 // covers reports whether a snapshot that was built at version v is recent enough to answer a request.
-// The argument holds the counters at the time of that request.
+// The given statusVersion has the counters as of the time of that request.
 func (v statusVersion) covers(request statusVersion) bool {
 	hasAllWrites := v.head >= request.head && v.commits >= request.commits
 	hasAllEvents := v.links >= request.links && v.plans >= request.plans

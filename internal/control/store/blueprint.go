@@ -65,10 +65,10 @@ func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b
 }
 
 // findDocument returns the blueprint with this number and ID, which it rebuilds from stored deltas.
-// The argument known is a blueprint that the caller already has, or nil. If it is an ancestor of the
+// knownBlueprint is a blueprint that the caller already has, or nil. If it is an ancestor of the
 // requested blueprint, the deltas that precede it are not read.
-func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (*api.Blueprint, error) {
-	b := cmp.Or(known, new(api.Blueprint))
+func findDocument(r db.Querier, number int64, id string, knownBlueprint *api.Blueprint) (*api.Blueprint, error) {
+	b := cmp.Or(knownBlueprint, new(api.Blueprint))
 	if b.ID == id {
 		return b, nil
 	}

@@ -73,10 +73,10 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 	return err
 }
 
-// RewindBurnIns corrects the times of the unfinished burn-ins that were stored while the control
-// plane's clock was ahead. The argument lead is how far ahead it was.
-// Each burn-in keeps the running time that it has accumulated.
-func (t *Tx) RewindBurnIns(lead time.Duration) error {
+// RewindBurnIns corrects the times of the unfinished burn-ins that were stored while the control plane's
+// clock was ahead. clockLead is how far ahead it was. Each burn-in keeps the running time that it has
+// accumulated.
+func (t *Tx) RewindBurnIns(clockLead time.Duration) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (t *Tx) RewindBurnIns(lead time.Duration) error {
 	for _, b := range open {
 		requestedInFuture := clock.IsFuture(b.RequestedAt, t.Now)
 		if requestedInFuture {
-			b.RequestedAt = b.RequestedAt.Add(-max(lead, b.RequestedAt.Sub(t.Now)))
+			b.RequestedAt = b.RequestedAt.Add(-max(clockLead, b.RequestedAt.Sub(t.Now)))
 		}
 		// Saving also sets a new deadline, so save if the stored deadline is later than a new one would be.
 		if requestedInFuture || clock.IsFuture(*b.Deadline, *burnin.Deadline(&b.BurnIn, t.Now)) {

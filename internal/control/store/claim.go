@@ -152,13 +152,13 @@ func (t *Tx) syncClaims(nodeID string) error {
 	return nil
 }
 
-// BlockingClaims returns those of the given workload claims that block the removal of a disk, or of
-// the node if diskID is empty. If the argument removed is true, it also returns the claims that ended
-// because that disk or node left the fleet.
-func BlockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
+// BlockingClaims returns those of the given workload claims that block the removal of a disk, or of the
+// node if diskID is empty. If includeRemoved is true, it also returns the claims that ended because that
+// disk or node left the fleet.
+func BlockingClaims(all []api.Claim, diskID string, includeRemoved bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {
-		endedByRemoval := removed && c.Ended == api.ClaimGone
+		endedByRemoval := includeRemoved && c.Ended == api.ClaimGone
 		if c.DiskID == diskID && (c.Live() || endedByRemoval) {
 			found = append(found, c)
 		}

@@ -100,16 +100,16 @@ func shareOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("share %s %d", nodeID, generation)
 }
 
-// ComposeDeclaration returns what a node's agent should receive. It merges the argument share,
-// which holds the resources of the node's modules, with the resources declared directly on the node and
-// the changes to its storage pool.
-func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resource.Declaration) (c ComposedDeclaration, err error) {
+// ComposeDeclaration returns what a node's agent should receive. It merges moduleShare, which holds the
+// resources of the node's modules, with the resources declared directly on the node and the changes to
+// its storage pool.
+func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, moduleShare resource.Declaration) (c ComposedDeclaration, err error) {
 	own, err := FindOwnDeclaration(from, nodeID)
 	if err != nil {
 		return c, err
 	}
-	share.Generation, share.Resources = 0, withoutPoolMembership(share.Resources)
-	merged := share
+	moduleShare.Generation, moduleShare.Resources = 0, withoutPoolMembership(moduleShare.Resources)
+	merged := moduleShare
 	if own.Found {
 		d, err := s.OpenOwnInEffect(own)
 		if err != nil {
@@ -121,8 +121,8 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 		if own.Reverted {
 			version = 0
 		}
-		c.share, merged = &share, blueprint.Merge(share, d, version)
-		c.conflict = blueprint.FindConflict(d.Resources, "", share.Resources)
+		c.share, merged = &moduleShare, blueprint.Merge(moduleShare, d, version)
+		c.conflict = blueprint.FindConflict(d.Resources, "", moduleShare.Resources)
 	}
 	c.Declaration, c.Text, err = s.CompleteDeclaration(from, nodeID, merged)
 	return c, err

@@ -84,14 +84,14 @@ func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error
 	return err
 }
 
-// PutErasure saves e and restarts its timeout. The argument from must be the state in which e is
-// currently stored.
-func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
+// PutErasure saves e and restarts its timeout. storedState must be the state in which e is currently
+// stored.
+func (t *Tx) PutErasure(e *api.Erasure, storedState api.ErasureState) error {
 	deadline, document, err := t.encodeErasure(e)
 	if err != nil {
 		return err
 	}
-	return t.UpdateOne(setErasureQuery, e.ID, string(from), string(e.State), deadline, document)
+	return t.UpdateOne(setErasureQuery, e.ID, string(storedState), string(e.State), deadline, document)
 }
 
 // RewindErasures corrects the times that were stored while the control plane's clock was ahead. It

@@ -60,11 +60,11 @@ func findUnapprovedLiveNodes(from *db.ReadTx, uuids []any) (map[string]api.Node,
 	return all, err
 }
 
-// listedOutcome predicts a machine's enrollment outcome for the list of registrations, or returns nil
-// if the machine cannot enroll. The argument live is the machine's node, or the zero value if it has
-// none or only decommissioned ones.
-func listedOutcome(r *Registration, live api.Node, tombstone *api.Expunged) *api.EnrollmentOutcome {
-	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: live}
+// listedOutcome predicts a machine's enrollment outcome for the list of registrations, or returns nil if
+// the machine cannot enroll. liveNode is the machine's node, or the zero value if it has none or only
+// decommissioned ones.
+func listedOutcome(r *Registration, liveNode api.Node, tombstone *api.Expunged) *api.EnrollmentOutcome {
+	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: liveNode}
 	if !m.CanEnroll() {
 		return nil
 	}

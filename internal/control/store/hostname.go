@@ -206,8 +206,9 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	if owner == nil {
 		return nil
 	}
-	// The name may be reserved for this very machine by an import. The import does not show that yet,
-	// because it is matched to the machine only after the registration has been saved.
+	// An operator can reserve hostnames by importing a list of expected machines. If the name's owner is the
+	// row of that list that describes this very machine, there is no conflict. Such a row looks like a
+	// different owner here, because it is linked to its machine only after the registration has been saved.
 	if !r.admitted && owner.IsRowOf(r) {
 		return nil
 	}

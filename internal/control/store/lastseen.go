@@ -54,7 +54,8 @@ func (s *LastSeenBuffer) BooterPosition(name string) (FeedPosition, bool) {
 	return p, ok
 }
 
-// DeleteBooter discards a booter's buffered feed position.
+// DeleteBooter forgets how far the named booter has read the feed of changes that the control plane sends
+// to booters. It affects only the copy of that position in memory, and not the database.
 func (s *LastSeenBuffer) DeleteBooter(booter string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -196,11 +196,11 @@ func (t *Tx) releaseStorage(id string) error {
 	return nil
 }
 
-// PurgeEnded deletes an ended enrollment token, enrollment window or workload claim, and reports
-// whether it did. The argument drop is the DELETE statement. Its parameters are the row's key and the
-// time before which the row must have ended. The statement checks that time, although the caller has
-// done so too, because another process may have reopened an enrollment window since.
-func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
-	n, err := t.Exec(drop, key, t.Now.Add(-EndedRetention))
+// PurgeEnded deletes an ended enrollment token, enrollment window or workload claim, and reports whether
+// it did. deleteQuery is the DELETE statement. Its parameters are the row's key and the time before
+// which the row must have ended. The statement checks that time, although the caller has done so too,
+// because another process may have reopened an enrollment window since.
+func (t *Tx) PurgeEnded(deleteQuery *db.Query, key string) (bool, error) {
+	n, err := t.Exec(deleteQuery, key, t.Now.Add(-EndedRetention))
 	return n > 0, err
 }

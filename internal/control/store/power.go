@@ -236,8 +236,9 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 	return err
 }
 
-// cancelFencingPowerOff cancels a machine's pending power-off if muster itself requested it, to make
-// sure that an expunged node has stopped. It leaves an operator's request alone.
+// cancelFencingPowerOff is called when an expunged machine is readmitted. muster powers off the machine of
+// an expunged node to make sure that the node has stopped. If that power-off is still pending, this
+// function cancels it. A power action that an operator requested is not canceled.
 func (t *Tx) cancelFencingPowerOff(uuid string) error {
 	b, err := FindBMC(t, uuid)
 	if err != nil {

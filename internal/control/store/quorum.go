@@ -64,14 +64,14 @@ func (t *Tx) TouchQuorum(nodeID string) error {
 	return err
 }
 
-// syncQuorum marks a changed node's trust quorum for review. The argument was is the node's previous
-// policy. syncQuorum refuses to cancel the node's removal once the quorum may have dropped the node,
-// because the node's encrypted disks would not open again.
-func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
+// syncQuorum marks a changed node's trust quorum for review. oldPolicy is the node's previous policy.
+// syncQuorum refuses to cancel the node's removal once the quorum may have dropped the node, because the
+// node's encrypted disks would not open again.
+func (t *Tx) syncQuorum(n *api.Node, oldPolicy api.NodePolicy) error {
 	if err := t.TouchQuorum(n.ID); err != nil {
 		return err
 	}
-	cancelsRemoval := was == api.PolicyGracefulRemove && n.Policy != was && n.Policy != api.PolicyExpunged
+	cancelsRemoval := oldPolicy == api.PolicyGracefulRemove && n.Policy != oldPolicy && n.Policy != api.PolicyExpunged
 	if !cancelsRemoval {
 		return nil
 	}

@@ -18,14 +18,13 @@ func (s *Store) WriteBookkeeping(ctx context.Context, name string, q *db.Query, 
 }
 
 // RenewLease makes this replica's lease on a database row end WorkLease from now, and reports false if
-// the lease was lost. The argument until points to the lease's current end, in Unix microseconds, and
-// is updated. The statement q must set the end of the lease on row $1 to $2, provided that it is
-// still $3.
-func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row string, until *int64) (held bool, err error) {
+// the lease was lost. leaseEnd points to the lease's current end, in Unix microseconds, and is updated.
+// The statement q must set the end of the lease on row $1 to $2, provided that it is still $3.
+func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row string, leaseEnd *int64) (held bool, err error) {
 	next := db.Micros(now.Add(WorkLease))
 	err = s.Write(ctx, "renewing a lease", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
-		n, err := t.Exec(q, row, next, *until)
+		n, err := t.Exec(q, row, next, *leaseEnd)
 		held = n == 1
 		return err
 	})
@@ -33,7 +32,7 @@ func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row 
 		return held, err
 	}
 	if held {
-		*until = next
+		*leaseEnd = next
 	}
 	return held, nil
 }

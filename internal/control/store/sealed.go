@@ -50,13 +50,13 @@ type SealedColumn struct {
 // declaration can have megabytes.
 const sealedPage = 32
 
-// sealedColumn describes an encrypted column. The argument owner is a format string that turns a
-// row's primary key into the owner that was passed to Tx.Seal. The argument first is a primary key
-// that sorts before all others, where paging through the table begins.
-func sealedColumn(table, column, owner, primaryKey string, first ...any) *SealedColumn {
-	n, name := len(first), "sealed/"+strings.ReplaceAll(table+"-"+column, "_", "-")
+// sealedColumn describes an encrypted column. The argument owner is a format string that turns a row's
+// primary key into the owner that was passed to Tx.Seal. lowestKey is a primary key that sorts before
+// all others, where paging through the table begins.
+func sealedColumn(table, column, owner, primaryKey string, lowestKey ...any) *SealedColumn {
+	n, name := len(lowestKey), "sealed/"+strings.ReplaceAll(table+"-"+column, "_", "-")
 	return &SealedColumn{
-		Table: table, Column: column, owner: owner, first: first,
+		Table: table, Column: column, owner: owner, first: lowestKey,
 		page: db.Define(name+"-page", fmt.Sprintf(`SELECT %[3]s, %[2]s FROM %[1]s WHERE (%[3]s) > (%[4]s) AND length(%[2]s) > 0 ORDER BY %[3]s LIMIT %[5]d`,
 			table, column, primaryKey, Placeholders(1, n), sealedPage)),
 		replace: db.Define(name+"-replace", fmt.Sprintf(`UPDATE %[1]s SET %[2]s = $%[6]d WHERE (%[3]s) = (%[4]s) AND %[2]s = $%[5]d`,

@@ -68,11 +68,11 @@ func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err
 }
 
 // KnownSecrets returns the names of the secrets for which a node was given a value that is still in use.
-// If the argument exposed is true, it considers only the values that ExposeSecret has marked, which are
-// those that the node's machine had when it stopped being trusted.
-func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) ([]string, error) {
+// If onlyExposed is true, it considers only the values that ExposeSecret has marked, which are those
+// that the node's machine had when it stopped being trusted.
+func (s *Store) KnownSecrets(ctx context.Context, nodeID string, onlyExposed bool) ([]string, error) {
 	return db.Load(ctx, s.Snapshot, "listing the secrets that a node knows", func(r *db.ReadTx) (known []string, err error) {
-		held, err := findHeldSecrets(r, nodeID, exposed)
+		held, err := findHeldSecrets(r, nodeID, onlyExposed)
 		if err != nil {
 			return nil, err
 		}

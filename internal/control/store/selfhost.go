@@ -17,7 +17,7 @@ type Self struct {
 // methods run in the transaction of a change. Each Guard method refuses the change by returning a
 // conflict. Package selfhost implements the interface.
 type ControlPlaneGuard interface {
-	// GuardMachine runs before a machine's new lifecycle state, the argument next, is saved.
+	// GuardMachine runs before the given lifecycle state is saved as the machine's new state.
 	GuardMachine(t *Tx, m *Machine, next lifecycle.State) error
 	// GuardDisks runs before the machine's disks are changed to match its new lifecycle state.
 	GuardDisks(t *Tx, m *Machine, next lifecycle.State) error

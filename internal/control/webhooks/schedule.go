@@ -41,11 +41,11 @@ UPDATE webhook_deliveries SET state = $3, attempts = $4, retry_at = $5, attempte
 WHERE webhook = $1 AND number = $2`)
 )
 
-// isAhead reports whether a stored time, given in microseconds, is in the future. The argument longest is
-// the furthest that a correct time can be ahead of now. A time well beyond that came from a wrong clock,
-// and counts as past.
-func isAhead(at int64, now time.Time, longest time.Duration) bool {
-	return at > db.Micros(now) && at <= db.Micros(clock.Horizon(now, longest))
+// isAhead reports whether a stored time, given in microseconds, is in the future. maxAhead is the
+// furthest that a correct time can be ahead of now. A time well beyond that came from a wrong clock, and
+// counts as past.
+func isAhead(at int64, now time.Time, maxAhead time.Duration) bool {
+	return at > db.Micros(now) && at <= db.Micros(clock.Horizon(now, maxAhead))
 }
 
 // nextDue returns the number of the delivery that w should attempt now, or 0.

@@ -245,16 +245,15 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 	}
 }
 
-// parseLine decodes a line, which must match the export format byte for byte. Otherwise
-// changes that the hash does not cover, such as an added field, would go unnoticed.
-// The function normalize puts the decoded value into canonical form. The argument what names the kind
-// of value in errors, as in "a checkpoint".
-func parseLine[T exportLine](line []byte, what string, normalize func(*T)) (v T, _ error) {
+// parseLine decodes a line, which must match the export format byte for byte. Otherwise changes that the
+// hash does not cover, such as an added field, would go unnoticed. The function normalize puts the
+// decoded value into canonical form. valueKind names the kind of value in errors, as in "a checkpoint".
+func parseLine[T exportLine](line []byte, valueKind string, normalize func(*T)) (v T, _ error) {
 	if !bytes.HasSuffix(line, []byte("\n")) {
 		return v, errors.New("is truncated")
 	}
 	if err := json.Unmarshal(line, &v); err != nil {
-		return v, fmt.Errorf("is not %s: %w", what, err)
+		return v, fmt.Errorf("is not %s: %w", valueKind, err)
 	}
 	normalize(&v)
 	canonical, err := Line(v)

@@ -217,10 +217,10 @@ func describeLabels(e api.AuditEntry, d detail) string {
 	return phrase
 }
 
-// historyRows returns the rows that one audit entry adds to a machine's history: one for each change of a
-// module that it records, or else one for the entry itself. That single row is left out if describe finds
-// the entry not notable, unless the argument all is true.
-func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
+// historyRows returns the rows that one audit entry adds to a machine's history: one for each change of
+// a module that it records, or else one for the entry itself. That single row is left out if describe
+// finds the entry not notable, unless showAll is true.
+func historyRows(e api.AuditEntry, showAll bool) (rows []api.HistoryEntry) {
 	add := func(phrase string, c api.Cause) {
 		if c.By != "" && endsRequest(e) {
 			phrase += ", requested"
@@ -237,7 +237,7 @@ func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	} else if c.By == e.Actor && isReport(e) {
 		c.By = ""
 	}
-	if phrase, notable := describe(e, c); len(rows) == 0 && (notable || all) {
+	if phrase, notable := describe(e, c); len(rows) == 0 && (notable || showAll) {
 		add(phrase, c)
 	}
 	return rows
@@ -272,14 +272,15 @@ func isReport(e api.AuditEntry) bool {
 // History turns the audit entries of a machine, newest first, into its history. periods lists the
 // states that the machine's registration went through.
 //
-// Unless the argument all is true, History leaves out internal steps, the request for a reboot or power action whose
-// result is shown, and the duplicates that one change causes when it is recorded for several subjects.
-func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.HistoryEntry {
+// Unless showAll is true, History leaves out internal steps, the request for a reboot or power action
+// whose result is shown, and the duplicates that one change causes when it is recorded for several
+// subjects.
+func History(entries []api.AuditEntry, periods []api.Period, showAll bool) []api.HistoryEntry {
 	history := []api.HistoryEntry{}
 	finished := map[string]bool{} // reboots and power actions whose result was seen, but not yet their request
 	var previous api.AuditEntry   // the last entry that was added to the history
 	for _, e := range entries {
-		rows := historyRows(e, all)
+		rows := historyRows(e, showAll)
 		if len(rows) == 0 {
 			continue
 		}
@@ -288,7 +289,7 @@ func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.His
 		isInternalStep := typeOf(e) == "registration" && phraseOf(e) == "" && rows[0].By == ""
 		if i := slices.IndexFunc(periods, func(p api.Period) bool { return p.Seq == e.Seq }); i >= 0 {
 			rows[0].State, rows[0].Until = cmp.Or(string(periods[i].State), "deleted"), periods[i].Until
-		} else if isInternalStep && !all {
+		} else if isInternalStep && !showAll {
 			continue // a step such as a refresh is of interest only when it changes the state
 		}
 
@@ -308,7 +309,7 @@ func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.His
 			isSameChange := e.At.Equal(previous.At) && e.Subject != previous.Subject
 			isRedundant = repeatsText && isSameChange && rows[0].State == ""
 		}
-		if all || !isRedundant {
+		if showAll || !isRedundant {
 			history = append(history, rows...)
 			previous = e
 		}

@@ -57,14 +57,14 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 // The result lists the SSH keys that must stay revoked, so that the rollback does not restore access
 // that a newer version removed.
 //
-// The argument undone is the version that the module leaves. olderKeys are the keys that the older
-// versions grant. The argument earlier is the previous value of api.Rollout.Undone, or nil.
-func Undo(earlier *api.UndoneVersion, undone *module.Module, olderKeys []resource.Access) api.UndoneVersion {
-	u := api.UndoneVersion{Version: undone.Version}
-	if earlier != nil && earlier.Version > undone.Version {
-		u = *earlier
+// undoneVersion is the version that the module leaves. olderKeys are the keys that the older versions
+// grant. earlierUndone is the previous value of api.Rollout.Undone, or nil.
+func Undo(earlierUndone *api.UndoneVersion, undoneVersion *module.Module, olderKeys []resource.Access) api.UndoneVersion {
+	u := api.UndoneVersion{Version: undoneVersion.Version}
+	if earlierUndone != nil && earlierUndone.Version > undoneVersion.Version {
+		u = *earlierUndone
 	}
-	kept, revoked := Keys(undone), u.RevokedKeys
+	kept, revoked := Keys(undoneVersion), u.RevokedKeys
 	u.RevokedKeys = nil
 	for _, key := range olderKeys {
 		staysRevoked := !slices.Contains(kept, key) || slices.Contains(revoked, key)

@@ -64,45 +64,45 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 	return nil
 }
 
-// Merge combines the two parts of a node's declaration. The argument share is the part that is rendered
-// from the node's placements. The argument own is the part that an operator has declared directly on
-// the node, and version is that part's resource.Part.Version.
+// Merge combines the two parts of a node's declaration. moduleShare is the part that is rendered from
+// the node's placements. directPart is the part that an operator has declared directly on the node, and
+// version is that part's resource.Part.Version.
 //
 // The operator's resources come last, except for directories that contain a module's resources.
 // Conflicts between the parts are refused before they get here. If one arises all the same, Merge
 // leaves out the operator's resource and its dependents, so that the modules are still delivered. The
 // audit entry and plan previews then report the conflict.
-func Merge(share, own resource.Declaration, version int64) resource.Declaration {
-	d := share
-	if len(own.Values) > 0 {
+func Merge(moduleShare, directPart resource.Declaration, version int64) resource.Declaration {
+	d := moduleShare
+	if len(directPart.Values) > 0 {
 		// Rename the operator's template values that could be mistaken for the modules' secrets.
-		own = own.WithoutShadowing(share.Secrets())
-		d.Values = own.Values // share has none, because a module's values are filled in when it is rendered
+		directPart = directPart.WithoutShadowing(moduleShare.Secrets())
+		d.Values = directPart.Values // moduleShare has none, because a module's values are filled in when it is rendered
 	}
-	if own.ConfirmTimeout() > share.ConfirmTimeout() {
-		d.Confirm = own.Confirm
+	if directPart.ConfirmTimeout() > moduleShare.ConfirmTimeout() {
+		d.Confirm = directPart.Confirm
 	}
-	d.Parts = append(slices.Clip(share.Parts), resource.Part{ID: resource.OwnPart, Version: version, Confirm: own.Confirm})
-	d.Checks = slices.Clone(share.Checks)
-	for _, c := range own.Checks {
-		if !slices.ContainsFunc(share.Checks, func(o resource.Check) bool { return o.ID == c.ID }) {
+	d.Parts = append(slices.Clip(moduleShare.Parts), resource.Part{ID: resource.OwnPart, Version: version, Confirm: directPart.Confirm})
+	d.Checks = slices.Clone(moduleShare.Checks)
+	for _, c := range directPart.Checks {
+		if !slices.ContainsFunc(moduleShare.Checks, func(o resource.Check) bool { return o.ID == c.ID }) {
 			d.Checks = append(d.Checks, c)
 		}
 	}
-	d.Workloads = slices.Concat(share.Workloads, own.Workloads)
-	d.ClockChecks = slices.Concat(share.ClockChecks, own.ClockChecks)
-	if len(own.Resources) == 0 {
+	d.Workloads = slices.Concat(moduleShare.Workloads, directPart.Workloads)
+	d.ClockChecks = slices.Concat(moduleShare.ClockChecks, directPart.ClockChecks)
+	if len(directPart.Resources) == 0 {
 		return d
 	}
-	d.Resources = slices.Clone(share.Resources)
-	taken := indexResources(share.Resources)
-	positions := make(map[resource.Ref]int, len(share.Resources)+len(own.Resources))
+	d.Resources = slices.Clone(moduleShare.Resources)
+	taken := indexResources(moduleShare.Resources)
+	positions := make(map[resource.Ref]int, len(moduleShare.Resources)+len(directPart.Resources))
 	for i := range d.Resources {
 		positions[d.Resources[i].Ref()] = i
 	}
 	isMissing := func(ref resource.Ref) bool { _, found := positions[ref]; return !found }
-	for i := range own.Resources {
-		r := &own.Resources[i]
+	for i := range directPart.Resources {
+		r := &directPart.Resources[i]
 		if k, isShared := positions[r.Ref()]; isShared {
 			// Both parts declare the resource. It is stopped or exclusive only if both say so.
 			shareWorkload(&d.Resources[k], r)

@@ -75,12 +75,12 @@ func (o Own) FindPort(match func(port int, protocol string) bool) (ref resource.
 }
 
 // PortConflict returns a container in o that publishes a port on which a placement of module m would
-// listen, and that port. Both are "" if there is none. The argument assigned is the port that the
-// placement gets from m.Ports, or 0. The ports that m's containers publish are skipped, because
-// FindConflict already checks those.
-func (o Own) PortConflict(m *module.Module, assigned int) (ref resource.Ref, port string) {
+// listen, and that port. Both are "" if there is none. assignedPort is the port that the placement gets
+// from m.Ports, or 0. The ports that m's containers publish are skipped, because FindConflict already
+// checks those.
+func (o Own) PortConflict(m *module.Module, assignedPort int) (ref resource.Ref, port string) {
 	return o.FindPort(func(port int, protocol string) bool {
-		if port != assigned && !m.ListensOn(port, protocol) {
+		if port != assignedPort && !m.ListensOn(port, protocol) {
 			return false
 		}
 		isSame := func(p int, proto string) bool { return p == port && proto == protocol }
@@ -112,17 +112,17 @@ func (o Own) Disks(records []api.NodeDisk) (all []OwnDisk) {
 }
 
 // RecordOf returns the record of the adopted disk that the given disk resource mounts, or nil. The
-// resource may be nil. The argument records lists the node's disks, oldest first.
+// resource may be nil. diskRecords lists the node's disks, oldest first.
 //
 // A disk that was adopted more than once has several records. RecordOf prefers the record whose ID
 // the resource names, so that an old declaration is not taken to mean the newly adopted disk, which
 // it would format again. Otherwise it prefers the record that is in service, and then the newest.
-func RecordOf(disk *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk) {
+func RecordOf(disk *resource.DataDisk, diskRecords []api.NodeDisk) (found *api.NodeDisk) {
 	if disk == nil {
 		return nil
 	}
-	for i := range records {
-		switch d := &records[i]; {
+	for i := range diskRecords {
+		switch d := &diskRecords[i]; {
 		case !d.Disk.IsNamedBy(disk.Identity):
 		case d.ID == disk.ID:
 			return d

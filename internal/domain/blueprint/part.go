@@ -9,21 +9,21 @@ import (
 	"muster.internal/api/resource"
 )
 
-// part returns the entry of resource.Declaration.Parts for placement p of module m. The agent uses
-// these entries to revert one placement without the others. The argument filled holds the placement's
-// rendered resources.
-func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, filled []resource.Resource) resource.Part {
+// part returns the entry of resource.Declaration.Parts for placement p of module m. The agent uses these
+// entries to revert one placement without the others. renderedResources holds the placement's rendered
+// resources.
+func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, renderedResources []resource.Resource) resource.Part {
 	part := resource.Part{
 		ID:        p.ID,
 		Module:    p.Module,
 		Version:   p.Version,
 		Since:     p.Since,
 		Confirm:   m.Confirm,
-		Resources: make([]resource.Ref, len(filled)),
+		Resources: make([]resource.Ref, len(renderedResources)),
 		Resumable: m.Place.Replicas > 0 || m.HoldsData(),
 	}
-	for i := range filled {
-		part.Resources[i] = filled[i].Ref()
+	for i := range renderedResources {
+		part.Resources[i] = renderedResources[i].Ref()
 	}
 	return part
 }

@@ -226,16 +226,16 @@ func placementError(n *api.BlueprintNode, p *api.BlueprintPlacement, err error) 
 func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return isExclusiveIn(r.b, p) }
 
 // markWorkloads sets Stopped and Exclusive on the services, containers and virtual machines among a
-// placement's resources. The argument stopped says whether the placement is declared as stopped. m is
-// the module version that the placement runs, which during a rollout may not be the desired version.
-func markWorkloads(all []resource.Resource, stopped bool, m *module.Module) {
+// placement's resources. isStopped says whether the placement is declared as stopped. m is the module
+// version that the placement runs, which during a rollout may not be the desired version.
+func markWorkloads(all []resource.Resource, isStopped bool, m *module.Module) {
 	hasFixedCount := m.Copies() > 0 // the module asks for a number of replicas, or names its nodes
-	if !stopped && !hasFixedCount {
+	if !isStopped && !hasFixedCount {
 		return
 	}
 	for i := range all {
 		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
-			r.Stopped = stopped
+			r.Stopped = isStopped
 			// An adopted service, which existed before muster managed it, is normally left running when its
 			// placement leaves the node. Exclusive makes the agent stop it. Otherwise the fleet would run one
 			// copy more than the module asks for.
@@ -492,13 +492,13 @@ func endpoint(address string, port int) string {
 	return address + ":" + strconv.Itoa(port)
 }
 
-// formatMembers formats one field of each member for a template, and omits the member whose ID
-// equals the argument exclude. field is "names", "endpoints", "addresses", "placements" or "hosts".
-func formatMembers(field string, all []api.GroupMember, exclude string) string {
+// formatMembers formats one field of each member for a template, and omits the member whose ID equals
+// excludedID. field is "names", "endpoints", "addresses", "placements" or "hosts".
+func formatMembers(field string, all []api.GroupMember, excludedID string) string {
 	var words []string
 	for _, m := range all {
 		switch {
-		case m.ID == exclude:
+		case m.ID == excludedID:
 		case field == "names":
 			words = append(words, m.Name)
 		case m.Address == "": // the remaining fields need an address, and the member has none yet

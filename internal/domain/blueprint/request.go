@@ -7,8 +7,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Request is a blueprint that records an operator's request about one placement, such as a
-// restart. The planner carries the request out later.
+// A Request is the result of recording in a blueprint that an operator wants something done to one
+// placement, such as a restart. It holds the edited blueprint, and identifies the placement and its node.
+// The planner does the requested work later.
 type Request struct {
 	Blueprint *api.Blueprint // a modified copy of the parent blueprint, which still has the parent's ID
 	Node      string

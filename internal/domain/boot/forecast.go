@@ -50,16 +50,16 @@ func NewForecast(policy api.BootPolicy, images []api.Image, serving []api.Booter
 }
 
 // Outlook returns whether node n would come back from a reboot into the given image. A zero image means
-// that the node keeps its image. The argument records holds the boot records of the node's machine. The
-// argument local describes the node's EFI partitions, and may be nil.
-func (f *Forecast) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
+// that the node keeps its image. bootRecords holds the boot records of the node's machine. The argument
+// local describes the node's EFI partitions, and may be nil.
+func (f *Forecast) Outlook(n *api.Node, bootRecords []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
 	switch {
 	case n.Link == nil:
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "its agent has never reported what it boots")
 	case n.Link.Image.Digest == "":
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "it runs an installed system, whose boot loader muster does not check")
 	}
-	o := f.fromNetwork(n, records, image)
+	o := f.fromNetwork(n, bootRecords, image)
 	switch {
 	case o.Obstacle == NoObstacle:
 	case !local.CanBoot():

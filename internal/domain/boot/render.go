@@ -354,7 +354,8 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if in.Mode == Node {
 			// The node fetches the kernel and the initrd by hash, to copy them to its EFI partitions. The
-			// argument names end in _sum, because the kernel's EFI stub would mistake muster.initrd= for initrd=.
+			// names of these kernel arguments end in _sum, because the kernel's EFI stub would
+			// mistake muster.initrd= for initrd=.
 			for _, role := range []string{"kernel", "initrd"} {
 				args = append(args, "muster."+role+"_sum="+strings.TrimPrefix(w.fileURL(in.Variant, role), w.url+"/file/"))
 			}

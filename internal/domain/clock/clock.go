@@ -11,9 +11,9 @@ import (
 const MaxSkew = 2 * time.Minute
 
 // Horizon returns the latest plausible value of a stored time, for use in database queries. A stored
-// time after the result was written by a clock that was ahead. The argument longest is how far in the
-// future such a time may be when it is written: 0 for an event, or the longest timeout for a deadline.
-func Horizon(now time.Time, longest time.Duration) time.Time { return now.Add(longest + MaxSkew) }
+// time after the result was written by a clock that was ahead. maxAhead is how far in the future such a
+// time may be when it is written: 0 for an event, or the longest timeout for a deadline.
+func Horizon(now time.Time, maxAhead time.Duration) time.Time { return now.Add(maxAhead + MaxSkew) }
 
 // IsFuture reports whether a stored time came from a clock that was ahead and has since been corrected.
 // The first argument is normally the time of a past event, and the second is the current time. To check a

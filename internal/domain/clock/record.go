@@ -129,9 +129,13 @@ func Summarize(skews []time.Duration) Nodes {
 // minWitnesses is how many nodes it takes to contradict a clock, unless they are most of the fleet.
 const minWitnesses = 3
 
-// Among returns n, or an empty summary if the nodes disagree with the replica but are too few to count
-// in a fleet of the given size. Otherwise one node with a false time could connect to a replica that has no
-// other nodes, put that replica's clock in doubt, and so stop the expiry of all records.
+// Among decides whether n, the summary of the clocks of the nodes connected to one control plane replica,
+// is to be believed in a fleet with the given total of nodes. It returns an empty summary if those clocks
+// disagree with the replica's clock, but the nodes are fewer than minWitnesses and at most half of the
+// fleet. In all other cases it returns n.
+//
+// Nothing in the database expires while a replica's clock is in doubt. Without this rule, a single node
+// with a false time could cause that doubt, by connecting to a replica that has no other nodes.
 func (n Nodes) Among(total int) Nodes {
 	isFew := n.Count < minWitnesses && n.Count <= total/2
 	if isFew && !n.Agree {

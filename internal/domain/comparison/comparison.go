@@ -163,14 +163,14 @@ func (m *Machine) vote() votes {
 	return votes{waiting: 1}
 }
 
-// find stores the machine's unusual values in r.findings. The argument odd holds the entries with
-// unusual values in each Set. The findings about the machine's parts come first, followed by those
-// about settings and firmware, sorted by name.
-func (r *result) find(odd map[*Set][]*entry) {
+// find stores the machine's unusual values in r.findings. oddEntries holds the entries with unusual
+// values in each Set. The findings about the machine's parts come first, followed by those about
+// settings and firmware, sorted by name.
+func (r *result) find(oddEntries map[*Set][]*entry) {
 	tallies := r.model.tallies
 
 	// Find the unusual parts. A part that has disappeared is a finding even if the new count is usual.
-	for _, e := range odd[r.Parts] {
+	for _, e := range oddEntries[r.Parts] {
 		r.findings = append(r.findings, finding{entry: e, value: e.value, tally: tallies[e.key]})
 	}
 	for _, kind := range causes(r.Missing) {
@@ -184,7 +184,7 @@ func (r *result) find(odd map[*Set][]*entry) {
 
 	// Find the unusual settings and firmware versions.
 	for _, l := range r.Lists {
-		for _, e := range odd[l.Shared] {
+		for _, e := range oddEntries[l.Shared] {
 			if _, replaced := l.Own[e.sourceName]; !replaced {
 				r.findings = append(r.findings, finding{entry: e, value: e.value, tally: tallies[e.key]})
 			}

@@ -29,10 +29,10 @@ func without(all, except []string) []string {
 
 func orEmpty(value string) string { return cmp.Or(value, "(empty)") }
 
-// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". The argument who is
-// the subject and verb of the second half, here "r2-n07 has". If isOneMachine is set, the sentence also
-// names the parts that the machine lacks.
-func (f finding) describe(who string, isOneMachine bool) string {
+// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". subjectAndVerb
+// is the subject and verb of the second half, here "r2-n07 has". If isOneMachine is set, the sentence
+// also names the parts that the machine lacks.
+func (f finding) describe(subjectAndVerb string, isOneMachine bool) string {
 	t := f.tally
 	usual := f.name + " " + orEmpty(t.usual)
 	own := orEmpty(f.value)
@@ -56,7 +56,7 @@ func (f finding) describe(who string, isOneMachine bool) string {
 	if agree == 1 {
 		verb = "has"
 	}
-	return fmt.Sprintf("%d of %d machines %s %s; %s %s", agree, t.total.all(), verb, usual, who, own)
+	return fmt.Sprintf("%d of %d machines %s %s; %s %s", agree, t.total.all(), verb, usual, subjectAndVerb, own)
 }
 
 // lacks names the slots or addresses at which other machines have a part and this machine has none.

@@ -123,9 +123,9 @@ var (
 	bmcWords       = []string{"bmc", "remote access", "lifecycle", "ilo", "xcc"}
 )
 
-// Describe returns the set of properties of a machine's parts, without those that the inventory h did not
-// read. The argument from says which program collected h, and so which parts it could detect.
-func Describe(h api.Hardware, from api.CollectionSource) *Set {
+// Describe returns the set of properties of a machine's parts, without those that the inventory h did
+// not read. collectedBy says which program collected h, and so which parts it could detect.
+func Describe(h api.Hardware, collectedBy api.CollectionSource) *Set {
 	s := &Set{byName: map[string]*entry{}}
 	switch {
 	case len(h.DIMMs)+len(h.PCI) == 0:
@@ -140,11 +140,11 @@ func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	parts := listParts(h)
 	sockets, models := s.addProcessors(h, parts)
 	s.addMemory(h, parts, sockets, models)
-	cards := s.addCards(h, parts, sockets, from == api.SourceHost)
+	cards := s.addCards(h, parts, sockets, collectedBy == api.SourceHost)
 	s.addPorts(h, cards[kindNetwork])
 	// The number of disks is compared only among machines with the same number of processors and the
 	// same storage controllers.
-	s.addDisks(h, sockets+"/"+cards[kindStorage], from != api.SourceSysinfo)
+	s.addDisks(h, sockets+"/"+cards[kindStorage], collectedBy != api.SourceSysinfo)
 	version := h.BIOS.Version
 	if version != "" && h.BIOS.Date != "" { // on HPE servers, only the date distinguishes BIOS releases
 		version += " (" + h.BIOS.Date + ")"
@@ -287,11 +287,11 @@ func (s *Set) addPorts(h api.Hardware, cards string) {
 }
 
 // addDisks adds the number, sizes and firmware of the built-in disks. The argument controllers describes
-// the hardware on which the number of disks depends. The argument scanned says whether the inventory's
-// source looks for disks at all. If it does not, an empty list means that the disks are unknown.
-func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
+// the hardware on which the number of disks depends. scansDisks says whether the inventory's source
+// looks for disks at all. If it does not, an empty list means that the disks are unknown.
+func (s *Set) addDisks(h api.Hardware, controllers string, scansDisks bool) {
 	disks := slices.DeleteFunc(slices.Clone(h.Disks), func(d api.HardwareDisk) bool { return d.Removable || d.Remote })
-	if len(h.Disks) == 0 && !scanned {
+	if len(h.Disks) == 0 && !scansDisks {
 		s.unread = append(s.unread, "disks")
 		return
 	}

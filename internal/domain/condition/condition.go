@@ -174,17 +174,17 @@ func (u *Update) put(old, next Record) {
 }
 
 // observeAbsence returns the new record for a condition that its source no longer finds, and whether to
-// keep the record. If the argument damped is true, a flapping condition stays listed for a while, and the
-// record of an ended condition is kept so that its return can be recognized.
-func observeAbsence(old Record, damped bool, now time.Time) (next Record, keep bool) {
+// keep the record. If isDamped is true, a flapping condition stays listed for a while, and the record of
+// an ended condition is kept so that its return can be recognized.
+func observeAbsence(old Record, isDamped bool, now time.Time) (next Record, keep bool) {
 	switch held, stays := old.hold(now); {
 	case old.OneTime:
 		return old, !old.Ended()
 	case stays:
-		return held, damped
+		return held, isDamped
 	}
 	old.Damping = old.enter(Gone, now)
-	return old, damped && old.isRecent(now)
+	return old, isDamped && old.isRecent(now)
 }
 
 // observe returns the new record for the finding f. If hasOld is true, the argument old is the stored record

@@ -30,11 +30,11 @@ type UnusedDisk struct {
 }
 
 // DiskKey returns the key under which a condition (a recorded fault) of the adopted disk d is stored.
-// The argument all lists the node's disks. The key is the disk's Name, or its Identity if the name is
+// nodeDisks lists the node's disks. The key is the disk's Name, or its Identity if the name is
 // ambiguous. For example, the namespaces of one NVMe drive have the same name.
-func DiskKey(d api.NodeDisk, all []api.NodeDisk) string {
+func DiskKey(d api.NodeDisk, nodeDisks []api.NodeDisk) string {
 	key := cleanKey(d.Disk.Name())
-	isShared := slices.ContainsFunc(all, func(o api.NodeDisk) bool {
+	isShared := slices.ContainsFunc(nodeDisks, func(o api.NodeDisk) bool {
 		return o.ID != d.ID && o.State == api.DiskInService && cleanKey(o.Disk.Name()) == key
 	})
 	if isShared || key == poolKey {

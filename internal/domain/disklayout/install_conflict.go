@@ -54,10 +54,10 @@ func label(c api.Content) string {
 	return c.Name
 }
 
-// resolveConflicts deals with the disks to which the image is not written, which the argument unused lists.
-// It sets Clear on those that the request asks to clear. It returns an error if a disk that is not cleared
+// resolveConflicts deals with the disks to which the image is not written, which unusedDisks lists. It
+// sets Clear on those that the request asks to clear. It returns an error if a disk that is not cleared
 // has an InstallConflict, or if the request asks to clear a disk that cannot or need not be cleared.
-func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage,
+func resolveConflicts(unusedDisks []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage,
 	reserved []api.UnusedDisk) error {
 	cleared, err := resolveNames("clear", q.Clear, disks)
 	if err != nil {
@@ -70,7 +70,7 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 	names := UniqueNames(disks)
 	var conflicts, toClear []string
 	for n, d := range disks {
-		i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return u.Path == d.Path })
+		i := slices.IndexFunc(unusedDisks, func(u api.UnusedDisk) bool { return u.Path == d.Path })
 		isTarget := i < 0 // the image is written to this disk
 		conflict := InstallConflict(d.Disk, image)
 		blocker := clearBlocker(d, disks, excluded, reserved)
@@ -89,7 +89,7 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 				"disk %s has %s, which the new system could use instead of its own, and cannot be cleared: %s",
 				describe(d.Disk), conflict, blocker)
 		case cleared[d.Path]:
-			unused[i].Clear, unused[i].Reason = true, "it is cleared, because it has "+conflict
+			unusedDisks[i].Clear, unusedDisks[i].Reason = true, "it is cleared, because it has "+conflict
 		default:
 			conflicts = append(conflicts, "disk "+describe(d.Disk)+" has "+conflict)
 			toClear = append(toClear, names[n])

@@ -152,10 +152,10 @@ func checkRequest(q *api.SetupRequest) error {
 	return nil
 }
 
-// checkPools returns an error if any disk, used or not, holds a pool with muster's pool
-// name, because a machine cannot have two pools with the same name. The exception is a pool that
-// belongs to this machine, if the argument rebuild allows replacing it.
-func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []api.UnusedDisk) error {
+// checkPools returns an error if any disk, used or not, holds a pool with muster's pool name, because a
+// machine cannot have two pools with the same name. The exception is a pool that belongs to this
+// machine, if mayRebuild allows replacing it.
+func checkPools(serverUUID string, mayRebuild bool, disks []Identified, reserved []api.UnusedDisk) error {
 	for _, d := range disks {
 		for _, c := range d.Contents {
 			if !isPool(c) {
@@ -173,7 +173,7 @@ func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []
 					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; "+
 						"remove the disk or erase it manually, then survey again",
 					d.Path, d.Describe(), c.Name, c.GUID, whose)
-			case !rebuild:
+			case !mayRebuild:
 				return api.Problemf(api.CodeConflict,
 					"disk %s (%s) holds this machine's own pool '%s' (guid %s): request a rebuild (--rebuild) to replace it",
 					d.Path, d.Describe(), c.Name, c.GUID)

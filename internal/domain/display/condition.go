@@ -15,11 +15,11 @@ func Condition(c api.Condition) Label {
 }
 
 // ConditionCheck returns the label for the result of one check of a machine's hardware: how many
-// conditions it found, and what it could not check. The argument all lists the machine's conditions
-// from all checks.
-func ConditionCheck(check api.ConditionCheck, all []api.Condition) Label {
+// conditions it found, and what it could not check. allConditions lists the machine's conditions from
+// all checks.
+func ConditionCheck(check api.ConditionCheck, allConditions []api.Condition) Label {
 	found := 0
-	for _, c := range all {
+	for _, c := range allConditions {
 		if c.Source == check.Source {
 			found++
 		}

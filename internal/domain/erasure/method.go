@@ -73,7 +73,7 @@ func MethodsFor(d api.Disk) []api.ErasureMethod {
 }
 
 // Choose returns the plans that are safe for a drive, best first, with a note for each better method
-// that says why it could not be used. If the argument wanted names a method, only that method is
+// that says why it could not be used. If the caller asks for a particular method, only that method is
 // considered. If no plan is possible, Choose returns only a failure.
 func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, failure *api.ErasureFailure) {
 	if d.Locked {

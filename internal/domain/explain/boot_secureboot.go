@@ -49,11 +49,11 @@ func (c *diagnosis) loaderName() string {
 func (c *diagnosis) isBIOS() bool { return c.result.Firmware != nil && c.result.Firmware.Arch == 0 }
 
 // adviseSilentLoader gives the advice for a loader that was downloaded and then made no request, which
-// suggests that Secure Boot rejected it. The argument general is the advice for any other cause.
-func (c *diagnosis) adviseSilentLoader(general string) {
+// suggests that Secure Boot rejected it. generalAdvice is the advice for any other cause.
+func (c *diagnosis) adviseSilentLoader(generalAdvice string) {
 	s := c.silentLoader()
 	if s == nil || c.isBIOS() { // Secure Boot cannot be the cause
-		c.advise(general, "")
+		c.advise(generalAdvice, "")
 		return
 	}
 	switch {
@@ -68,7 +68,7 @@ func (c *diagnosis) adviseSilentLoader(general string) {
 	default:
 		// The advice about Secure Boot comes first, because servers ship with it enabled.
 		c.adviseSignedChain(s)
-		c.advise(general, "")
+		c.advise(generalAdvice, "")
 		return
 	}
 	c.advise(fetchLoadersAdvice, fetchLoadersCommand)

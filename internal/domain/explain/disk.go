@@ -28,9 +28,9 @@ func DiskContents(cs []api.Content, serverUUID string) string {
 	return strings.Join(parts, ", ")
 }
 
-// Misplaced returns a sentence that says where a missing disk has been found. The argument home names the
-// node that the disk belongs to.
-func Misplaced(at api.DiskLocation, home string) string {
+// Misplaced returns a sentence that says where a missing disk has been found. homeNode names the node
+// that the disk belongs to.
+func Misplaced(at api.DiskLocation, homeNode string) string {
 	where := "machine " + at.ServerUUID
 	if at.NodeID != "" {
 		where = "node " + api.NodeTitle(at.NodeID, at.Hostname, "")
@@ -38,5 +38,5 @@ func Misplaced(at api.DiskLocation, home string) string {
 	if at.Slot != "" {
 		where += ", slot " + at.Slot
 	}
-	return "it is missing from " + home + " and is now in " + where + "; put it back"
+	return "it is missing from " + homeNode + " and is now in " + where + "; put it back"
 }

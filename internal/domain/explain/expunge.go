@@ -97,16 +97,16 @@ func (in *ExpungeInput) powerStep() api.ExpungeStep {
 	return step
 }
 
-// fenceStep returns the step in which muster gets evidence that the node's workloads have stopped. The
-// argument awaited names the placements whose replacements wait for that evidence.
-func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
+// fenceStep returns the step in which muster gets evidence that the node's workloads have stopped.
+// awaitedPlacements names the placements whose replacements wait for that evidence.
+func (in *ExpungeInput) fenceStep(awaitedPlacements []string) api.ExpungeStep {
 	n := in.Node
 	if !n.Unfenced() {
 		return api.ExpungeStep{Name: api.StepFenced, State: api.StepDone, Detail: FenceEvidence(n.Fence)}
 	}
 	step := api.ExpungeStep{Name: api.StepFenced, State: api.StepWaiting, Detail: FenceEvidence(n.Fence),
 		Command: "muster " + api.FenceCommand(n.ID)}
-	if len(awaited) == 0 && in.powerStep().State == api.StepSkipped {
+	if len(awaitedPlacements) == 0 && in.powerStep().State == api.StepSkipped {
 		step.State, step.Detail = api.StepSkipped, step.Detail+"; no replacement waits for that"
 	}
 	return step
@@ -131,16 +131,16 @@ func FenceEvidence(f *api.Fence) string {
 }
 
 // replacementStep returns the step in which the node's service placements are replaced on other nodes.
-// The argument awaited names the placements that the target blueprint does not yet consider gone from
-// the expunged node.
-func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
+// awaitedPlacements names the placements that the target blueprint does not yet consider gone from the
+// expunged node.
+func (in *ExpungeInput) replacementStep(awaitedPlacements []string) api.ExpungeStep {
 	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster rollout plan"}
 	switch {
-	case len(awaited) > 0 && in.Node.Unfenced() && in.isPlanned():
-		step.Detail = strings.Join(awaited, ", ") + " must not run twice, so the node must be fenced first"
+	case len(awaitedPlacements) > 0 && in.Node.Unfenced() && in.isPlanned():
+		step.Detail = strings.Join(awaitedPlacements, ", ") + " must not run twice, so the node must be fenced first"
 		step.Command = ""
 		return step
-	case len(awaited) > 0:
+	case len(awaitedPlacements) > 0:
 		step.Detail = "the next plan has not been made"
 		return step
 	}

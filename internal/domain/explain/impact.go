@@ -25,12 +25,12 @@ type ImpactText struct {
 // maxLines limits how many sentences prefixSome shows of a list that may have one for every node.
 const maxLines = 12
 
-// DescribeImpact puts the preview of a change into words. The argument shown lists the impacts that the
-// caller displays itself. For their modules, the result omits the warning that the change is harmful.
-func DescribeImpact(p api.ImpactPreview, shown ...api.Impact) (t ImpactText) {
+// DescribeImpact puts the preview of a change into words. shownImpacts lists the impacts that the caller
+// displays itself. For their modules, the result omits the warning that the change is harmful.
+func DescribeImpact(p api.ImpactPreview, shownImpacts ...api.Impact) (t ImpactText) {
 	var counted []api.Impact // the modules that get a row in the table
 	for _, impact := range p.Modules {
-		isShown := slices.ContainsFunc(shown, func(other api.Impact) bool { return other.Module == impact.Module })
+		isShown := slices.ContainsFunc(shownImpacts, func(other api.Impact) bool { return other.Module == impact.Module })
 		if impact.IsHarmful() && !isShown {
 			t.Warnings = append(t.Warnings, impact.String())
 		}

@@ -25,12 +25,13 @@ type Machine struct {
 	Links       []resource.Link // the interfaces of the planned network
 }
 
-// CheckImage checks the requirements for an installation that depend on the contents of a cloud image, and
-// records the results in the argument all. name is the image's name, for messages. It returns a CodeInvalid
-// problem if the image would fail to boot on the machine, or to connect to the control plane.
-func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine) error {
+// CheckImage checks the requirements for an installation that depend on the contents of a cloud image,
+// and records the results in allResults. name is the image's name, for messages. It returns a
+// CodeInvalid problem if the image would fail to boot on the machine, or to connect to the control
+// plane.
+func CheckImage(allResults api.Requirements, name string, v api.ImageVariant, m Machine) error {
 	if len(v.Disk.Contents) == 0 {
-		all.Get(api.RequireOtherDisks).AddUnchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
+		allResults.Get(api.RequireOtherDisks).AddUnchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
 	}
 
 	// Check the image's cloud-init settings.
@@ -42,20 +43,20 @@ func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine
 			"%s would never connect: %s; change the image and import it again, or use another",
 			name, strings.Join(system.Obstacles, "; also, "))
 	}
-	settings := all.Get(api.RequireImageSettings)
+	settings := allResults.Get(api.RequireImageSettings)
 	for _, what := range system.Unchecked {
 		settings.AddUnchecked(what)
 	}
 	settings.Checked()
 	if !system.Netplan && slices.ContainsFunc(m.Links, needsNetplan) {
-		all.Get(api.RequireNetwork).AddFault("the network needs netplan, which muster did not find in the image; without it, " +
+		allResults.Get(api.RequireNetwork).AddFault("the network needs netplan, which muster did not find in the image; without it, " +
 			"cloud-init drops routing-policy, a route's from and table, and most DHCP overrides; " +
 			"declare a network resource afterwards")
 	}
 
 	// Check that the image's kernel has drivers for the system disk, the NICs and the planned network.
-	disk := all.Get(api.RequireDiskController)
-	nics := all.Get(api.RequireNICDrivers)
+	disk := allResults.Get(api.RequireDiskController)
+	nics := allResults.Get(api.RequireNICDrivers)
 	if system.Kernel == nil {
 		disk.AddUnchecked("the image's drivers are unknown")
 		nics.AddUnchecked("the image's drivers are unknown")

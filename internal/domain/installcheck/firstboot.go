@@ -25,10 +25,10 @@ func FirstBootWait(conditions []api.Condition, isDone bool) string {
 	return Unfinished
 }
 
-// JudgeFirstBoot returns the faults in a node's first boot from a cloud image. The argument approved is the
-// disk that the image was written to. b is nil if the node's agent reports no first boot. While cloud-init
-// is running and not yet overdue, the result has no findings, and says that nothing could be checked yet.
-func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
+// JudgeFirstBoot returns the faults in a node's first boot from a cloud image. approvedDisk is the disk
+// that the image was written to. b is nil if the node's agent reports no first boot. While cloud-init is
+// running and not yet overdue, the result has no findings, and says that nothing could be checked yet.
+func JudgeFirstBoot(b *api.FirstBoot, approvedDisk api.Disk) condition.Report {
 	r := condition.Report{Source: api.SourceInstall, Unchecked: map[string]string{}}
 	add := func(key, message, remedy string) {
 		r.Findings = append(r.Findings,
@@ -58,9 +58,9 @@ func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 		r.Unchecked["disk"] = "the node could not tell which disk holds its root"
 	}
 	for _, m := range b.Mounts {
-		if len(m.Disks) > 0 && !slices.ContainsFunc(m.Disks, approved.Matches) {
+		if len(m.Disks) > 0 && !slices.ContainsFunc(m.Disks, approvedDisk.Matches) {
 			add("disk", "it mounted "+m.Path+" from "+m.Disks[0].Describe()+
-				", and not from the approved disk, "+approved.Describe(),
+				", and not from the approved disk, "+approvedDisk.Describe(),
 				"remove or erase the other disk, and restart the machine; if you moved the system yourself, "+
 					"acknowledge this")
 			break

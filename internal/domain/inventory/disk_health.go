@@ -43,18 +43,18 @@ func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 }
 
 // NextDiskHealth returns a disk's health after the result v of a health check has arrived at the given
-// time. The argument was holds the disk's previous health, and is zero for a disk that is new to its node.
-func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.DiskHealth {
+// time. oldHealth holds the disk's previous health, and is zero for a disk that is new to its node.
+func NextDiskHealth(oldHealth api.DiskHealth, v api.DiskVerdict, now time.Time) api.DiskHealth {
 	const maxAgeSeconds = 365 * 24 * 60 * 60
 	age := time.Duration(min(max(v.AgeSeconds, 0), maxAgeSeconds)) * time.Second
 	if v.Condition == api.DiskHealthy && age >= api.DiskVerdictTTL {
 		v.Condition, v.Reason = api.DiskUnknown, StaleVerdictReason
 	}
 	switch {
-	case was.Failing() && (v.Condition == api.DiskUnknown || v.Condition == api.DiskPending):
-		return was // a failing disk stays failing until a new check says otherwise
-	case v.Condition == api.DiskPending && was.Condition != "":
-		return was // keep the previous health while the check is running
+	case oldHealth.Failing() && (v.Condition == api.DiskUnknown || v.Condition == api.DiskPending):
+		return oldHealth // a failing disk stays failing until a new check says otherwise
+	case v.Condition == api.DiskPending && oldHealth.Condition != "":
+		return oldHealth // keep the previous health while the check is running
 	case v.Condition == api.DiskWarning, v.FileSystemErrors != "" && v.Condition != api.DiskFailing:
 		var reasons []string
 		if v.Condition == api.DiskWarning {
@@ -71,7 +71,7 @@ func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.Di
 	case v.Condition == api.DiskFailing:
 		return api.DiskHealth{Condition: api.DiskFailing, Reason: cmp.Or(v.Reason, "the drive gave no reason"), CheckedAt: now.Add(-age)}
 	}
-	return api.DiskHealth{Condition: v.Condition, Reason: v.Reason, CheckedAt: was.CheckedAt}
+	return api.DiskHealth{Condition: v.Condition, Reason: v.Reason, CheckedAt: oldHealth.CheckedAt}
 }
 
 // AdoptionWarnings returns what a person should know before adopting a disk, that is, putting it

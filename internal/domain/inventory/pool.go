@@ -261,13 +261,13 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 
 // SharedDeviceBlocker checks d as a replacement for the member whose identity is old. It returns a
 // reason to refuse d if d is on the same physical device as another member of that member's group, and
-// "" otherwise. The argument attached lists the machine's disks.
-func (p *Pool) SharedDeviceBlocker(old string, d api.Disk, attached []api.Disk) string {
+// "" otherwise. attachedDisks lists the machine's disks.
+func (p *Pool) SharedDeviceBlocker(old string, d api.Disk, attachedDisks []api.Disk) string {
 	g, slot := p.FindSlot(old)
 	if g == nil {
 		return ""
 	}
-	for _, other := range attached {
+	for _, other := range attachedDisks {
 		if slices.Contains(d.AllPaths(), other.Path) || !d.SharesDevice(other) {
 			continue
 		}
@@ -333,10 +333,10 @@ func (p *Pool) RemovalImpact(identity string) string {
 	return fmt.Sprintf("its pool is degraded until the disk is replaced: the %s is one disk short, and %s", g.describe(), more)
 }
 
-// RemovalBlocker returns the reason why the disk cannot be removed with all data
-// staying readable, given that the disks whose identities are listed in the argument leaving are also
-// being removed. It returns "" if removal is safe or the pool no longer uses the disk.
-func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
+// RemovalBlocker returns the reason why the disk cannot be removed with all data staying readable, given
+// that the disks whose identities are listed in alsoLeaving are also being removed. It returns "" if
+// removal is safe or the pool no longer uses the disk.
+func (p *Pool) RemovalBlocker(identity string, alsoLeaving []string) string {
 	if reason := cmp.Or(p.unreadableReason(), p.ambiguityReason(identity)); reason != "" {
 		return reason
 	}
@@ -352,7 +352,7 @@ func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
 
 	// Collect the online disks that the group is about to lose.
 	out := []string{identity}
-	for _, other := range leaving {
+	for _, other := range alsoLeaving {
 		if otherGroup, m := p.Find(other); otherGroup == g && m.State == MemberOnline && !slices.Contains(out, other) {
 			out = append(out, other)
 		}

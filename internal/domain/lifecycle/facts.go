@@ -99,14 +99,14 @@ func stateFact(name, is, otherwise string, holds func(s *State, m int) bool) *Fa
 		holds: func(s *State, m int, _ *Facts) bool { return holds(s, m) }}
 }
 
-// either returns the fact "a or b". The argument a must depend on State alone, because Fact.reads can
+// either returns the fact "a or b". The first of the two must depend on State alone, because Fact.reads can
 // name only one field of Facts, and is taken from b.
 func either(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,
 		holds: func(s *State, m int, f *Facts) bool { return a.holds(s, m, f) || b.holds(s, m, f) }}
 }
 
-// both returns the fact "a and b". The argument a must depend on State alone, because Fact.reads can
+// both returns the fact "a and b". The first of the two must depend on State alone, because Fact.reads can
 // name only one field of Facts, and is taken from b.
 func both(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,

@@ -40,7 +40,7 @@ func definePlacement() *lifecycle {
 	type R = row[api.PlacementPhase]
 	type Exit = stateExit[api.PlacementPhase]
 	// due returns the timeout rule of phase s, which may last the given multiple of the rollout
-	// deadline. The argument out is the operator's event that ends the phase. A timeout does not show
+	// deadline. The last argument is the operator's event that ends the phase. A timeout does not show
 	// whether the workload is running, so it leaves the phase unchanged and only alerts an operator.
 	due := func(s api.PlacementPhase, deadlines time.Duration, out api.Event) *Exit {
 		return &Exit{After: deadlines * module.DefaultDeadline, Raises: PlacementOverdue, LeadsTo: s, OperatorExit: out}

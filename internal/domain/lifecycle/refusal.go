@@ -55,17 +55,17 @@ func (r *Refusal) describeState(s *State, info *Info, member int) {
 }
 
 // newRefusal explains why the given event is not allowed in s. The argument member is the index of the
-// boot record or disk concerned, or -1. The argument unmet lists the failed preconditions, and is
-// empty if the event is not allowed in this state at all.
-func (r *rules) newRefusal(s *State, info *Info, member int, unmet []*Fact) *Refusal {
+// boot record or disk concerned, or -1. unmetFacts lists the failed preconditions, and is empty if the
+// event is not allowed in this state at all.
+func (r *rules) newRefusal(s *State, info *Info, member int, unmetFacts []*Fact) *Refusal {
 	owner := r.handlers[info.Event][0].l
 	alternatives := r.allowedEvents(s, info.By, info.Subject, member)
 	refusal := &Refusal{
 		Event:     info.Event,
 		Lifecycle: owner.name,
 		State:     cmp.Or(owner.at(s, member), "none"),
-		Unmet:     unmet,
-		Allowed:   r.withoutBlocked(unmet, s, member, alternatives),
+		Unmet:     unmetFacts,
+		Allowed:   r.withoutBlocked(unmetFacts, s, member, alternatives),
 		verb:      info.Verb,
 	}
 	refusal.describeState(s, info, member)

@@ -68,9 +68,12 @@ func (s *Stepper) Step() {
 	s.finish()
 }
 
-// StartRotation proposes a new epoch at an operator's request. It first revokes the members that the
-// request names, whose nodes must be missing from the database, as after a restore. It returns an
-// error if no epoch can be proposed, or if the epoch could not commit.
+// StartRotation handles an operator's request to replace the disk encryption secret that the quorum's
+// members share. It does so by proposing a new epoch, which is a new secret with its list of members.
+//
+// It first revokes the members in r.Revoke. Only a member whose node is missing from the database, as can
+// happen after a restore, may be revoked this way. StartRotation returns an error if no epoch can be
+// proposed now, for example because too few members are connected for the epoch to take effect.
 func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
 	isOpen := s.observe()
 	for _, node := range r.Revoke {

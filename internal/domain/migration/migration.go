@@ -167,11 +167,11 @@ func (r *Record) Report(m *resource.Migration, placement string) resource.GuestS
 	return resource.GuestStatus{Attempt: m.Attempt, Role: m.Role, Peer: m.Peer, Step: step, Error: failure}
 }
 
-// LeftBehind returns the directories with copies of the disks that an earlier version of the record (the
-// argument before) tracked, and that r neither tracks nor has moved to Trash. They stay on the node's disk.
-func (r *Record) LeftBehind(before *Record) []string {
+// LeftBehind returns the directories with copies of the disks that an earlier version of the record
+// (oldRecord) tracked, and that r neither tracks nor has moved to Trash. They stay on the node's disk.
+func (r *Record) LeftBehind(oldRecord *Record) []string {
 	tracked := append([]string{r.Disks, r.Incoming, r.Given}, r.Trash...)
-	return slices.DeleteFunc([]string{before.Incoming, before.Given}, func(d string) bool {
+	return slices.DeleteFunc([]string{oldRecord.Incoming, oldRecord.Given}, func(d string) bool {
 		return d == "" || slices.Contains(tracked, d)
 	})
 }

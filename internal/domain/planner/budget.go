@@ -74,9 +74,11 @@ func (p *plan) isLeavingService(n *node, at int) bool {
 	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.planned.Placements[at])
 }
 
-// countsAsPassing reports whether the node's placement at the given index has passed its latest health
-// probe and is not about to stop, although it is not available. That applies if its state is unclear
-// (see isDoubtful), or if the agent has reverted its latest change.
+// countsAsPassing reports whether the node's placement at the given index still works, although it does
+// not count as available. To be available, a placement must both pass its health probe and run as
+// declared. This function finds the placements that only pass the probe: the agent has reverted their
+// latest change, or their state is unclear, for example because a file could not be changed (see
+// isDoubtful). It returns false for a placement that is being taken out of service.
 func (p *plan) countsAsPassing(n *node, at int) bool {
 	return n.isDoubtfulButPassing(at) && !p.isLeavingService(n, at)
 }
@@ -266,11 +268,11 @@ func (p *plan) countPassing(mod *moduleState, n *node, indexes []int) int {
 	return others.passing
 }
 
-// countOthers returns how many placements of a module are up, besides those at the given indexes of
-// node n. The argument need is how many must remain. If enough are up but the stop must still wait,
-// countOthers also returns the reason. The stop waits until enough placements have stayed healthy for the
-// minimum healthy time, and have had a recent health probe.
-func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes []int, need int) (up int, reason string) {
+// countOthers returns how many placements of a module are up, besides those at the given indexes of node
+// n. numNeeded is how many must remain. If enough are up but the stop must still wait, countOthers also
+// returns the reason. The stop waits until enough placements have stayed healthy for the minimum healthy
+// time, and have had a recent health probe.
+func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes []int, numNeeded int) (up int, reason string) {
 	e := p.evidenceOf(mod)
 	up, others := mod.available, *e
 	for _, at := range indexes {
@@ -280,13 +282,13 @@ func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes [
 		p.excludeFromEvidence(&others, mod, n, at)
 	}
 	switch {
-	case up < need:
+	case up < numNeeded:
 		return up, ""
-	case others.reliable < need:
-		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", mod.name, need, others.reliable)
+	case others.reliable < numNeeded:
+		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", mod.name, numNeeded, others.reliable)
 	case p.awaitsBatch(mod, n, cause, indexes[0]):
 		return up, waitingForBatch
-	case others.confirmed >= need:
+	case others.confirmed >= numNeeded:
 		return up, ""
 	}
 	return up, p.awaitEvidence(mod, n, indexes)

@@ -157,11 +157,11 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
 	return nil
 }
 
-// shortage returns which capacity (CPU, memory or disk space) the node lacks for a placement, or nil if the
-// placement fits. The argument had is the placement's present demand, which is zero for a new placement,
-// and need is its new demand. A total of zero in the node's inventory means that the size is unknown, and
-// no additional demand fits an unknown size.
-func (n *node) shortage(had, need module.Capacity) rejection {
+// shortage returns which capacity (CPU, memory or disk space) the node lacks for a placement, or nil if
+// the placement fits. oldDemand is the placement's present demand, which is zero for a new placement,
+// and need is its new demand. A total of zero in the node's inventory means that the size is unknown,
+// and no additional demand fits an unknown size.
+func (n *node) shortage(oldDemand, need module.Capacity) rejection {
 	var total module.Capacity
 	if s := n.seen(); s != nil {
 		total = s.Capacity
@@ -172,12 +172,12 @@ func (n *node) shortage(had, need module.Capacity) rejection {
 		}
 		return capacityShort.with(shortOf)
 	}
-	switch left := n.free.Plus(had).Minus(need); {
-	case left.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
+	switch left := n.free.Plus(oldDemand).Minus(need); {
+	case left.CPUMillis < 0 && need.CPUMillis > oldDemand.CPUMillis:
 		return lacks(total.CPUMillis, "CPU", "a CPU count")
-	case left.MemoryMiB < 0 && need.MemoryMiB > had.MemoryMiB:
+	case left.MemoryMiB < 0 && need.MemoryMiB > oldDemand.MemoryMiB:
 		return lacks(total.MemoryMiB, "memory", "a memory size")
-	case left.DiskMiB < 0 && need.DiskMiB > had.DiskMiB:
+	case left.DiskMiB < 0 && need.DiskMiB > oldDemand.DiskMiB:
 		return lacks(total.DiskMiB, "disk space", "a file system size")
 	}
 	return nil

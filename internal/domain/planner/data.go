@@ -63,21 +63,21 @@ func (p *plan) lacksEvidence(mod *moduleState, pl *api.BlueprintPlacement) bool 
 	return p.isProtected(mod, pl) && !p.needsEvacuation(pl) && !mod.desired.ChecksCatchUp()
 }
 
-// copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a
-// copy of the data of pl. Otherwise it returns what the removal of pl waits for. The argument leaving
-// holds the indexes of the placements on node n that would be removed together; they do not count as copies.
-func (p *plan) copyBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
+// copyBlocker returns "" if another placement has passed the module's caught_up check, and so has a copy
+// of the data of pl. Otherwise it returns what the removal of pl waits for. leavingIndexes holds the
+// indexes of the placements on node n that would be removed together; they do not count as copies.
+func (p *plan) copyBlocker(mod *moduleState, n *node, pl *api.BlueprintPlacement, leavingIndexes []int) string {
 	if isPinnedTo(mod.desired, n) {
 		return p.reportReleaseNeeded(n, pl, "it holds data and is pinned to this node; pin "+mod.name+" elsewhere")
 	}
 	hasCheckedCopy := func(r placementRef) bool {
 		otherNode, other := p.resolve(r)
-		if otherNode == n && slices.Contains(leaving, r.at) {
+		if otherNode == n && slices.Contains(leavingIndexes, r.at) {
 			return false
 		}
 		return p.isReliable(mod, otherNode, r.at) && p.versionOf(other).ChecksCatchUp()
 	}
-	othersUp, reason := p.countOthers(mod, n, forDeparture, leaving, 1)
+	othersUp, reason := p.countOthers(mod, n, forDeparture, leavingIndexes, 1)
 	switch {
 	case othersUp > 0 && reason == "" && !slices.ContainsFunc(mod.placements, hasCheckedCopy):
 		return "it holds data and no other placement has a version with the caught_up check yet"

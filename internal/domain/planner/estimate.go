@@ -53,10 +53,10 @@ func (c *batchCounter) add(b *api.Blueprint) {
 	}
 }
 
-// addEstimates adds to each impact how long its module's restarts and replacements take. The
-// argument unfinished is true if the preview reached its limit of steps. The remaining placements are
-// then assumed to follow in batches as large as the largest so far.
-func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished bool) {
+// addEstimates adds to each impact how long its module's restarts and replacements take. isUnfinished is
+// true if the preview reached its limit of steps. The remaining placements are then assumed to follow in
+// batches as large as the largest so far.
+func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, isUnfinished bool) {
 	var p *plan
 	for _, impact := range impacts {
 		e, sizes := impact.Effect, c.sizes[impact.Module]
@@ -68,7 +68,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished b
 			p = loadPlan(&in, newInvalidDeclarations())
 		}
 		e.Estimate = &api.Estimate{Batches: len(sizes), BatchSize: slices.Max(sizes)}
-		if size := e.Estimate.BatchSize; unfinished {
+		if size := e.Estimate.BatchSize; isUnfinished {
 			left := len(e.Restarts) + len(e.Moves) + len(e.Waits)
 			for _, started := range sizes {
 				left -= started

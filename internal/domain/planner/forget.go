@@ -102,16 +102,16 @@ func (p *plan) awaitsNextPlacement(mod *moduleState, gone placementRef) bool {
 	return p.isReplica(pl) || n.hasLeftFleet() || lostItsDisk
 }
 
-// setForget replaces the forget task of the ended placement r with f, or ends the task if f is nil.
-// The node that was asked to run the old task gets a new declaration without it. The plan's report
-// gets a line made of the placement's name and the argument what.
-func (p *plan) setForget(mod *moduleState, r placementRef, f *api.Forget, what string) {
+// setForget replaces the forget task of the ended placement r with f, or ends the task if f is nil. The
+// node that was asked to run the old task gets a new declaration without it. The plan's report gets a
+// line made of the placement's name and statusText.
+func (p *plan) setForget(mod *moduleState, r placementRef, f *api.Forget, statusText string) {
 	n, pl := p.resolve(r)
 	if survivorNode, survivor := p.findSurvivor(mod, pl.Forget.Survivor); survivor != nil && survivor.Declared() {
 		survivorNode.bumpGeneration()
 	}
 	n.editPlacement(r.at).Forget = f
-	p.reportDone(n.subjectOf(pl), "%s %s", pl.Name, what)
+	p.reportDone(n.subjectOf(pl), "%s %s", pl.Name, statusText)
 }
 
 // updateForgets advances the forget task of each ended placement of a module, once that placement
@@ -185,16 +185,16 @@ func (p *plan) nextSurvivor(all []placementRef, current, attempts int) placement
 	return all[(current+1)%len(all)]
 }
 
-// forgetState returns the state of the forget task of an ended placement, the argument gone. The argument
+// forgetState returns the state of the forget task of an ended placement, endedPlacement. The argument
 // survivor is the placement that runs the task, and n is its node. Those two may be nil.
-func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintPlacement) api.TaskResult {
+func forgetState(endedPlacement *api.BlueprintPlacement, n *node, survivor *api.BlueprintPlacement) api.TaskResult {
 	switch {
-	case gone.Forget.Survivor == "" && gone.State == api.PlacementRemoved && !gone.Gone():
+	case endedPlacement.Forget.Survivor == "" && endedPlacement.State == api.PlacementRemoved && !endedPlacement.Gone():
 		return api.TaskResult{Output: "it has to stop first"}
 	case survivor == nil || !survivor.Declared():
-		return api.TaskResult{Output: "no placement of " + gone.Module + " is running on a connected node with a current agent"}
+		return api.TaskResult{Output: "no placement of " + endedPlacement.Module + " is running on a connected node with a current agent"}
 	}
-	result := n.taskState(survivor, blueprint.ForgetTask(gone))
+	result := n.taskState(survivor, blueprint.ForgetTask(endedPlacement))
 	result.Output = "beside " + survivor.Name + " on " + n.title() + reasonSuffix(result.Output)
 	return result
 }

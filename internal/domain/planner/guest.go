@@ -379,10 +379,10 @@ func (p *plan) addGuestPlacement(
 }
 
 // assignGuest creates a placement of version m on node i, and makes it the one that may run guest g. If
-// the argument stopped is true, the placement does not start the guest.
-func (p *plan) assignGuest(mod *moduleState, g *api.Guest, i int, m *module.Module, stopped bool) nodePlacement {
+// isStopped is true, the placement does not start the guest.
+func (p *plan) assignGuest(mod *moduleState, g *api.Guest, i int, m *module.Module, isStopped bool) nodePlacement {
 	var template api.BlueprintPlacement
-	if stopped {
+	if isStopped {
 		template.RunState = api.RunUnstarted
 	}
 	s := p.addGuestPlacement(mod, g, i, m, template)
@@ -406,12 +406,13 @@ func (p *plan) guestChooser(mod *moduleState, m *module.Module, reject func(*nod
 	return p.newChooser(mod, m, staying, reject != nil, reject)
 }
 
-// guestStartBlocker returns why guest g may not start on any node. It is checked before a node is
-// chosen. A guest that must wait reserves no node, because it may turn out to be running somewhere
-// already.
+// guestStartBlocker returns why the virtual machine g may not start, whichever node is chosen for it: a
+// copy of g may still be running somewhere. The result is zero if g may start. The planner calls this before
+// it chooses a node, so as not to reserve room for a virtual machine that turns out to be running already.
 func (p *plan) guestStartBlocker(mod *moduleState, g *api.Guest) startWait {
 	pl := api.BlueprintPlacement{Placement: api.Placement{Module: mod.name}, Guest: g.ID, Number: g.Number}
-	return p.startBlocker(mod, &node{}, &pl) // ask about a made-up placement on no particular node
+	// startBlocker needs a placement and a node, and g has neither yet, so pass stand-ins for both.
+	return p.startBlocker(mod, &node{}, &pl)
 }
 
 // restartGuest gives a new placement to a guest whose placement has ended, but whose disks have
@@ -500,9 +501,9 @@ func (n *node) leavingGuest() string {
 	return ""
 }
 
-// hypervisorReason returns why node n cannot run the virtual machine of module m, or nil if it can. For a
-// migration, the argument from describes the source node's hypervisor. Otherwise it is nil.
-func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) rejection {
+// hypervisorReason returns why node n cannot run the virtual machine of module m, or nil if it can. For
+// a migration, sourceHypervisor describes the source node's hypervisor. Otherwise it is nil.
+func (n *node) hypervisorReason(m *module.Module, sourceHypervisor *resource.Hypervisor) rejection {
 	hypervisor, vm := n.input.Seen.Profile.Hypervisor, m.Guest()
 	if hypervisor == nil {
 		return libvirtMissing
@@ -522,7 +523,7 @@ func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) rej
 	if err == nil { // a name with other variables is left for the agent to check
 		needs.Bridge = filled[0].VM.Bridge
 	}
-	if lack := hypervisor.Blocker(needs, from); lack != "" {
+	if lack := hypervisor.Blocker(needs, sourceHypervisor); lack != "" {
 		return hypervisorUnsuitable.with(lack)
 	}
 	return nil

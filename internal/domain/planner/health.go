@@ -164,22 +164,22 @@ func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.T
 	return isRecent(n.input.Seen.findPlacement(pl.ID, at).BootedAt, now)
 }
 
-// placementStatus returns the health of a placement that has not ended. The argument at is the
+// placementStatus returns the health of a placement that has not ended. placementIndex is the
 // placement's index in n.planned.Placements.
-func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
+func (n *node) placementStatus(pl *api.BlueprintPlacement, placementIndex int, now time.Time) api.PlacementStatus {
 	if s := n.seen(); s != nil && s.Unknown != "" && pl.Declared() {
 		return api.PlacementStatus{Health: api.HealthUnknown, Reason: s.Unknown.String()}
 	}
-	if n.isAvailable(pl, at) || n.servesWhileHeld(pl, at) {
+	if n.isAvailable(pl, placementIndex) || n.servesWhileHeld(pl, placementIndex) {
 		return api.PlacementStatus{Health: api.Healthy}
 	}
-	status := api.PlacementStatus{Health: api.Unhealthy, Reason: n.unavailableReason(pl, at)}
+	status := api.PlacementStatus{Health: api.Unhealthy, Reason: n.unavailableReason(pl, placementIndex)}
 	s := n.seen()
 	if !n.isReachable() || s == nil {
 		status.Health = api.HealthUnknown
 		return status
 	}
-	seen := s.findPlacement(pl.ID, at)
+	seen := s.findPlacement(pl.ID, placementIndex)
 	justStarted := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
 	switch {
 	case pl.RunState == api.RunPausing && s.Reconciled < pl.AsOf:

@@ -227,14 +227,14 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 	return all
 }
 
-// fieldAtFault returns the name of the field to blame after validateModule has refused the module version
-// m. The argument placed is the module's newest version in the blueprint, or nil.
-func fieldAtFault(placed, m *module.Module) string {
-	samePlace := placed != nil && describePlacement(placed) == describePlacement(m)
+// fieldAtFault returns the name of the field to blame after validateModule has refused the module
+// version m. placedVersion is the module's newest version in the blueprint, or nil.
+func fieldAtFault(placedVersion, m *module.Module) string {
+	samePlace := placedVersion != nil && describePlacement(placedVersion) == describePlacement(m)
 	switch {
-	case samePlace && placed.Ports.String() != m.Ports.String():
+	case samePlace && placedVersion.Ports.String() != m.Ports.String():
 		return "ports"
-	case placed.Guest() != nil || m.Guest() != nil:
+	case placedVersion.Guest() != nil || m.Guest() != nil:
 		return "resources"
 	}
 	return "place"

@@ -72,16 +72,17 @@ func stopsAtOnce(affected bool) effect {
 	return effect{fate: fateStops, atOnce: true}
 }
 
-// LossImpacts returns the impact of treating the given nodes and disks as lost. If that loses the
-// last copy of a module's data although its node and disk still work, the data counts as abandoned,
-// because the operator could have saved it.
+// LossImpacts returns the impact on each module of treating the given nodes and disks as lost. The loss
+// of a placement is avoidable if its node and disk in fact still work, because the operator could save
+// its data first. If such a placement has the last copy of the data, the impact says that the data is
+// abandoned, which the operator must confirm by naming the module.
 func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 	nodes, disks := setOf(nodeIDs), setOf(diskIDs)
 	impacts := sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
 		switch {
 		case nodes[n.planned.ID] || disks[pl.Disk]:
 			return effect{fate: fateEnds, avoidable: n.isApprovedAndConnected() && (pl.Disk == "" || n.diskWorks(pl.Disk))}
-		case disks[pl.Transient]:
+		case disks[pl.Transient]: // this disk has only data that the placement can afford to lose
 			return effect{fate: fateRestarts}
 		}
 		return effect{}

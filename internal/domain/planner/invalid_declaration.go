@@ -52,21 +52,21 @@ const (
 	fallbackWithhold
 )
 
-// escalate returns a node's next fallback level after its declaration failed
-// validation. The argument offending names the modules that caused the failure, which are then
-// excluded from the node. If it is empty, the level is raised instead.
-func (f fallback) escalate(offending []string, reason error) fallback {
+// escalate returns a node's next fallback level after its declaration failed validation.
+// offendingModules names the modules that caused the failure, which are then excluded from the node. If
+// it is empty, the level is raised instead.
+func (f fallback) escalate(offendingModules []string, reason error) fallback {
 	if f.reason == "" {
 		f.reason = reason.Error()
 	}
 	switch {
-	case len(offending) > 0:
+	case len(offendingModules) > 0:
 		f.level = max(f.level, fallbackModules)
 		f.modules = maps.Clone(f.modules)
 		if f.modules == nil {
 			f.modules = map[string]bool{}
 		}
-		for _, name := range offending {
+		for _, name := range offendingModules {
 			f.modules[name] = true
 		}
 	case f.level < fallbackPlacements:

@@ -48,10 +48,10 @@ func (n *node) countMigrations() int {
 }
 
 // destinationChooser returns a chooser that offers the nodes to which the guest of the given source
-// placement could migrate. It skips the nodes whose IDs are in the argument avoid.
-// If skipBusy is true, it also skips the nodes that are unsuitable only for now: those at their
-// limit of migrations, and those that still have an earlier placement of the guest.
-func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoid []string, skipBusy bool) *chooser {
+// placement could migrate. It skips the nodes whose IDs are in avoidedNodes. If skipBusy is true, it
+// also skips the nodes that are unsuitable only for now: those at their limit of migrations, and those
+// that still have an earlier placement of the guest.
+func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoidedNodes []string, skipBusy bool) *chooser {
 	pl := source.placement()
 	m := p.versionOf(pl)
 	// The guest keeps its module version when it migrates. But it may be leaving because the desired
@@ -71,7 +71,7 @@ func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoid 
 		case n.migrationAddress() == "":
 			return addressMissing
 		case skipBusy && (n.anyPlacement(hasGuest) || n.countMigrations() >= maxMigrations),
-			slices.Contains(avoid, n.planned.ID):
+			slices.Contains(avoidedNodes, n.planned.ID):
 			return busyMigrating
 		}
 		return n.hypervisorReason(m, sourceHypervisor)

@@ -99,12 +99,12 @@ func (n *node) hasLeftFleet() bool {
 	return n.input != nil && (n.input.Policy == api.PolicyExpunged || n.input.State == api.NodeDecommissioned)
 }
 
-// findPlacement returns the observed state of the placement with the given ID, or nil. The argument
-// at is the placement's index among the node's placements in the blueprint. That index is tried first,
-// because s.Placements usually has the same order as the blueprint.
-func (s *Seen) findPlacement(id string, at int) *SeenPlacement {
-	if at < len(s.Placements) && s.Placements[at].ID == id {
-		return &s.Placements[at]
+// findPlacement returns the observed state of the placement with the given ID, or nil. placementIndex is
+// the placement's index among the node's placements in the blueprint. That index is tried first, because
+// s.Placements usually has the same order as the blueprint.
+func (s *Seen) findPlacement(id string, placementIndex int) *SeenPlacement {
+	if placementIndex < len(s.Placements) && s.Placements[placementIndex].ID == id {
+		return &s.Placements[placementIndex]
 	}
 	i := slices.IndexFunc(s.Placements, func(o SeenPlacement) bool { return o.ID == id })
 	if i < 0 {
@@ -162,8 +162,8 @@ func (d *Disk) isFreeInService() bool {
 }
 
 // isAvailable reports whether placement pl is declared as running, and its agent has applied that
-// declaration and reports it as healthy and caught up. The argument at is pl's index on the node.
-func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
+// declaration and reports it as healthy and caught up. placementIndex is pl's index on the node.
+func (n *node) isAvailable(pl *api.BlueprintPlacement, placementIndex int) bool {
 	if !pl.Declared() || !n.isReachable() || pl.IsIncoming() {
 		return false
 	}
@@ -171,7 +171,7 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 	if s == nil || s.Reconciled < pl.Since || n.isStartReverted(pl) {
 		return false
 	}
-	seen := s.findPlacement(pl.ID, at)
+	seen := s.findPlacement(pl.ID, placementIndex)
 	if seen == nil || !seen.Healthy || !seen.CaughtUp {
 		return false
 	}

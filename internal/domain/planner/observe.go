@@ -230,9 +230,9 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 	return line != nil && !line.Released()
 }
 
-// observePlacements returns the observed state of those placements of node n that exist there, at
-// least in part. The argument own holds the resources declared directly on the node, not by a module.
-func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
+// observePlacements returns the observed state of those placements of node n that exist there, at least
+// in part. directResources holds the resources declared directly on the node, not by a module.
+func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, directResources []resource.Resource) (all []SeenPlacement) {
 	var stops []*api.BlueprintPlacement
 	for i := range n.Placements {
 		p := &n.Placements[i]
@@ -271,7 +271,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 	if len(stops) == 0 {
 		return all
 	}
-	return append(all, o.observeStops(r, n, stops, own)...)
+	return append(all, o.observeStops(r, n, stops, directResources)...)
 }
 
 // observeDeclared returns the state of a declared placement's resources, and whether any of them
@@ -336,16 +336,16 @@ func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api
 }
 
 // applyHealth updates seen with the result of the placement's health probe. It does nothing unless the
-// placement's resources are all as declared. The argument since is the first generation that declared the
+// placement's resources are all as declared. sinceGeneration is the first generation that declared the
 // placement in its current form. hasCommand says whether the placement's module has a health command.
-func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool) {
+func (o *observer) applyHealth(seen *SeenPlacement, sinceGeneration int64, hasCommand bool) {
 	if !seen.Healthy {
 		return
 	}
 	health := o.health[seen.ID]
 	isMissing := health == nil
 	if !isMissing && hasCommand { // a probe of the current revision counts only if it ran that command
-		isMissing = health.Generation >= since && !health.RanCommand
+		isMissing = health.Generation >= sinceGeneration && !health.RanCommand
 	}
 	if isMissing {
 		seen.Healthy, seen.CaughtUp = false, false
@@ -353,7 +353,7 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool
 		return
 	}
 	seen.Healthy, seen.CaughtUp = health.Healthy, health.Healthy && health.CaughtUp
-	seen.Outdated = health.Generation < since
+	seen.Outdated = health.Generation < sinceGeneration
 	seen.Failing, seen.Since = health.Failing, health.Since
 	seen.HealthyFor = o.clock.Sub(health.Since)
 	if !seen.CaughtUp {

@@ -92,13 +92,13 @@ func (o *observer) mayRun(ref resource.Ref) bool {
 }
 
 // sharedWorkload returns why placement p does not count as stopped, if all the workloads among its
-// resources (refs) keep running because another module, or the node itself, also declares them. Otherwise
-// it returns "". Sharing only some workloads, such as a container runtime, is harmless. The argument
-// running maps each resource that must keep running to its module, or to "" if it is declared directly on
-// the node.
-func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, running map[resource.Ref]string) (reason string) {
+// resources (refs) keep running because another module, or the node itself, also declares them.
+// Otherwise it returns "". Sharing only some workloads, such as a container runtime, is harmless.
+// mustRun maps each resource that must keep running to its module, or to "" if it is declared directly
+// on the node.
+func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, mustRun map[resource.Ref]string) (reason string) {
 	for _, ref := range refs {
-		switch owner, stays := running[ref]; {
+		switch owner, stays := mustRun[ref]; {
 		case !ref.RunsProgram():
 		case !stays || owner == p.Module:
 			return ""

@@ -91,35 +91,35 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 }
 
 // simulateApply updates the node as if its agent had applied the node's entry in blueprint b, which is
-// the argument planned. The agent applies nothing if the node is disconnected, expunged, or on hold after
-// a database restore.
-func (n *Node) simulateApply(b *api.Blueprint, planned *api.BlueprintNode) {
+// plannedNode. The agent applies nothing if the node is disconnected, expunged, or on hold after a
+// database restore.
+func (n *Node) simulateApply(b *api.Blueprint, plannedNode *api.BlueprintNode) {
 	isLeaving := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
-	if planned.State != api.NodeDecommissioned || isLeaving {
-		n.State = planned.State
+	if plannedNode.State != api.NodeDecommissioned || isLeaving {
+		n.State = plannedNode.State
 	}
 	n.Disks = slices.Clone(n.Disks)
-	for _, d := range planned.Disks {
+	for _, d := range plannedNode.Disks {
 		if j := slices.IndexFunc(n.Disks, func(x Disk) bool { return x.ID == d.ID }); d.Ready && j >= 0 {
 			n.Disks[j].State = api.DiskDecommissioned
 		}
 	}
-	hasLeft := n.Policy == api.PolicyExpunged || planned.State == api.NodeDecommissioned
+	hasLeft := n.Policy == api.PolicyExpunged || plannedNode.State == api.NodeDecommissioned
 	if hasLeft || n.Disconnected || n.Held {
 		return
 	}
-	if n.Seen == nil || planned.Generation < n.Seen.CurrentGeneration { // an agent rejects an older generation
+	if n.Seen == nil || plannedNode.Generation < n.Seen.CurrentGeneration { // an agent rejects an older generation
 		return
 	}
-	n.Floor = max(n.Floor, planned.Generation)
+	n.Floor = max(n.Floor, plannedNode.Generation)
 	seen := *n.Seen
-	seen.CurrentGeneration, seen.Reconciled = planned.Generation, planned.Generation
+	seen.CurrentGeneration, seen.Reconciled = plannedNode.Generation, plannedNode.Generation
 	seen.Placements, seen.Age = nil, 0
 	seen.ZoneVersion = b.Shared[resource.SharedZone].Version
 	seen.Tasks = nil          // pollTask assumes that every command succeeds
 	used := map[string]bool{} // by disk ID
-	for i := range planned.Placements {
-		pl := &planned.Placements[i]
+	for i := range plannedNode.Placements {
+		pl := &plannedNode.Placements[i]
 		if !pl.InDeclaration() {
 			continue
 		}

@@ -68,11 +68,11 @@ func (p *plan) agentRestartBlocker(mod *moduleState, n *node) string {
 }
 
 // quorumWait returns what a change of node n's membership in its trust quorum is waiting for, or "". If
-// the argument leaving is true, it considers only a node that is being removed and must leave the quorum.
+// onlyLeaving is true, it considers only a node that is being removed and must leave the quorum.
 // Otherwise it considers only the other nodes, which may be waiting to join. A preview does not simulate
 // changes of membership, and so never waits.
-func (p *plan) quorumWait(n *node, leaving bool) string {
-	if p.input.previewSkipsWaits || leaving != (n.input.Policy == api.PolicyGracefulRemove) {
+func (p *plan) quorumWait(n *node, onlyLeaving bool) string {
+	if p.input.previewSkipsWaits || onlyLeaving != (n.input.Policy == api.PolicyGracefulRemove) {
 		return ""
 	}
 	return n.input.QuorumWait

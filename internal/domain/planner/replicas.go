@@ -477,9 +477,9 @@ func (s *replicaSet) markMoving(r placementRef) {
 	}
 }
 
-// startSuspended starts the replicas that have a node but are not running. Replicas that have run
-// before start first, because they have the data. A departing replica is started too, if it has to
-// run to hand its data over.
+// startSuspended starts the replicas that have a node but are not running. It begins with the replicas
+// that ran earlier and were stopped, because they have the module's data, and ends with those that have
+// never run. A replica that is due to be removed is started too, if it has to run to hand its data over.
 func (s *replicaSet) startSuspended() {
 	var suspended []placementRef
 	for _, r := range s.staying {

@@ -104,21 +104,21 @@ func (p *plan) placementsOfGuest(mod *moduleState, guest string) []placementRef 
 	return mod.byGuest[guest]
 }
 
-// stillCountsAsCopy reports whether the argument other, a stopped placement on node n, counts toward the
+// stillCountsAsCopy reports whether otherPlacement, a stopped placement on node n, counts toward the
 // module's limit on copies when pl starts for the first time. It normally does, because it is going to
 // run again.
-func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
+func (p *plan) stillCountsAsCopy(mod *moduleState, n *node, otherPlacement, pl *api.BlueprintPlacement) bool {
 	switch {
-	case !other.IsSuspendedAfterStart() || pl.Since > 0:
+	case !otherPlacement.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
-	case other.ID == pl.Replaces, len(mod.desired.Place.Pinned) > 0 && !isPinnedTo(mod.desired, n):
+	case otherPlacement.ID == pl.Replaces, len(mod.desired.Place.Pinned) > 0 && !isPinnedTo(mod.desired, n):
 		// The stopped placement is going to be removed. If the module stops an old placement before it
 		// starts a new one, pl still waits in two cases: the stopped placement must run again to hand over
 		// its data, or its node is reachable and so can confirm the removal.
 		if mod.desired.StartsFirst() {
 			return false
 		}
-		return p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable()
+		return p.needsEvacuation(otherPlacement) || otherPlacement.DeclaredStopped() && n.isReachable()
 	}
 	return true
 }
@@ -135,14 +135,14 @@ const (
 	copyIsReplaced // the waiting placement replaces it
 )
 
-// concernAbout ranks the argument other, a placement on node n, as a reason for pl not to start.
-func (p *plan) concernAbout(mod *moduleState, n *node, other, pl *api.BlueprintPlacement) concern {
-	switch runs := blueprint.MayRun(other); {
-	case !p.isExclusive(other):
+// concernAbout ranks otherPlacement, a placement on node n, as a reason for pl not to start.
+func (p *plan) concernAbout(mod *moduleState, n *node, otherPlacement, pl *api.BlueprintPlacement) concern {
+	switch runs := blueprint.MayRun(otherPlacement); {
+	case !p.isExclusive(otherPlacement):
 		return noConcern
-	case runs && other.ID == pl.Replaces:
+	case runs && otherPlacement.ID == pl.Replaces:
 		return copyIsReplaced
-	case runs && !other.Declared():
+	case runs && !otherPlacement.Declared():
 		return copyIsStopping
 	case runs && !n.isReachable():
 		return copyIsUnreachable

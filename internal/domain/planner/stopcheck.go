@@ -112,13 +112,13 @@ func coversStop(c *api.StopCheck, ids []string, leaving bool) bool {
 
 // wantStopCheck records that some placements on node n must be asked the given ok_to_stop question. The
 // argument group holds their indexes. It returns false if maxStopGroups other groups are already being
-// asked. The argument stalled exempts a group that has long been waiting for permission from that limit.
-// If several planning steps want to stop the same placement, only the first step's question is kept.
-func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck, stalled bool) bool {
+// asked. isStalled exempts a group that has long been waiting for permission from that limit. If several
+// planning steps want to stop the same placement, only the first step's question is kept.
+func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck, isStalled bool) bool {
 	if t.stopping == nil {
 		t.stopping = map[placementRef]api.StopCheck{}
 	}
-	if t.stopping[placementRef{n.index, group[0]}].Together == nil && !stalled {
+	if t.stopping[placementRef{n.index, group[0]}].Together == nil && !isStalled {
 		if t.stopGroups == maxStopGroups {
 			return false
 		}

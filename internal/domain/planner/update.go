@@ -384,9 +384,9 @@ func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
 }
 
 // removeUnselected removes placement r, which its module no longer selects by labels or by name. It
-// returns what the removal waits for, or "". Such removals go one batch at a time. The argument why
-// explains the removal in the plan report.
-func (p *plan) removeUnselected(mod *moduleState, r placementRef, why string) string {
+// returns what the removal waits for, or "". Such removals go one batch at a time. reasonText explains
+// the removal in the plan report.
+func (p *plan) removeUnselected(mod *moduleState, r placementRef, reasonText string) string {
 	n, pl := p.resolve(r)
 	p.countRemovals(mod)
 	switch {
@@ -396,7 +396,7 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, why string) st
 	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && mod.removing >= mod.batchSize():
 		return "waiting for other placements to be removed"
 	}
-	return p.stopPlacement(forUnselect, r, why)
+	return p.stopPlacement(forUnselect, r, reasonText)
 }
 
 // countRemovals counts the module's placements that are being removed into mod.removing, unless it has

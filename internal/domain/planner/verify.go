@@ -45,14 +45,14 @@ func (n *node) isReachable() bool { return n.isApprovedAndConnected() && !n.inpu
 // connected. The node may still have died unnoticed; see hasFreshProbe.
 func (n *node) isApprovedAndConnected() bool { return !n.isUnapproved() && !n.input.Disconnected }
 
-// newVerification returns the verification of a placement that starts now. The argument restarted is
-// true if the placement was up before. If the node is unreachable, StartedAt stays zero, so that no
-// deadline runs yet. All first starts in a pass share one value, which callers must not modify.
-func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
+// newVerification returns the verification of a placement that starts now. isRestart is true if the
+// placement was up before. If the node is unreachable, StartedAt stays zero, so that no deadline runs
+// yet. All first starts in a pass share one value, which callers must not modify.
+func (p *plan) newVerification(n *node, isRestart bool) *api.Verification {
 	switch {
 	case !n.isReachable():
-		return &api.Verification{Restarted: restarted}
-	case restarted:
+		return &api.Verification{Restarted: isRestart}
+	case isRestart:
 		return &api.Verification{StartedAt: p.input.CreatedAt, Restarted: true}
 	case p.firstStart == nil:
 		p.firstStart = &api.Verification{StartedAt: p.input.CreatedAt}

@@ -58,7 +58,7 @@ type Member struct {
 	outbox  []Envelope
 }
 
-// NewMember returns a member that is locked: it has no keys yet. The argument saved is the last
+// NewMember returns a member that is locked: it has no keys yet. The caller passes the last
 // [Output.Save], or nil for a new node. If the saved state is damaged, pass nil; the member then learns
 // the current epoch again from its peers and the control plane.
 func NewMember(opts Options, saved []byte) (*Member, error) {

@@ -212,7 +212,9 @@ func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name str
 		return false
 	}
 	isLong := !line.Since.IsZero() && f.AsOf.Sub(line.Since) >= work.LongWait
-	if isLong && f.turns[n.ID] == "" { // a rollout has its own deadline
+	// f.turns lists the nodes that a reboot rollout is working on. The drain of such a node is not reported
+	// as overdue here, because the rollout applies a deadline of its own.
+	if isLong && f.turns[n.ID] == "" {
 		f.addLongWait(l, node, line, exit)
 	} else {
 		l.add(api.AttentionDrainWaiting, node, line.Text+exit.Suffix(), "machine explain "+name)

@@ -143,8 +143,9 @@ func BurnInExit(ref string) Exit {
 // removes the module from every node, so do not suggest it for a module that is already serving.
 func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
 
-// VersionExit returns the command that adds a new version of a module that is serving or being removed.
-// Whatever the module's current version is waiting for, the wait ends when the new version replaces it.
+// VersionExit returns the command to suggest to an operator when the named module is stuck waiting for
+// something that its current version needs. The command adds a new version of the module, and the wait
+// ends if that version does without the missing thing.
 func VersionExit(name string) Exit {
 	return Exit{"to give " + name + " a version that does not need that", "module add FILE"}
 }

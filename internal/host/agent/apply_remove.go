@@ -126,14 +126,14 @@ func activatorRank(ref resource.Ref) int {
 }
 
 // findOwnedChild looks inside o, if that is a directory or archive to be deleted, for another path that
-// the agent created and has not removed yet. The argument all lists the resources that the agent manages.
-func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resource.Ref, bool) {
+// the agent created and has not removed yet. ownedResources lists the resources that the agent manages.
+func (a *applier) findOwnedChild(o resource.Owned, ownedResources []resource.Owned) (resource.Ref, bool) {
 	holdsPaths := o.Ref.Kind() == resource.KindDirectory || o.Ref.Kind() == resource.KindArchive
 	if !holdsPaths || o.Removal() != resource.RemovalRemove {
 		return "", false
 	}
 	prefix := o.Ref.Key() + "/"
-	for _, child := range all {
+	for _, child := range ownedResources {
 		isInside := child.Ref.Kind().IsPath() && strings.HasPrefix(child.Ref.Key(), prefix)
 		if isInside && !a.released[child.Ref] && child.Removal() == resource.RemovalRemove {
 			return child.Ref, true
@@ -342,9 +342,9 @@ func forgottenLine(ref resource.Ref, outcome resource.Outcome, reason string) re
 }
 
 // verifyRemoval reads back a resource that was just deleted, stopped, restored or unmounted, and returns
-// an error if that had no effect. The argument before is the resource's state before the removal. If
-// something remains of a stopped service, verifyRemoval notes that in the report line.
-func verifyRemoval(o resource.Owned, m Resources, before resource.State, line *resource.Line) error {
+// an error if that had no effect. stateBefore is the resource's state before the removal. If something
+// remains of a stopped service, verifyRemoval notes that in the report line.
+func verifyRemoval(o resource.Owned, m Resources, stateBefore resource.State, line *resource.Line) error {
 	how := o.Removal()
 	if how == resource.RemovalRejoin || (how == resource.RemovalRestore && o.Ref.Kind() != resource.KindService) {
 		return nil // these are not read back
@@ -372,7 +372,7 @@ func verifyRemoval(o resource.Owned, m Resources, before resource.State, line *r
 			return errors.New("not in its original state after being restored; will retry")
 		}
 	case resource.RemovalUnmount:
-		if after != nil && after[resource.FieldID] == before[resource.FieldID] {
+		if after != nil && after[resource.FieldID] == stateBefore[resource.FieldID] {
 			return errors.New("still mounted after unmounting; will retry")
 		}
 	}

@@ -120,14 +120,14 @@ func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current,
 	return !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
 }
 
-// leaveUnmanaged returns the report line of a resource that the agent does not own. If the
-// argument known is true, the resource has a ledger entry, which leaveUnmanaged deletes.
-func (a *applier) leaveUnmanaged(r *resource.Resource, known bool, current, want resource.State) (resource.Line, error) {
+// leaveUnmanaged returns the report line of a resource that the agent does not own. If inLedger is true,
+// the resource has a ledger entry, which leaveUnmanaged deletes.
+func (a *applier) leaveUnmanaged(r *resource.Resource, inLedger bool, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	if !r.Absent || current != nil {
 		line = withUnmanagedCrash(a.unmanagedLine(r, current, want), current, want)
 	}
-	if !known || a.DryRun {
+	if !inLedger || a.DryRun {
 		return line, nil
 	}
 	return line, a.ledger.Forget(r.Ref())
@@ -387,29 +387,29 @@ func sameEntry(x, y resource.Owned) bool {
 		x.Restarted == y.Restarted
 }
 
-// finishWorkload restarts or reloads a workload that now matches its declaration, if one of its
-// triggers (the resources in restart_on and reload_on) has changed. The argument before is the
-// workload's state at the start of this apply. finishWorkload updates the ledger entry o, and returns
-// the given report line with any restart or reload added.
-func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, before resource.State) (resource.Line, error) {
+// finishWorkload restarts or reloads a workload that now matches its declaration, if one of its triggers
+// (the resources in restart_on and reload_on) has changed. stateBefore is the workload's state at the
+// start of this apply. finishWorkload updates the ledger entry o, and returns the given report line with
+// any restart or reload added.
+func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, stateBefore resource.State) (resource.Line, error) {
 	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
 	o.Position = a.workloadCount
-	recreated := r.Container != nil && !before.Satisfies(o.Applied)
+	recreated := r.Container != nil && !stateBefore.Satisfies(o.Applied)
 	if vm := r.VM; vm != nil {
 		if vm.Migration != nil && vm.Migration.Role == resource.MigrationSource {
 			return line, nil // a restart waits for the migration to end
 		}
 		// A guest that migrates to this node counts as newly started, so it is not restarted for changes
 		// to the resources in restart_on.
-		recreated = vm.Migration != nil || len(resource.VMRestartFields(before, o.Applied)) > 0
+		recreated = vm.Migration != nil || len(resource.VMRestartFields(stateBefore, o.Applied)) > 0
 	}
-	if recreated || !isRunning(before) || !isRunning(o.Applied) {
+	if recreated || !isRunning(stateBefore) || !isRunning(o.Applied) {
 		// No restart is needed: the workload has just read the resources in restart_on and reload_on as
 		// it started, or will read them when it next starts.
 		a.markLoaded(r, o)
 		return line, nil
 	}
-	reacted, err := a.loadTriggers(r, o, before)
+	reacted, err := a.loadTriggers(r, o, stateBefore)
 	if reacted.Outcome != "" {
 		line.Outcome, line.Action, line.Reason = reacted.Outcome, reacted.Action, reacted.Reason
 		line.Crashed = false

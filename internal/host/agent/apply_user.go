@@ -12,7 +12,7 @@ import (
 // A KeyRestorer is a Resources that keeps a user's SSH keys in its home directory.
 type KeyRestorer interface {
 	// RestoreKeys removes the declared keys from the user's previous home directory, and puts back the
-	// keys that were there before the agent adopted (began to manage) the user. The argument former
+	// keys that were there before the agent adopted (began to manage) the user. The second argument
 	// is the earlier state of the user, and names that directory.
 	RestoreKeys(o resource.Owned, former resource.State) error
 	// RevokeKeys removes the user's keys that are not in the given list, and adds none. If the list is

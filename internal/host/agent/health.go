@@ -64,11 +64,11 @@ type RunState struct {
 	Unknown bool
 }
 
-// Judge returns the target's probe result. The argument checked is the result of the target's health
-// check, if it has one, and the map has the states of the node's services and containers. If the target
-// has a health check, that check alone decides whether it is healthy; otherwise all its workloads must be
+// Judge returns the target's probe result. checkResults is the result of the target's health check, if
+// it has one, and the map has the states of the node's services and containers. If the target has a
+// health check, that check alone decides whether it is healthy; otherwise all its workloads must be
 // running. A workload whose state is unknown is ignored if the target has a health command.
-func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
+func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Probe {
 	var stopped, unknown string // the first problem of each sort
 	var instances []string
 	for _, ref := range t.Running {
@@ -81,7 +81,7 @@ func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
 		}
 	}
 	problem := cmp.Or(stopped, unknown)
-	p := checked
+	p := checkResults
 	switch {
 	case t.Port == 0:
 		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}

@@ -16,10 +16,10 @@ type GuestReader func(name, placement string) *resource.GuestStatus
 // otherwise nil. After a restore of its database, the control plane holds a node (it sends the node no
 // declarations) and compares these digests with its own records.
 //
-// p is the error with which the control plane refused a poll. The argument sent has the digests that
-// this process has already sent during the hold, or is nil. The argument peers is the version of the
-// node's copy of the overlay network's peer list.
-func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, peers api.SharedVersion, guest GuestReader) map[string]string {
+// p is the error with which the control plane refused a poll. sentDigests has the digests that this
+// process has already sent during the hold, or is nil. The argument peers is the version of the node's
+// copy of the overlay network's peer list.
+func (h PersistedState) DigestsToSend(p *api.Problem, sentDigests map[string]string, peers api.SharedVersion, guest GuestReader) map[string]string {
 	if p.Type != api.TypeHeld {
 		return nil
 	}
@@ -46,7 +46,7 @@ func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, pe
 	if peers.Digest != "" {
 		digests[resource.SharedPeers] = peers.Digest
 	}
-	if p.State == api.HeldUncompared || !maps.Equal(digests, sent) {
+	if p.State == api.HeldUncompared || !maps.Equal(digests, sentDigests) {
 		return digests
 	}
 	return nil

@@ -80,8 +80,8 @@ type Link interface {
 	// DeleteIdentity deletes the node's key pair, certificate and credential.
 	DeleteIdentity() error
 
-	// Certify ensures that the node has a valid certificate. The argument renew forces a new
-	// certificate, and the argument rekey forces a new key pair as well.
+	// Certify ensures that the node has a valid certificate. Setting the first argument forces a new
+	// certificate, and setting the second forces a new key pair as well.
 	Certify(renew, rekey bool) error
 	// Recover rebuilds the agent's record of the resources that it manages (the ledger) from the control
 	// plane's copy, using only entries that are still accurate. It returns a report line for each entry

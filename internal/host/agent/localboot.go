@@ -33,15 +33,14 @@ const (
 // control plane.
 type Trial struct{ Image, BootID string }
 
-// IsDue reports whether the boot t is a trial, in which the machine falls back to goodImage if it
-// misses a deadline. goodImage is the last working image,
-// which is on the EFI partitions, or "". The argument last is the latest trial that neither connected
-// to the control plane nor succeeded in falling back to goodImage. The image of that trial gets no
-// further trial, so that a machine never reboots endlessly.
-func (t Trial) IsDue(goodImage string, last Trial) bool {
+// IsDue reports whether the boot t is a trial, in which the machine falls back to goodImage if it misses
+// a deadline. goodImage is the last working image, which is on the EFI partitions, or "". lastTrial is
+// the latest trial that neither connected to the control plane nor succeeded in falling back to
+// goodImage. The image of that trial gets no further trial, so that a machine never reboots endlessly.
+func (t Trial) IsDue(goodImage string, lastTrial Trial) bool {
 	if goodImage == "" || goodImage == t.Image {
 		return false
 	}
-	// last equals t if the agent has restarted within this boot.
-	return last.Image != t.Image || last == t
+	// lastTrial equals t if the agent has restarted within this boot.
+	return lastTrial.Image != t.Image || lastTrial == t
 }

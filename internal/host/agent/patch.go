@@ -73,11 +73,11 @@ func (a *applier) markUpdatedPackages() error {
 // because each instance of a template unit may have a new name.
 const maxFormerServices = 200
 
-// FormerServices returns the names of the services that the agent once kept running and that d does
-// not declare, oldest first. The argument known is the previous result, and owned is the agent's record
-// of the resources that it manages.
-func FormerServices(known []string, owned []resource.Owned, d *resource.Declaration) []string {
-	names := slices.Clone(known)
+// FormerServices returns the names of the services that the agent once kept running and that d does not
+// declare, oldest first. previousResult is the previous result, and owned is the agent's record of the
+// resources that it manages.
+func FormerServices(previousResult []string, owned []resource.Owned, d *resource.Declaration) []string {
+	names := slices.Clone(previousResult)
 	for _, o := range owned {
 		keptRunning := o.Ref.Kind() == resource.KindService && isRunning(o.Applied)
 		if keptRunning && !o.Local && !slices.Contains(names, o.Ref.Key()) {

@@ -33,38 +33,38 @@ type RevertedPart struct {
 // Sent returns the newest declaration as the control plane sent it, or nil.
 func (h PersistedState) Sent() *resource.Declaration { return cmp.Or(h.Delivered, h.Declaration) }
 
-// withDeclaration returns h with a declaration from the control plane (the argument sent) in effect.
-// Reverted parts keep the content that they have in the earlier declaration (the argument before), and
-// revoked SSH keys, groups and accounts are left out. Every declaration takes effect through this method.
-func (h PersistedState) withDeclaration(sent, before *resource.Declaration) PersistedState {
-	d := sent
+// withDeclaration returns h with a declaration from the control plane (sentDecl) in effect. Reverted
+// parts keep the content that they have in the earlier declaration (earlierDecl), and revoked SSH keys,
+// groups and accounts are left out. Every declaration takes effect through this method.
+func (h PersistedState) withDeclaration(sentDecl, earlierDecl *resource.Declaration) PersistedState {
+	d := sentDecl
 	if len(h.Reverts) > 0 {
 		var ids []string
 		for _, r := range h.Reverts {
 			ids = append(ids, r.Part)
 		}
-		d = sent.Reverting(before, ids)
-		keepStopped(d, sent)
+		d = sentDecl.Reverting(earlierDecl, ids)
+		keepStopped(d, sentDecl)
 	}
 	h.Declaration, h.Withheld = d.WithoutRevoked(h.Revocations)
 	h.Delivered = nil
-	if h.Declaration != sent {
-		h.Delivered = sent
+	if h.Declaration != sentDecl {
+		h.Delivered = sentDecl
 	}
 	return h
 }
 
-// keepStopped keeps a revert from restarting a paused placement. The argument sent is the control
-// plane's declaration, and d is the same with some parts reverted. In each placement that the control
-// plane has paused, the workloads that the revert would run again are marked as stopped in d.
-func keepStopped(d, sent *resource.Declaration) {
-	sentParts := sent.Split()
+// keepStopped keeps a revert from restarting a paused placement. sentDecl is the control plane's
+// declaration, and d is the same with some parts reverted. In each placement that the control plane has
+// paused, the workloads that the revert would run again are marked as stopped in d.
+func keepStopped(d, sentDecl *resource.Declaration) {
+	sentParts := sentDecl.Split()
 	for id, part := range d.Split() {
 		if !sentParts[id].Has(isDeclaredStopped) {
 			continue
 		}
 		for _, r := range part.All {
-			if asSent := sent.Find(r.Ref()); r.KeepsRunning() && (asSent == nil || !asSent.KeepsRunning()) {
+			if asSent := sentDecl.Find(r.Ref()); r.KeepsRunning() && (asSent == nil || !asSent.KeepsRunning()) {
 				r.Stopped = true
 			}
 		}
@@ -73,13 +73,13 @@ func keepStopped(d, sent *resource.Declaration) {
 
 func isDeclaredStopped(r *resource.Resource) bool { return r.Stopped }
 
-// changeDigest returns a hash of the part with the given ID in the control plane's declaration (the
-// argument sent), so that a reverted change is recognized in later declarations. If that declaration
-// removes the part, the hash is based on the part's resources in the declaration in effect. It then
-// covers which of those resources other parts still declare.
-func changeDigest(sent, inEffect *resource.Declaration, id string) string {
+// changeDigest returns a hash of the part with the given ID in the control plane's declaration
+// (sentDecl), so that a reverted change is recognized in later declarations. If that declaration removes
+// the part, the hash is based on the part's resources in the declaration in effect. It then covers which
+// of those resources other parts still declare.
+func changeDigest(sentDecl, inEffect *resource.Declaration, id string) string {
 	var hashed []any
-	if part := sent.Split()[id]; part != nil {
+	if part := sentDecl.Split()[id]; part != nil {
 		// Pausing a placement or starting it anew is not a different change. Otherwise draining the node
 		// would put a reverted change back into effect.
 		for i, r := range part.All {
@@ -87,10 +87,10 @@ func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 			part.All[i].Stopped = false
 		}
 		part.Since = 0
-		hashed = []any{part.Part, part.Digest(sent.Values)}
+		hashed = []any{part.Part, part.Digest(sentDecl.Values)}
 	} else if part := inEffect.Split()[id]; part != nil {
 		for _, ref := range part.Resources {
-			hashed = append(hashed, sent.Find(ref) != nil)
+			hashed = append(hashed, sentDecl.Find(ref) != nil)
 		}
 	}
 	text, _ := json.Marshal(hashed) // strings, numbers and booleans cannot fail

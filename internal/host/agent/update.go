@@ -37,11 +37,11 @@ type RolledBack struct {
 }
 
 // InEffect describes the rollback for a report. It returns nil if there was no rollback, or if an
-// operator has ended it by installing another version. The argument running is the digest of the running
+// operator has ended it by installing another version. runningDigest is the digest of the running
 // agent's executable, and installedPackage is the version that the package manager reports.
-func (b RolledBack) InEffect(running, installedPackage string) *resource.AgentRollback {
+func (b RolledBack) InEffect(runningDigest, installedPackage string) *resource.AgentRollback {
 	packageReplaced := b.Package != "" && b.Package != installedPackage
-	if b.Digest == "" || b.Restored != running || packageReplaced {
+	if b.Digest == "" || b.Restored != runningDigest || packageReplaced {
 		return nil
 	}
 	return &resource.AgentRollback{Version: b.Package, Reason: b.Reason, At: b.At}

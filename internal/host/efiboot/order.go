@@ -51,15 +51,15 @@ func hasPath(p DevicePath) func(entry) bool {
 	return func(e entry) bool { return len(p) > 0 && bytes.Equal(e.path, p) }
 }
 
-// arrange returns a boot order with the network entries first, then the entries in the argument next, and
-// then the rest of the existing order. Many servers list their disks first, and so boot from the network
-// only while the disks are blank.
+// arrange returns a boot order with the network entries first, then the entries in nextEntries, and then
+// the rest of the existing order. Many servers list their disks first, and so boot from the network only
+// while the disks are blank.
 //
 // The firmware waits a minute or more for each network entry that nothing answers. So only these
 // come first: the entry whose device path is the argument netboot, the network entries that precede it, and
 // the network entries with the same protocol, which may be the other members of a bond. If no entry has
 // that device path, all network entries come first.
-func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, next ...uint16) []uint16 {
+func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, nextEntries ...uint16) []uint16 {
 	// Find the entry with the path netboot. If there are several, prefer the first in the boot order.
 	number, found := findEntry(all, hasPath(netboot))
 	if i := slices.IndexFunc(order, func(n uint16) bool { return hasPath(netboot)(all[n]) }); i >= 0 {
@@ -78,10 +78,10 @@ func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, next ...u
 		}
 	}
 	if len(first) == 0 {
-		// No entry is recognizable as the network, so any of them may be. Keep them all ahead of next.
-		return slices.Concat(order, next)
+		// No entry is recognizable as the network, so any of them may be. Keep them all ahead of nextEntries.
+		return slices.Concat(order, nextEntries)
 	}
-	first = append(first, next...)
+	first = append(first, nextEntries...)
 	return append(first, slices.DeleteFunc(slices.Clone(order), func(n uint16) bool { return slices.Contains(first, n) })...)
 }
 

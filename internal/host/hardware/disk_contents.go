@@ -15,18 +15,18 @@ import (
 // ScanDisks reads every disk and its contents without opening any pool.
 func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
 
-// RelistDisks returns the disks that are attached now. The argument known is the result of an earlier scan.
-// For a disk that is in that list, it returns the earlier entry, with the contents found then.
+// RelistDisks returns the disks that are attached now. earlierScan is the result of an earlier scan. For
+// a disk that is in that list, it returns the earlier entry, with the contents found then.
 //
 // It opens no disk, so it is safe during a setup.
-func (m *System) RelistDisks(known []api.Disk) []api.Disk {
+func (m *System) RelistDisks(earlierScan []api.Disk) []api.Disk {
 	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
-		return known
+		return earlierScan
 	}
 	for i, d := range disks {
-		if k := slices.IndexFunc(known, func(o api.Disk) bool { return disklayout.SameDevice(d, o) }); k >= 0 {
-			disks[i] = known[k]
+		if k := slices.IndexFunc(earlierScan, func(o api.Disk) bool { return disklayout.SameDevice(d, o) }); k >= 0 {
+			disks[i] = earlierScan[k]
 		}
 	}
 	return disks

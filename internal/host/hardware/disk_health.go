@@ -57,10 +57,10 @@ func newDiskChecker(check func(context.Context, api.Disk) (api.DiskCondition, st
 	return &DiskChecker{check: check, changed: changed, slots: make(chan struct{}, maxConcurrentChecks)}
 }
 
-// Start starts the health checks that are due for the given disks or, if the argument all is true, a check
-// of every one. It forgets the results for all other disks. The returned function waits until the started
+// Start starts the health checks that are due for the given disks or, if checkAll is true, a check of
+// every one. It forgets the results for all other disks. The returned function waits until the started
 // checks have ended or timed out.
-func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wait func()) {
+func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, checkAll bool) (wait func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var started sync.WaitGroup
@@ -76,7 +76,7 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 			continue
 		}
 		isStale := k.at.IsZero() || k.timedOut || time.Since(k.askedAt) >= smartInterval
-		if all || isStale || d.Transport == "NVMe" {
+		if checkAll || isStale || d.Transport == "NVMe" {
 			k.running = true
 			started.Go(func() { c.run(ctx, d, k) })
 		}

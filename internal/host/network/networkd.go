@@ -44,9 +44,9 @@ func (f *iniFile) set(key string, value any) {
 	}
 }
 
-// turnOffUnless writes key=false unless the argument on is true. It is for settings that are on by default.
-func (f *iniFile) turnOffUnless(on bool, key string) {
-	if !on {
+// turnOffUnless writes key=false unless isOn is true. It is for settings that are on by default.
+func (f *iniFile) turnOffUnless(isOn bool, key string) {
+	if !isOn {
 		f.set(key, "false")
 	}
 }

@@ -124,10 +124,10 @@ func (p *Peer) reportChanges() {
 	}
 }
 
-// exchange sends the member's report to the control plane, and applies the assignment in the response. It
-// skips an unchanged report unless the argument always is true. The result pending says whether a new epoch
-// is still being prepared.
-func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err error) {
+// exchange sends the member's report to the control plane, and applies the assignment in the response.
+// It skips an unchanged report unless alwaysSend is true. The result pending says whether a new epoch is
+// still being prepared.
+func (p *Peer) exchange(ctx context.Context, alwaysSend bool) (pending bool, err error) {
 	p.exchanging.Lock()
 	defer p.exchanging.Unlock()
 	p.mu.Lock()
@@ -138,7 +138,7 @@ func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err err
 	self, control := p.self, p.control
 	report := p.report()
 	sent := mustMarshal(report)
-	if !always && bytes.Equal(sent, p.reported) {
+	if !alwaysSend && bytes.Equal(sent, p.reported) {
 		return p.proposed != nil, nil
 	}
 
@@ -210,10 +210,10 @@ func (p *Peer) report() api.QuorumReport {
 }
 
 // assign applies an assignment from the control plane, which tells the member its quorum, its peers and
-// what to do next. The argument changed says whether the assignment's version differs from the previous
-// one's. An assignment without an instruction leaves the saved state alone.
-func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
-	if changed {
+// what to do next. versionChanged says whether the assignment's version differs from the previous one's.
+// An assignment without an instruction leaves the saved state alone.
+func (p *Peer) assign(a api.QuorumAssignment, versionChanged bool) error {
+	if versionChanged {
 		defer notify(p.tickNow)
 	}
 	p.proposed = nil
@@ -232,7 +232,7 @@ func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	}
 	out := p.member.Instruct(in)
 	err := out.Err
-	if changed {
+	if versionChanged {
 		p.problems.protocol = nil
 		for _, r := range p.remotes { // reset the backoff, so that every peer may be dialed at once
 			r.delay, r.dialAt = 0, time.Time{}

@@ -124,10 +124,9 @@ func openRoot() (int, error) {
 	return unix.Open("/", unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 }
 
-// readTrustedLink reads a symbolic link if it is owned by root or the current user and
-// no one else could have replaced it. st describes the link. The argument full is the link's whole
-// path, for the error message.
-func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error) {
+// readTrustedLink reads a symbolic link if it is owned by root or the current user and no one else could
+// have replaced it. st describes the link. fullPath is the link's whole path, for the error message.
+func readTrustedLink(dir int, name, fullPath string, st unix.Stat_t) (string, error) {
 	isTrusted := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
 	var parent unix.Stat_t
 	if err := unix.Fstat(dir, &parent); err != nil {
@@ -136,7 +135,7 @@ func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error)
 	// In a sticky directory, such as /tmp, others can write but cannot replace the link.
 	othersCanReplace := parent.Mode&0o022 != 0 && parent.Mode&unix.S_ISVTX == 0
 	if !isTrusted(st.Uid) || !isTrusted(parent.Uid) || othersCanReplace {
-		return "", fmt.Errorf("refusing to follow symbolic link %s, which account %d could have created", full, st.Uid)
+		return "", fmt.Errorf("refusing to follow symbolic link %s, which account %d could have created", fullPath, st.Uid)
 	}
 	return ReadLink(dir, name)
 }

@@ -153,9 +153,9 @@ func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
 }
 
 // openVolume opens a disk's encrypted volume. It first creates the volume if the disk is blank, or if
-// the argument interrupted is set because an earlier formatting did not finish. It reports whether it
-// created the volume, which then still needs a file system.
-func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (created bool, err error) {
+// wasInterrupted is set because an earlier formatting did not finish. It reports whether it created the
+// volume, which then still needs a file system.
+func (k *DiskDriver) openVolume(want *resource.DataDisk, wasInterrupted bool) (created bool, err error) {
 	d, exclusive, err := openUnused(k.m.System, want.Identity, want.ID)
 	if err != nil {
 		return false, err
@@ -170,7 +170,7 @@ func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (crea
 	}
 	hasVolume := len(found) > 0 && holdsVolume(exclusive, want.ID)
 	if !hasVolume {
-		if !mayFormat(found, interrupted) {
+		if !mayFormat(found, wasInterrupted) {
 			return false, fmt.Errorf("refusing to write to a disk that is neither blank nor encrypted with ID %s: it contains %s",
 				want.ID, disklayout.DescribeContent(found[0]))
 		}
@@ -189,7 +189,7 @@ func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (crea
 	}
 	defer v.file.Close()
 	exclusive.Close() // cryptsetup needs exclusive access
-	created = interrupted || !hasVolume
+	created = wasInterrupted || !hasVolume
 	if created {
 		// Leave a marker first, so that a later apply can tell that this formatting was interrupted.
 		if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {

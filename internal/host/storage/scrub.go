@@ -106,7 +106,7 @@ func (r *scrubRecord) addTo(p *inventory.Pool) {
 type scrubTarget interface {
 	// status returns the file system's state, merged with its scrub record, or nil if the file system is gone.
 	status() (*inventory.Pool, error)
-	// scrub starts or continues the scrub that the argument run describes. It returns the result if the scrub has
+	// scrub starts or continues the scrub that the given scrubRun describes. It returns the result if the scrub has
 	// ended, and nil if the scrub continues in the background. It calls save whenever it has modified *run.
 	scrub(ctx context.Context, run *scrubRun, save func() error) (*api.Scrub, error)
 	// clearErrors resets the error counters of the disks that are online.

@@ -96,7 +96,9 @@ func (v *stateMove) destination() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
 
-// inMount turns a path relative to the mount that the descriptor fd refers to into an absolute path.
+// inMount returns an absolute path for a file in a mounted file system. fd is an open descriptor of the
+// mount, and path is relative to that mount. The result leads through /proc/self/fd, so it is valid only
+// while fd stays open.
 func inMount(fd int, path string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", fd, path) }
 
 // planMove checks that the agent's state can be moved off the disk mounted at a path,

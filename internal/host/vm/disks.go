@@ -196,13 +196,13 @@ func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) 
 }
 
 // createInCeph creates an RBD image and copies the base image into it. There is no base image if
-// image.name is empty. Until the copy is complete, the size exceeds the declared size by unfinishedBytes.
-// The argument unfinished says that an interrupted attempt has left the RBD image in that state.
-func createInCeph(target, image volume, size int64, unfinished bool) error {
-	if image.name == "" && !unfinished {
+// image.name is empty. Until the copy is complete, the size exceeds the declared size by
+// unfinishedBytes. isUnfinished says that an interrupted attempt has left the RBD image in that state.
+func createInCeph(target, image volume, size int64, isUnfinished bool) error {
+	if image.name == "" && !isUnfinished {
 		return target.create(size)
 	}
-	if !unfinished {
+	if !isUnfinished {
 		if err := target.create(size + unfinishedBytes); err != nil {
 			return err
 		}

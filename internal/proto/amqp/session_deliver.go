@@ -136,18 +136,18 @@ func (s *Session) cancelConsumer(n uint16, c *sessionChannel, tag string) {
 	q.consumers = slices.DeleteFunc(q.consumers, func(k consumer) bool { return k.channel == n && k.tag == tag })
 }
 
-// acknowledge processes an acknowledgment or, if refused is set, a rejection of the delivery with
-// the given tag. If the argument multiple is true, it also covers all earlier deliveries, and tag 0
-// covers all deliveries.
-func (s *Session) acknowledge(c *sessionChannel, tag uint64, multiple, refused bool) error {
-	if tag == 0 && !multiple || tag > c.lastTag {
+// acknowledge processes an acknowledgment or, if refused is set, a rejection of the delivery with the
+// given tag. If isMultiple is true, it also covers all earlier deliveries, and tag 0 covers all
+// deliveries.
+func (s *Session) acknowledge(c *sessionChannel, tag uint64, isMultiple, refused bool) error {
+	if tag == 0 && !isMultiple || tag > c.lastTag {
 		return errorf(PreconditionFailed, "unknown delivery tag %d", tag)
 	}
 	kept := c.unacked[:0]
-	found := multiple
+	found := isMultiple
 	for _, t := range c.unacked {
 		switch {
-		case t == tag, multiple && (tag == 0 || t < tag):
+		case t == tag, isMultiple && (tag == 0 || t < tag):
 			found = true
 			if refused {
 				s.events = append(s.events, Rejected{t})

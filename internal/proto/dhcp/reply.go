@@ -217,14 +217,14 @@ type Route struct {
 var Broadcast = netip.AddrPortFrom(netip.AddrFrom4([4]byte{255, 255, 255, 255}), ClientPort)
 
 // Destination returns the route of the reply to req, which was received from src (RFC 2131 §4.1).
-// The argument yours is the address that the reply assigns to the client, if any.
+// assignedAddr is the address that the reply assigns to the client, if any.
 //
 // If giaddr is set, the reply goes to that relay regardless of the flags, on the server
 // port unless the relay requests its source port (RFC 8357). Otherwise it goes to the
 // client's current address, if it has one. Otherwise it is broadcast if the client
 // requests that or is assigned no address, and else sent to the client's hardware
 // address.
-func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
+func Destination(req *Packet, assignedAddr netip.Addr, src netip.AddrPort) Route {
 	switch {
 	case !req.GIAddr.IsUnspecified():
 		if req.RelaySub(RelaySourcePort) != nil {
@@ -233,10 +233,10 @@ func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
 		return Route{To: netip.AddrPortFrom(req.GIAddr, ServerPort)}
 	case !req.CIAddr.IsUnspecified():
 		return Route{To: netip.AddrPortFrom(req.CIAddr, ClientPort)}
-	case req.Flags&BroadcastFlag != 0 || !yours.IsValid() || yours.IsUnspecified():
+	case req.Flags&BroadcastFlag != 0 || !assignedAddr.IsValid() || assignedAddr.IsUnspecified():
 		return Route{To: Broadcast}
 	}
-	return Route{To: netip.AddrPortFrom(yours, ClientPort), Frame: true}
+	return Route{To: netip.AddrPortFrom(assignedAddr, ClientPort), Frame: true}
 }
 
 // PXEDestination returns the route of the reply to a request on PXEPort: back to src

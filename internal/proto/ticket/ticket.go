@@ -26,11 +26,14 @@ var MaxTTL = map[api.TicketKind]time.Duration{
 	api.TicketMove:     10 * time.Minute,
 }
 
-// DeriveKey returns the key that signs log tickets for a machine that was enrolled without a setup, and so
-// received no ticket keys. agentKeyHash is the SHA-256 hash of the machine's agent key; the control plane
-// stores only this hash. The hash is stored unencrypted, so anyone who reads the database can derive the
-// key. Accept a ticket signed with it only in a request that arrives over the agent's own authenticated
-// connection to the control plane.
+// DeriveKey returns a substitute key for signing log tickets, the tokens that permit reading a machine's
+// logs. A machine normally receives its signing keys when muster sets it up. The substitute is for a
+// machine that was enrolled without a setup.
+//
+// agentKeyHash is the SHA-256 hash of the API key of the machine's agent, which both the agent and the
+// control plane know. The database stores that hash unencrypted, so anyone who reads the database could
+// forge a ticket. An agent must therefore accept a ticket signed with the substitute key only if it
+// arrives over the agent's own authenticated connection to the control plane.
 func DeriveKey(agentKeyHash []byte) []byte {
 	m := hmac.New(sha256.New, agentKeyHash)
 	m.Write([]byte("muster console tickets"))

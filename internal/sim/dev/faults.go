@@ -25,8 +25,8 @@ const (
 const faultsInterval = 250 * time.Millisecond
 
 // followFaults watches a file of faults until ctx is done, and applies its contents to the machines
-// whenever it changes. The argument part says, for messages, what the serial numbers in the file
-// belong to, such as "disk". The argument known lists the valid faults.
+// whenever it changes. The "part" parameter says, for messages, what the serial numbers in the file
+// belong to, such as "disk". The "known" parameter is the list of valid faults.
 //
 // The function take is called for each machine, with machine.mu held and the faults by serial number.
 // It applies that machine's faults and deletes them from the map, so that only unknown serial numbers

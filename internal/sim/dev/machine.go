@@ -104,10 +104,10 @@ type machine struct {
 	standing  erasejob.Standing // whether the control plane has accepted the credential in this boot
 }
 
-// openMachine loads a machine's simulated hardware from the given file. If the file does not exist,
-// the machine gets the hardware in the argument fresh.
-func openMachine(file string, fresh *sim.Machine) (*machine, error) {
-	m := &machine{file: file, hw: fresh}
+// openMachine loads a machine's simulated hardware from the given file. If the file does not exist, the
+// machine gets the hardware in freshHardware.
+func openMachine(file string, freshHardware *sim.Machine) (*machine, error) {
+	m := &machine{file: file, hw: freshHardware}
 	b, err := os.ReadFile(file)
 	switch {
 	case errors.Is(err, os.ErrNotExist):

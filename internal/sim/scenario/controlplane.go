@@ -507,7 +507,9 @@ func (p *controlPlane) resetPolls(node string) {
 	}
 }
 
-// processAudit checks new audit entries and wakes the polls of the affected nodes.
+// processAudit reads the audit entries that were added since its last call, and checks each against the
+// simulation's invariants. It then answers the waiting long polls of the agents whose nodes the entries
+// concern. It repeats this until no new entries appear, or the control plane is down (p.c is nil).
 func (p *controlPlane) processAudit() {
 	for p.c != nil && p.auditPending {
 		p.auditPending = false
@@ -521,10 +523,11 @@ func (p *controlPlane) processAudit() {
 			if id, wakes := delivery.NodeToWake(e); wakes {
 				woken = append(woken, id)
 			} else if e.Action == string(lifecycle.Expunge) {
-				p.resetPolls(id)
+				p.resetPolls(id) // id is the expunged node, whose agent loses its connection
 			}
 		}
 		if len(entries) == 0 {
+			// All entries have been read, so every change to a disk must by now be explained by one of them.
 			p.w.invariants.disks.checkChanges(p.w)
 			return
 		}
@@ -532,7 +535,9 @@ func (p *controlPlane) processAudit() {
 		p.auditPending = true // answering the polls below may add further entries
 		p.markBusy()
 		p.schedulePlan(planSoon)
-		if len(woken) > 0 && p.killOnCommit > 0 { // crash between the commit and the response
+		// The scenario may have asked for a crash at this point, when a change is committed but no agent has
+		// been told of it. p.killOnCommit is how long the control plane then stays down.
+		if len(woken) > 0 && p.killOnCommit > 0 {
 			p.crash(p.killOnCommit)
 			return
 		}

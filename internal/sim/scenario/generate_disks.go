@@ -108,10 +108,10 @@ func (g *generator) pullDisk() {
 }
 
 // scheduleDiskSteps calls addSteps with the generator's time moved ahead by a random duration, which
-// the argument within limits. No other operation picks disk d until the last of the added steps.
-func (g *generator) scheduleDiskSteps(d *generatedDisk, within time.Duration, addSteps func()) {
+// maxDelay limits. No other operation picks disk d until the last of the added steps.
+func (g *generator) scheduleDiskSteps(d *generatedDisk, maxDelay time.Duration, addSteps func()) {
 	before := g.now
-	g.now += g.upTo(within)
+	g.now += g.upTo(maxDelay)
 	addSteps()
 	d.until = g.now
 	g.ends = max(g.ends, g.now)

@@ -70,7 +70,7 @@ func (m *machine) install() {
 	m.wait(request{sleep: installTime})
 }
 
-// checkDrained fails if the machine runs a module that a drain must stop. The argument says what is
+// checkDrained fails if the machine runs a module that a drain must stop. The given text describes what is
 // happening to the machine, such as "installs updates", for the failure message.
 func (m *machine) checkDrained(event string) {
 	for _, p := range m.sortedProcesses() {

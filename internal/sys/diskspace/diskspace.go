@@ -116,10 +116,9 @@ func Check(dir string, n int64) error { return (&Claim{dir: dir}).use(n) }
 // deducts n from the claim.
 func (c *Claim) use(n int64) error { return c.update(max(n, c.left), max(c.left-n, 0)) }
 
-// update returns a *ReserveError unless the number of bytes in the argument needed fits beside what
-// other Claims have set aside in the directory. If it fits, update changes the amount that c sets
-// aside to the argument left.
-func (c *Claim) update(needed, left int64) error {
+// update returns a *ReserveError unless the number of bytes in neededBytes fits beside what other Claims
+// have set aside in the directory. If it fits, update changes the amount that c sets aside to bytesLeft.
+func (c *Claim) update(neededBytes, bytesLeft int64) error {
 	promised.Lock()
 	defer promised.Unlock()
 	u, err := Measure(c.dir)
@@ -127,10 +126,10 @@ func (c *Claim) update(needed, left int64) error {
 		return err
 	}
 	others := promised.bytes[c.dir] - c.left
-	if needed > u.Spare()-others {
-		return &ReserveError{Usage: u, Needed: max(needed, needed+others)} // max guards against an overflow of the sum
+	if neededBytes > u.Spare()-others {
+		return &ReserveError{Usage: u, Needed: max(neededBytes, neededBytes+others)} // max guards against an overflow of the sum
 	}
-	c.setAside(left)
+	c.setAside(bytesLeft)
 	return nil
 }
 

@@ -53,9 +53,9 @@ var errInterrupted = errors.New("interrupted")
 // command has exited.
 const exitDelay = 20 * time.Second
 
-// run writes the job's output to logFile, and also prints it if the argument live is set. If the job fails,
-// the error repeats the output that explains why.
-func (j job) run(ctx context.Context, logFile string, live bool) error {
+// run writes the job's output to logFile, and also prints it if showLive is set. If the job fails, the
+// error repeats the output that explains why.
+func (j job) run(ctx context.Context, logFile string, showLive bool) error {
 	log, err := os.Create(logFile)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (j job) run(ctx context.Context, logFile string, live bool) error {
 	defer log.Close()
 	var output strings.Builder
 	writers := []io.Writer{log, &output}
-	if live {
+	if showLive {
 		writers = append(writers, os.Stdout)
 	}
 	c := exec.CommandContext(ctx, j.args[0], j.args[1:]...)
@@ -87,7 +87,7 @@ func (j job) run(ctx context.Context, logFile string, live bool) error {
 			exit = errors.Join(errors.New(problems), exit)
 		}
 	}
-	if exit != nil && !live {
+	if exit != nil && !showLive {
 		return fmt.Errorf("%w\nThe output ends with:\n%s", exit, lastLines(output.String(), 20))
 	}
 	return exit

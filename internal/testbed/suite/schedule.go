@@ -109,9 +109,9 @@ func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed 
 	return failed
 }
 
-// runPart runs a part of the test suite and records its result, unless the run is interrupted. If the
-// argument live is set, the part's output is shown as well as logged.
-func (s *suite) runPart(ctx context.Context, p part, live bool) error {
+// runPart runs a part of the test suite and records its result, unless the run is interrupted. If
+// showLive is set, the part's output is shown as well as logged.
+func (s *suite) runPart(ctx context.Context, p part, showLive bool) error {
 	before, err := readTree()
 	if err != nil {
 		return err
@@ -127,7 +127,7 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	}
 
 	began := time.Now()
-	failure := j.run(ctx, s.records.log(p.name), live)
+	failure := j.run(ctx, s.records.log(p.name), showLive)
 	if ctx.Err() != nil {
 		return errInterrupted
 	}

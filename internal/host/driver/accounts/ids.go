@@ -108,25 +108,25 @@ func (s idSpace) isUnassigned(id int) bool {
 func (s idSpace) isFree(id int) bool { return s.isUnassigned(id) && !s.homes[id] }
 
 // choose returns the ID for a new account. It takes the first of these that exists:
-//   - the argument declared, unless it is nil;
+//   - declaredID, unless it is nil;
 //   - the ID that an account of this name had before;
-//   - the argument preferred, unless it is noID;
+//   - preferredID, unless it is noID;
 //   - a free ID in the range for system accounts if system is set, or else for login accounts.
-func (s idSpace) choose(name string, declared *int64, preferred int, system bool) (int, error) {
+func (s idSpace) choose(name string, declaredID *int64, preferredID int, system bool) (int, error) {
 	id, known := s.assigned[name]
-	if declared != nil {
-		id = int(*declared)
+	if declaredID != nil {
+		id = int(*declaredID)
 	}
 	switch holder := s.accounts.Holder(id); {
-	case declared != nil && holder != "":
+	case declaredID != nil && holder != "":
 		return 0, fmt.Errorf("%s %d belongs to %s; declare another one", s.field, id, holder)
 	case known && holder != "":
 		return 0, fmt.Errorf("%s had %s %d, which now belongs to %s; declare another %[2]s and change the owner of its files",
 			name, s.field, id, holder)
-	case declared != nil || known:
+	case declaredID != nil || known:
 		return id, nil
-	case preferred != noID:
-		return preferred, nil
+	case preferredID != noID:
+		return preferredID, nil
 	}
 
 	// Like useradd, search upward from the highest ID of a login account, and wrap around. For a

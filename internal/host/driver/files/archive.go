@@ -450,9 +450,9 @@ func (d *archiveDir) mergeInto(from, to string) error {
 const mergeTimeout = time.Minute
 
 // merge recursively moves the entries of one directory into another, and removes the emptied source.
-// Each directory is given as a descriptor of its parent and a name. An entry whose name is taken in
-// the destination gets a suffix. The argument shown is the destination's path, for messages.
-func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName, shown string, deadline time.Time) error {
+// Each directory is given as a descriptor of its parent and a name. An entry whose name is taken in the
+// destination gets a suffix. shownPath is the destination's path, for messages.
+func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName, shownPath string, deadline time.Time) error {
 	const maxRemarks = 3
 	from, err := openDirectory(fromParent, fromName)
 	if err != nil {
@@ -487,12 +487,12 @@ func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName
 			case !isTaken:
 				err = unix.Renameat(fromFD, name, toFD, name)
 			case e.IsDir() && st.Mode&unix.S_IFMT == unix.S_IFDIR:
-				err = d.merge(fromFD, name, toFD, name, path.Join(shown, name), deadline)
+				err = d.merge(fromFD, name, toFD, name, path.Join(shownPath, name), deadline)
 			default:
 				saved := fmt.Sprintf("%.200s.muster-saved-%d", name, time.Now().Unix())
 				err = unix.Renameat(fromFD, name, toFD, saved)
 				if d.driver.remarks.Count(d.full) < maxRemarks {
-					d.driver.remarks.Add(d.full, "a file that was in the way is now %s", printableName(path.Join(shown, saved)))
+					d.driver.remarks.Add(d.full, "a file that was in the way is now %s", printableName(path.Join(shownPath, saved)))
 				}
 			}
 			if err != nil {

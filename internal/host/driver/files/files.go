@@ -349,9 +349,9 @@ func (file newFile) fill(to *os.File, fd int) error {
 }
 
 // writeAtomically writes a temporary file in the open directory dir, and renames it to the given name.
-// The argument full is the file's absolute path after the rename.
-func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error {
-	return p.replaceAtomically(dir, name, full, file.replace, func(temp string) error {
+// fullPath is the file's absolute path after the rename.
+func (p *Driver) writeAtomically(dir int, name, fullPath string, file newFile) error {
+	return p.replaceAtomically(dir, name, fullPath, file.replace, func(temp string) error {
 		fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
 		if err != nil {
 			return err
@@ -365,35 +365,35 @@ func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error
 		if file.check == nil {
 			return nil
 		}
-		return file.check(path.Join(path.Dir(full), temp))
+		return file.check(path.Join(path.Dir(fullPath), temp))
 	})
 }
 
 // replaceAtomically has the prepare function create a file or link under a temporary name in the open
-// directory dir, and renames the result to the given name. The argument full is the absolute path after
-// the rename. Unless the argument replace is true, replaceAtomically fails if that path exists.
-func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, prepare func(temp string) error) error {
+// directory dir, and renames the result to the given name. fullPath is the absolute path after the
+// rename. Unless mayReplace is true, replaceAtomically fails if that path exists.
+func (p *Driver) replaceAtomically(dir int, name, fullPath string, mayReplace bool, prepare func(temp string) error) error {
 	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
-		return safepath.WrapErrno("remove", path.Join(path.Dir(full), temp), err)
+		return safepath.WrapErrno("remove", path.Join(path.Dir(fullPath), temp), err)
 	}
 	var sideEffects []string
 	err := prepare(temp)
 	if err == nil {
 		flags := uint(unix.RENAME_NOREPLACE)
-		if replace {
+		if mayReplace {
 			flags = 0
 			sideEffects = describeReplacement(dir, name, temp)
 		}
-		p.pending.addName(full) // the parent directory must be synced later
+		p.pending.addName(fullPath) // the parent directory must be synced later
 		err = safepath.RenameInDir(dir, temp, name, flags)
 	}
 	if err != nil {
 		_ = unix.Unlinkat(dir, temp, 0)
-		return safepath.WrapErrno("write", full, safepath.ExplainWrite(dir, name, err))
+		return safepath.WrapErrno("write", fullPath, safepath.ExplainWrite(dir, name, err))
 	}
 	for _, text := range sideEffects {
-		p.remarks.Add(full, "%s", text)
+		p.remarks.Add(fullPath, "%s", text)
 	}
 	return nil
 }

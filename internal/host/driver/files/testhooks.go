@@ -6,9 +6,9 @@ import (
 )
 
 // InterruptUpgradeForTest begins to replace the unpacked archive at a.Path with the given archive, and
-// stops partway, as a crash would. The argument last is the index of the final step to run, from 0 to 3.
-// The comment of archiveDir describes the steps.
-func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, last int) error {
+// stops partway, as a crash would. lastStep is the index of the final step to run, from 0 to 3. The
+// comment of archiveDir describes the steps.
+func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, lastStep int) error {
 	d, err := p.openArchiveDir(a.Path, safepath.OpenParent)
 	if err != nil {
 		return err
@@ -20,7 +20,7 @@ func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, last int) error {
 		func() error { return d.moveAside(d.temp) },
 		func() error { return d.removeUnpacked(d.old) },
 	}
-	for _, step := range steps[:last+1] {
+	for _, step := range steps[:lastStep+1] {
 		if err := step(); err != nil {
 			return err
 		}

@@ -66,10 +66,12 @@ func copyAttributes(from, to int, except []string) error {
 	return nil
 }
 
-// disableACL clears the permissions in the "mask" and "other" entries of an encoded ACL. When an ACL
-// is set on a file, those entries overwrite the group and other bits of the file's mode. So a secret
-// file that replaces a public one, and inherits its ACL, would otherwise be readable until the next
-// chmod. The format is in linux/posix_acl_xattr.h.
+// disableACL edits an encoded POSIX ACL so that it grants access only to the file's owner, by clearing
+// the permissions in its "mask" and "other" entries. The encoding is defined in linux/posix_acl_xattr.h.
+//
+// When the agent replaces a file, it copies the old file's ACL to the new file. Setting an ACL also
+// overwrites the group and other bits of the file's mode with those two entries. If the old file was public
+// and the new one is secret, an unedited ACL would expose the secret until the agent sets the final mode.
 func disableACL(acl []byte) {
 	const headerBytes, entryBytes, tagMask, tagOther = 4, 8, 0x10, 0x20
 	for i := headerBytes; i+entryBytes <= len(acl); i += entryBytes {

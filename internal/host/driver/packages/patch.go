@@ -450,9 +450,9 @@ func (r *patchRun) runScripts(command []string) (string, error) {
 	return r.run(r.manager, command)
 }
 
-// verifyVersions checks that all planned updates are installed. The argument before is nil, or holds
-// the versions from before the installation, which the packages in r.kept must then still have.
-func (r *patchRun) verifyVersions(before map[string]string) error {
+// verifyVersions checks that all planned updates are installed. oldVersions is nil, or holds the
+// versions from before the installation, which the packages in r.kept must then still have.
+func (r *patchRun) verifyVersions(oldVersions map[string]string) error {
 	pending, installed, err := r.pendingUpdates()
 	if err != nil {
 		return err
@@ -463,7 +463,7 @@ func (r *patchRun) verifyVersions(before map[string]string) error {
 			u.Name, cmp.Or(installed[u.Name], "in no version"), u.Version)
 	}
 	for name := range r.kept {
-		if before != nil && before[name] != installed[name] {
+		if oldVersions != nil && oldVersions[name] != installed[name] {
 			return fmt.Errorf("%s changed %s too, although it was to stay (%s); see its log", r.name, name, r.kept[name])
 		}
 	}

@@ -303,13 +303,13 @@ func (s *Driver) Put(r *resource.Service) error {
 	return s.setState(r.Name, enabled, running)
 }
 
-// Restore returns a service that the agent has taken over to its original state, which is given in the
-// argument found.
-func (s *Driver) Restore(name string, found resource.State) error {
+// Restore returns a service that the agent has taken over to its original state, which is given in
+// originalState.
+func (s *Driver) Restore(name string, originalState resource.State) error {
 	if err := s.unblock(name); err != nil {
 		return err
 	}
-	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
+	return s.setState(name, originalState[resource.FieldEnabled] == resource.Yes, originalState[resource.FieldRunning] == resource.Yes)
 }
 
 // Stop stops and disables a service, and keeps its unit file. If Pause has added a drop-in file that keeps
@@ -531,9 +531,9 @@ func (s *Driver) Reload(name string) error {
 }
 
 // runJob runs one systemd job on a unit and waits for the result. The argument verb is "start", "stop",
-// "restart" or "reload", and the argument call is the matching method of s.bus. After any job but a stop,
-// runJob returns an error unless the unit is running.
-func (s *Driver) runJob(name, verb string, call func(context.Context, string, string, chan<- string) (int, error)) error {
+// "restart" or "reload", and busMethod is the matching method of s.bus. After any job but a stop, runJob
+// returns an error unless the unit is running.
+func (s *Driver) runJob(name, verb string, busMethod func(context.Context, string, string, chan<- string) (int, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
 	if verb == "start" || verb == "restart" {
@@ -543,7 +543,7 @@ func (s *Driver) runJob(name, verb string, call func(context.Context, string, st
 		_ = s.bus.ResetFailedUnitContext(ctx, name)
 	}
 	ended := make(chan string, 1)
-	if _, err := call(ctx, name, "replace", ended); err != nil {
+	if _, err := busMethod(ctx, name, "replace", ended); err != nil {
 		return fmt.Errorf("systemd cannot %s %s: %w", verb, name, err)
 	}
 	result := ""

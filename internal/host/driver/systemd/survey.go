@@ -29,9 +29,9 @@ var unitDirs = []string{
 }
 
 // Survey returns the report on the state of the machine's systemd units. It leaves the report's boot ID
-// for the caller to set. The argument declared holds the units in the node's declaration, as returned by
+// for the caller to set. declaredUnits holds the units in the node's declaration, as returned by
 // agent.DeclaredUnits.
-func Survey(ctx context.Context, declared map[string]bool) api.Services {
+func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
 		return api.Services{Unchecked: "it does not run systemd"}
 	}
@@ -49,7 +49,7 @@ func Survey(ctx context.Context, declared map[string]bool) api.Services {
 		u.Aliases = append(u.Aliases, alias)
 		units[name] = u
 	}
-	return agent.DescribeServices(units, installed, declared)
+	return agent.DescribeServices(units, installed, declaredUnits)
 }
 
 // listServiceFiles returns the names of the service files in dirs, and the service for which each alias

@@ -34,18 +34,17 @@ func SuspendedUnits() (names []string) {
 	return names
 }
 
-// Suspend keeps units, and the units that they activate, from starting until EndSuspension. The
-// argument stopped lists units that are declared as stopped, and the argument former lists units that are no
-// longer declared. If one of the latter is running or enabled, someone else has taken it over, and Suspend
-// leaves it alone.
-func (s *Driver) Suspend(stopped, former []string) error {
+// Suspend keeps units, and the units that they activate, from starting until EndSuspension. stoppedUnits
+// lists units that are declared as stopped, and formerUnits lists units that are no longer declared. If
+// one of the latter is running or enabled, someone else has taken it over, and Suspend leaves it alone.
+func (s *Driver) Suspend(stoppedUnits, formerUnits []string) error {
 	var names []string
-	for _, name := range slices.Concat(stopped, former) {
+	for _, name := range slices.Concat(stoppedUnits, formerUnits) {
 		u, err := s.readUnit(name)
 		if err != nil {
 			return err
 		}
-		isFormer := slices.Contains(former, name)
+		isFormer := slices.Contains(formerUnits, name)
 		if u == nil || u.hasProcesses() {
 			continue
 		}
