@@ -51,7 +51,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 	}
 	p.Unused = sortUnused(unused)
 	p.Warnings = planWarnings(p, candidates)
-	p.DataWarnings = len(dataWarnings(p))
+	p.DataWarnings = dataWarnings(p)
 	return p, nil
 }
 
