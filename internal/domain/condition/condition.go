@@ -59,7 +59,8 @@ type Finding struct {
 	Occurrence string
 }
 
-// A Record is a stored condition.
+// A Record is a stored condition. The rules in this package use Phase and ignore Condition.Held, which the
+// store derives from Phase when it reads a record.
 type Record struct {
 	api.Condition
 	Occurrence string

@@ -71,7 +71,6 @@ func (r Record) hold(now time.Time) (_ Record, stays bool) {
 		return r, false
 	}
 	r.Damping = r.enter(Held, now)
-	r.Held = true
 	r.Message = r.PlainMessage + heldNote
 	doublings := r.Returns - firstHeldReturn
 	if doublings < 0 {
