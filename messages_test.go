@@ -19,33 +19,38 @@ import (
 // message can be reworded. Put a typed reason, a code or a sentinel error beside the message instead.
 
 // outputReaders lists the functions that may match text, each with the program or library that wrote it.
+// A program has one such function. The key of a method includes its receiver.
 var outputReaders = map[string]string{
-	"api/resource.ReadError":                           "go-yaml",
-	"bench/control.Log":                                "muster-host, whose log the benchmark counts",
-	"cmd/musterd.hideConnectionString":                 "cobra",
-	"internal/control/bmc.handshakeError":              "crypto/tls",
-	"internal/control/db.classifyConnError":            "pgx, on a lost connection",
-	"internal/control/db.hideRejectedSetting":          "PgBouncer",
-	"internal/control/db.parsePostgres":                "pgx, on a connection string",
-	"internal/control/httpapi.fieldError":              "huma, on a field",
-	"internal/control/httpapi.newError":                "huma, on a request",
-	"internal/control/sso.checkRedirect":               "an OpenID Connect provider",
-	"internal/domain/installcheck.locateSyntaxError":   "go-yaml, for the line of an error",
-	"internal/domain/installcheck.parseYAML":           "go-yaml, where it differs from PyYAML",
-	"internal/host/burnjob.TestMemory":                 "stressapptest",
-	"internal/host/burnjob.parseFio":                   "fio",
-	"internal/host/cloudinit.addLine":                  "cloud-init",
-	"internal/host/cloudinit.addWarning":               "cloud-init, on a warning",
-	"internal/host/driver/container.isAuthFailure":     "Docker and Podman",
-	"internal/host/driver/packages.aptProviders":       "apt",
-	"internal/host/driver/packages.simulateDnfUpgrade": "dnf",
-	"internal/host/driver/packages.unmetDependencies":  "apt, on a conflict",
-	"internal/host/initrd.modprobeFailures":            "modprobe",
-	"internal/host/storage.parseScrub":                 "zpool, on a scrub",
-	"internal/host/storage.parseStatus":                "zpool",
-	"internal/host/vm.size":                            "qemu-img",
-	"internal/proto/setup.parseSentinelLine":           "the setup script, whose last line has a fixed format",
-	"internal/sim/ipmisim.serveChassis":                "ipmi_sim",
+	"api/resource.ReadError":                                  "go-yaml",
+	"bench/control.simulatedHost.Log":                         "muster-host", // the benchmark counts its log
+	"cmd/musterd.hideConnectionString":                        "cobra",
+	"internal/control/bmc.handshakeError":                     "crypto/tls",
+	"internal/control/db.classifyConnError":                   "pgx",
+	"internal/control/db.hideRejectedSetting":                 "PgBouncer",
+	"internal/control/db.parsePostgres":                       "pgx",
+	"internal/control/httpapi.classifyMessage":                "huma",
+	"internal/control/sso.checkRedirect":                      "an OpenID Connect provider",
+	"internal/domain/installcheck.classifyLibraryError":       "go-yaml",
+	"internal/host/burnjob.Tools.TestMemory":                  "stressapptest",
+	"internal/host/burnjob.parseFio":                          "fio",
+	"internal/host/cloudinit.classifyLine":                    "cloud-init",
+	"internal/host/driver/container.isAuthFailure":            "Docker and Podman",
+	"internal/host/driver/packages.parseSimulation":           "apt",
+	"internal/host/driver/packages.Driver.simulateDnfUpgrade": "dnf",
+	"internal/host/initrd.modprobeFailures":                   "modprobe",
+	"internal/host/storage.parseStatus":                       "zpool",
+	"internal/host/vm.volume.size":                            "qemu-img",
+	"internal/proto/setup.parseSentinelLine":                  "the setup script", // its last line has a fixed format
+	"internal/sim/ipmisim.BMC.serveChassis":                   "ipmi_sim",
+}
+
+// secondReaders lists the functions in outputReaders that read a program which already has a reader, each
+// with the reason why the two are not one function.
+var secondReaders = map[string]string{
+	"internal/control/db.parsePostgres": "it reads errors about a connection string, which share no phrase and no " +
+		"caller with the errors about a lost connection",
+	"internal/domain/installcheck.classifyLibraryError": "it reads errors about secret user data, so it must drop " +
+		"quoted text that resource.ReadError must show",
 }
 
 // formatMarkers lists the constants that read like sentences, but are fixed parts of a file or a protocol.
@@ -111,7 +116,7 @@ func findTextBranches(files []sourceFile) (found []textBranch) {
 		for _, declaration := range file.syntax.Decls {
 			name := path.Dir(file.path)
 			if function, ok := declaration.(*ast.FuncDecl); ok {
-				name += "." + function.Name.Name
+				name += "." + nameWithReceiver(function)
 			}
 			f.errorTexts = map[string]bool{}
 			ast.Inspect(declaration, func(n ast.Node) bool {
@@ -126,6 +131,15 @@ func findTextBranches(files []sourceFile) (found []textBranch) {
 		}
 	}
 	return found
+}
+
+// nameWithReceiver returns "name" for a function, and "Type.name" for a method.
+func nameWithReceiver(function *ast.FuncDecl) string {
+	if function.Recv == nil {
+		return function.Name.Name
+	}
+	receiver := strings.TrimPrefix(types.ExprString(function.Recv.List[0].Type), "*")
+	return receiver + "." + function.Name.Name
 }
 
 func (f *branchFinder) collectConstants(d ast.Decl) {
@@ -251,6 +265,24 @@ func TestNoBranchOnMessageText(t *testing.T) {
 	for function, program := range outputReaders {
 		if !used[function] {
 			t.Errorf("%s no longer matches the output of %s; remove it from outputReaders", function, program)
+		}
+	}
+}
+
+func TestOneMessageReaderPerProgram(t *testing.T) {
+	readers := map[string]string{} // by program
+	for function, program := range outputReaders {
+		if secondReaders[function] != "" {
+			continue
+		}
+		if other := readers[program]; other != "" {
+			t.Errorf("%s and %s both match the output of %s; classify that output in one function", other, function, program)
+		}
+		readers[program] = function
+	}
+	for function := range secondReaders {
+		if readers[outputReaders[function]] == "" {
+			t.Errorf("%s is not the second reader of a program; remove it from secondReaders", function)
 		}
 	}
 }

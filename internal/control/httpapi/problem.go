@@ -68,7 +68,8 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	// huma keeps this slice in a pool, and each error refers to a decoded value of the request. Clearing
 	// the slice lets that memory be freed.
 	defer clear(errs)
-	isUnreadable := msg == "cannot read request body"
+	kind, _ := classifyMessage(msg)
+	isUnreadable := kind == unreadableBody
 	if status == http.StatusUnsupportedMediaType {
 		return (*Problem)(api.Invalid("Content-Type", "must be application/json"))
 	}
@@ -86,7 +87,7 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	switch {
 	case status == http.StatusRequestTimeout:
 		p.Detail = fmt.Sprintf("timed out reading the request body (the limit is %s)", ratelimit.BodyTimeout)
-	case msg == "validation failed", msg == "request body is required":
+	case kind == invalidRequest:
 		p.Detail = "the request is not valid"
 	}
 	if code != api.CodeInternal && !isUnreadable {
@@ -102,7 +103,34 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	return (*Problem)(p)
 }
 
-const missingPropertyPrefix = "expected required property "
+// A messageKind is the meaning of one of huma's messages.
+type messageKind int
+
+const (
+	otherMessage messageKind = iota
+	unreadableBody
+	invalidRequest
+	missingProperty
+	unexpectedProperty
+)
+
+// classifyMessage is the only function that knows the wording of huma's messages. For a missing
+// property, it also returns the property's name.
+func classifyMessage(msg string) (kind messageKind, property string) {
+	switch msg {
+	case "cannot read request body":
+		return unreadableBody, ""
+	case "validation failed", "request body is required":
+		return invalidRequest, ""
+	case "unexpected property":
+		return unexpectedProperty, ""
+	}
+	if rest, ok := strings.CutPrefix(msg, "expected required property "); ok {
+		property, _, _ = strings.Cut(rest, " ")
+		return missingProperty, property
+	}
+	return otherMessage, ""
+}
 
 // fieldError converts one of huma's errors to a FieldError.
 func fieldError(err error) api.FieldError {
@@ -116,15 +144,14 @@ func fieldError(err error) api.FieldError {
 	if f, m, ok := splitMark(msg); ok {
 		field, msg = "body."+f, m
 	}
-	if rest, ok := strings.CutPrefix(msg, missingPropertyPrefix); ok {
-		name, _, _ := strings.Cut(rest, " ")
-		field, msg = field+"."+name, "is required"
+	switch kind, property := classifyMessage(msg); kind {
+	case missingProperty:
+		field, msg = field+"."+property, "is required"
+	case unexpectedProperty:
+		msg = "is not a field of this request"
 	}
 	for _, where := range []string{"body.", "query.", "path.", "header."} {
 		field = strings.TrimPrefix(field, where)
-	}
-	if msg == "unexpected property" {
-		msg = "is not a field of this request"
 	}
 	return api.FieldError{Field: truncate(field, maxName), Message: msg}
 }

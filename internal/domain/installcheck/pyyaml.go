@@ -67,7 +67,7 @@ func parseYAML(text string) (*yaml.Node, error) {
 		text = d.pattern.ReplaceAllString(text, d.replacement)
 	}
 	root, err := decodeYAML(text)
-	if err != nil && strings.Contains(err.Error(), "did not find expected ','") {
+	if err != nil && classifyLibraryError(err).lacksComma {
 		// Between brackets, PyYAML needs no space between a key's colon and another bracket. The Go library
 		// does, so try again with the spaces.
 		if spaced, retryErr := decodeYAML(strings.NewReplacer(":[", ": [", ":{", ": {").Replace(text)); retryErr == nil {
@@ -108,12 +108,26 @@ func decodeYAML(text string) (*yaml.Node, error) {
 // of an unknown anchor, because that is text from the user data, which may be secret.
 var libraryMessage = regexp.MustCompile(`^yaml: (?:line \d+: )?(unknown anchor|.*)`)
 
+// A libraryError is the meaning of an error of the Go library.
+type libraryError struct {
+	reason     string // empty if the error does not have the library's form
+	lacksComma bool   // the library expected a comma between brackets
+}
+
+func classifyLibraryError(err error) libraryError {
+	e := libraryError{lacksComma: strings.Contains(err.Error(), "did not find expected ','")}
+	if m := libraryMessage.FindStringSubmatch(err.Error()); m != nil {
+		e.reason = m[1]
+	}
+	return e
+}
+
 // locateSyntaxError turns the error with which the Go library rejected text into a *yamlError with an
 // exact line. The library often names the line of the enclosing block, or none. So this function
 // searches for the fewest leading lines of the text that fail with the same error.
 func locateSyntaxError(text string, cause error) error {
-	m := libraryMessage.FindStringSubmatch(cause.Error())
-	if m == nil {
+	reason := classifyLibraryError(cause).reason
+	if reason == "" {
 		return cause
 	}
 	lines := strings.SplitAfter(text, "\n")
@@ -128,9 +142,9 @@ func locateSyntaxError(text string, cause error) error {
 		}
 	}
 	if strings.Contains(lines[before], tabMark) {
-		return &yamlError{before + 1, m[1] + "; a tab is allowed only between quotes"}
+		return &yamlError{before + 1, reason + "; a tab is allowed only between quotes"}
 	}
-	return &yamlError{before + 1, m[1]}
+	return &yamlError{before + 1, reason}
 }
 
 // checkValues returns an error for the first node under root that PyYAML would reject, or nil. root was

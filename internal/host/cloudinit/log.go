@@ -71,38 +71,76 @@ func readLog(name string) *history {
 	}
 }
 
-func (h *history) addLine(line string) {
-	_, warning, isWarning := strings.Cut(line, "[WARNING]: ")
-	switch event := moduleEvent.FindStringSubmatch(line); {
-	case event != nil:
-		h.module = event[1]
-		// If the first boot skips a module, that module already ran when the image was built.
-		isSuccess := event[2] == "ran successfully" || (event[2] == "previously ran" && h.isFirstBoot)
-		h.succeeded[h.module] = h.succeeded[h.module] || isSuccess
-	case strings.HasSuffix(line, firstRunMark):
-		// Forget earlier boots. They happened while the image was built, or before "cloud-init clean".
-		h.failures, h.isFirstBoot = slices.Clone(h.bootFailures), true
-		clear(h.succeeded)
-	case strings.Contains(line, " running 'init-local' "): // a new boot begins
-		h.bootFailures, h.isFirstBoot = nil, false
-	case strings.Contains(line, "Rebooting after upgrade or install"):
-		// With package_reboot_if_required, the module ends by rebooting and never logs its success.
-		h.succeeded[h.module] = true
-	case isWarning:
-		h.addWarning(warning)
-	}
+// A logEvent is what a line of cloud-init's log reports.
+type logEvent int
+
+const (
+	otherEvent      logEvent = iota
+	moduleMentioned          // a module has started, or has ended without success
+	moduleSucceeded
+	moduleSkipped // because it ran before
+	firstRunBegan
+	bootBegan
+	rebootBegan
+)
+
+// A logLine is the meaning of a line of cloud-init's log.
+type logLine struct {
+	event   logEvent
+	module  string // set for the events of a module
+	failure string // set for a warning that makes the run count as failed
 }
 
-func (h *history) addWarning(text string) {
-	if m := failedModule.FindStringSubmatch(text); m != nil {
-		h.addFailure(moduleFailure(m[1] + m[2])) // only one of the two groups has matched
+// classifyLine is the only function that knows the wording of cloud-init's log.
+func classifyLine(line string) logLine {
+	switch m := moduleEvent.FindStringSubmatch(line); {
+	case m != nil && m[2] == "ran successfully":
+		return logLine{event: moduleSucceeded, module: m[1]}
+	case m != nil && m[2] == "previously ran":
+		return logLine{event: moduleSkipped, module: m[1]}
+	case m != nil:
+		return logLine{event: moduleMentioned, module: m[1]}
+	case strings.HasSuffix(line, firstRunMark):
+		return logLine{event: firstRunBegan}
+	case strings.Contains(line, " running 'init-local' "):
+		return logLine{event: bootBegan}
+	case strings.Contains(line, "Rebooting after upgrade or install"):
+		return logLine{event: rebootBegan}
+	}
+	_, warning, _ := strings.Cut(line, "[WARNING]: ")
+	if m := failedModule.FindStringSubmatch(warning); m != nil {
+		return logLine{failure: moduleFailure(m[1] + m[2])} // only one of the two groups has matched
 	}
 	for _, w := range failureWarnings {
 		// Ignoring an empty #cloud-config part loses nothing. If the part is invalid rather than empty,
 		// cloud-init logs a separate warning.
-		if strings.HasPrefix(text, w.start) && !strings.HasSuffix(text, ": empty cloud config") {
-			h.addFailure(w.meaning)
+		if strings.HasPrefix(warning, w.start) && !strings.HasSuffix(warning, ": empty cloud config") {
+			return logLine{failure: w.meaning}
 		}
+	}
+	return logLine{}
+}
+
+func (h *history) addLine(text string) {
+	line := classifyLine(text)
+	switch line.event {
+	case moduleMentioned, moduleSucceeded, moduleSkipped:
+		h.module = line.module
+		// If the first boot skips a module, that module already ran when the image was built.
+		isSuccess := line.event == moduleSucceeded || (line.event == moduleSkipped && h.isFirstBoot)
+		h.succeeded[h.module] = h.succeeded[h.module] || isSuccess
+	case firstRunBegan:
+		// Forget earlier boots. They happened while the image was built, or before "cloud-init clean".
+		h.failures, h.isFirstBoot = slices.Clone(h.bootFailures), true
+		clear(h.succeeded)
+	case bootBegan:
+		h.bootFailures, h.isFirstBoot = nil, false
+	case rebootBegan:
+		// With package_reboot_if_required, the module ends by rebooting and never logs its success.
+		h.succeeded[h.module] = true
+	}
+	if line.failure != "" {
+		h.addFailure(line.failure)
 	}
 }
 

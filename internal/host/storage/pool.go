@@ -150,7 +150,8 @@ var (
 	resilverFailed  = regexp.MustCompile(`^resilver.* with ([1-9]\d* errors)`)
 )
 
-// parseStatus parses the output of `zpool status` for one pool.
+// parseStatus parses the output of `zpool status` for one pool. The line "scan:" shows only the latest
+// scrub or resilver, so the pool's Scrub is empty after a resilver even if the pool was scrubbed before.
 func parseStatus(text string) inventory.Pool {
 	t := statusTree{pool: inventory.Pool{Kind: api.ZFS}}
 	p := &t.pool
@@ -171,8 +172,14 @@ func parseStatus(text string) inventory.Pool {
 			p.Busy = "data is being copied to one of its disks"
 		case isScan && resilverFailed.MatchString(rest):
 			p.Damaged = "the last resilver ended with " + resilverFailed.FindStringSubmatch(rest)[1]
+		case isScan && scrubEnded.MatchString(rest):
+			m := scrubEnded.FindStringSubmatch(rest)
+			at, _ := time.ParseInLocation(time.ANSIC, m[3], time.Local)
+			p.Scrub = api.Scrub{FinishedAt: at.UTC(), RepairedBytes: zfsNumber(m[1]), Unrepaired: zfsNumber(m[2])}
+		case isScan && strings.HasPrefix(rest, "scrub paused"):
+			p.Scrub = api.Scrub{Running: true, Problem: "it is paused; resume it with zpool scrub " + api.PoolName}
 		case isScan:
-			p.Scrub = parseScrub(rest)
+			p.Scrub = api.Scrub{Running: strings.HasPrefix(rest, "scrub in progress")}
 		case inConfig && strings.HasPrefix(line, "\t"):
 			t.addLine(line[1:])
 		}
@@ -270,19 +277,6 @@ func zfsNumber(s string) int64 {
 
 // scrubEnded matches the scan line of OpenZFS, and that of zfs-fuse, which omits what it repaired.
 var scrubEnded = regexp.MustCompile(`^scrub (?:repaired (\S+)|completed) .* with (\d+) errors on (.+)`)
-
-// parseScrub parses the line "scan:" of `zpool status`. That line shows only the latest scrub or resilver, so
-// the result is empty after a resilver even if the pool was scrubbed before.
-func parseScrub(line string) api.Scrub {
-	if m := scrubEnded.FindStringSubmatch(line); m != nil {
-		at, _ := time.ParseInLocation(time.ANSIC, m[3], time.Local)
-		return api.Scrub{FinishedAt: at.UTC(), RepairedBytes: zfsNumber(m[1]), Unrepaired: zfsNumber(m[2])}
-	}
-	if strings.HasPrefix(line, "scrub paused") {
-		return api.Scrub{Running: true, Problem: "it is paused; resume it with zpool scrub " + api.PoolName}
-	}
-	return api.Scrub{Running: strings.HasPrefix(line, "scrub in progress")}
-}
 
 // addMember adds a disk to a ZFS group and updates the group's fault tolerance.
 func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {

@@ -33,12 +33,11 @@ type aptSolver struct {
 
 // An aptPlan is the result of one simulation.
 type aptPlan struct {
-	request  []packageRule
-	installs map[string]string // new versions, by name
-	removals []string
-	output   string
-	failed   bool  // apt found no solution
-	err      error // why the plan must not run
+	aptReport
+	request []packageRule
+	output  string
+	failed  bool  // apt found no solution
+	err     error // why the plan must not run
 }
 
 // changeWithApt installs or removes target, together with the declared packages that must
@@ -115,7 +114,7 @@ func (s *aptSolver) solve() aptPlan {
 	whole := s.simulate(slices.Concat(plan.request, later))
 	if whole.failed {
 		// Try again without the packages whose dependencies apt cannot meet.
-		later = slices.DeleteFunc(later, func(r packageRule) bool { return mentions(unmetDependencies(whole.output), r.name) })
+		later = slices.DeleteFunc(later, func(r packageRule) bool { return mentions(whole.unmet, r.name) })
 		whole = s.simulate(slices.Concat(plan.request, later))
 		if whole.failed {
 			return plan
@@ -176,7 +175,7 @@ func (s *aptSolver) involves(plan aptPlan, r packageRule) bool {
 	if plan.installs[r.name] != "" && !upgradeIsFine {
 		return true
 	}
-	return slices.Contains(plan.removals, r.name) || mentions(unmetDependencies(plan.output), r.name)
+	return slices.Contains(plan.removals, r.name) || mentions(plan.unmet, r.name)
 }
 
 // candidates returns the declared packages that could be added to a plan's request.
@@ -210,19 +209,7 @@ func (s *aptSolver) command(request []packageRule) []string {
 func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	// Only with quiet=0 does apt name the providers of a virtual package.
 	output, err := s.driver.run(s.manager, append(s.command(request), "--simulate", "-o", "quiet=0"))
-	plan := aptPlan{request: request, installs: map[string]string{}, output: output, failed: err != nil}
-	for line := range strings.Lines(output) {
-		// The lines of interest are "Inst NAME [OLD] (NEW ...", "Conf NAME (NEW ..." and "Remv NAME [OLD]".
-		f := strings.Fields(line)
-		switch {
-		case len(f) < 2:
-		case f[0] == "Remv" || f[0] == "Purg":
-			plan.removals = append(plan.removals, f[1])
-		case f[0] == "Inst" || f[0] == "Conf":
-			_, rest, _ := strings.Cut(line, "(")
-			plan.installs[f[1]], _, _ = strings.Cut(rest, " ")
-		}
-	}
+	plan := aptPlan{aptReport: parseSimulation(output, s.target.name), request: request, output: output, failed: err != nil}
 	// Note which of the other requested packages apt does not offer, to simulate again without them.
 	available := slices.DeleteFunc(slices.Clone(request), func(r packageRule) bool {
 		if r.name == s.target.name || s.isOffered(plan, r) {
@@ -234,8 +221,8 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	switch {
 	case !s.isOffered(plan, s.target):
 		plan.failed = true
-		plan.err = notOfferedError(s.target, aptProviders(output, s.target.name))
-		plan.output = ""
+		plan.err = notOfferedError(s.target, plan.providers)
+		plan.output, plan.unmet = "", ""
 	case len(available) < len(request):
 		return s.simulate(available)
 	case err != nil:
@@ -250,11 +237,7 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 // version of r. That is false for a virtual package, for which apt installs a provider instead.
 func (s *aptSolver) isOffered(plan aptPlan, r packageRule) bool {
 	if plan.failed {
-		name := regexp.QuoteMeta(r.name)
-		notFound := pattern(`(?m)^E: (Unable to locate package ` + name + `$` +
-			`|Package '` + name + `' has no installation` +
-			`|Version '.*' for '` + name + `' was not)`)
-		return !notFound.matches(plan.output)
+		return !slices.Contains(plan.notFound, r.name)
 	}
 	if r.absent || r.isMet(plan.installs) {
 		return true
@@ -326,25 +309,50 @@ func (s *aptSolver) undeclaredInstalls(plan aptPlan) (names []string) {
 	return names
 }
 
-// unmetDependencies returns the part of apt's output that explains why it found no solution.
-func unmetDependencies(output string) string {
-	_, unmet, _ := strings.Cut(output, "unmet dependencies:")
-	return unmet
+// An aptReport is the meaning of the output of a simulation.
+type aptReport struct {
+	installs  map[string]string // new versions, by name
+	removals  []string
+	notFound  []string // the packages that apt does not offer, or not in the requested version
+	unmet     string   // the part of the output that explains why apt found no solution
+	providers []string // the packages that apt offers for the target, if that is a virtual package
 }
 
-// aptProviders returns the packages that apt's output offers for a virtual package.
-func aptProviders(output, name string) (providers []string) {
-	onlyProvider := regexp.MustCompile(`selecting '(.*)' instead of '` + regexp.QuoteMeta(name) + `'`)
-	if m := onlyProvider.FindStringSubmatch(output); m != nil {
-		return m[1:]
+var aptNotFound = regexp.MustCompile(
+	`(?m)^E: (?:Unable to locate package (.*)$|Package '(.*)' has no installation|Version '.*' for '(.*)' was not)`)
+
+// parseSimulation reads the output of "apt-get --simulate" for a request that begins with the package target.
+func parseSimulation(output, target string) aptReport {
+	report := aptReport{installs: map[string]string{}}
+	for line := range strings.Lines(output) {
+		// The lines of interest are "Inst NAME [OLD] (NEW ...", "Conf NAME (NEW ..." and "Remv NAME [OLD]".
+		f := strings.Fields(line)
+		switch {
+		case len(f) < 2:
+		case f[0] == "Remv" || f[0] == "Purg":
+			report.removals = append(report.removals, f[1])
+		case f[0] == "Inst" || f[0] == "Conf":
+			_, rest, _ := strings.Cut(line, "(")
+			report.installs[f[1]], _, _ = strings.Cut(rest, " ")
+		}
 	}
-	_, list, _ := strings.Cut(output, "Package "+name+" is a virtual package provided by:\n")
+	for _, m := range aptNotFound.FindAllStringSubmatch(output, -1) {
+		report.notFound = append(report.notFound, cmp.Or(m[1:]...)) // only one of the groups has matched
+	}
+	_, report.unmet, _ = strings.Cut(output, "unmet dependencies:")
+
+	onlyProvider := regexp.MustCompile(`selecting '(.*)' instead of '` + regexp.QuoteMeta(target) + `'`)
+	if m := onlyProvider.FindStringSubmatch(output); m != nil {
+		report.providers = m[1:]
+		return report
+	}
+	_, list, _ := strings.Cut(output, "Package "+target+" is a virtual package provided by:\n")
 	for line := range strings.Lines(list) {
 		f := strings.Fields(line)
 		if len(f) == 0 || line[0] != ' ' {
 			break // the indented list has ended
 		}
-		providers = append(providers, f[0])
+		report.providers = append(report.providers, f[0])
 	}
-	return providers
+	return report
 }
