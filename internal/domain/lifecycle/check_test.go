@@ -3,7 +3,6 @@ package lifecycle
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -123,56 +122,19 @@ func combinations(hs []handler) []Facts {
 	return all
 }
 
-// A path records how a state was first reached.
-type path struct {
-	from int
-	step *step
-}
-
 func (c *checker) explore(w model) {
 	before := c.steps
-	var states []*State
-	var paths []path
-	var edges [][]int32
-	index := map[key]int{}
-	add := func(s *State, p path) int {
-		k := keyOf(s)
-		i, known := index[k]
-		if !known {
-			i = len(states)
-			index[k] = i
-			kept := *s
-			s = &kept
-			if p.step != nil {
-				kept := *p.step
-				p.step = &kept
-			}
-			states, paths, edges = append(states, s), append(paths, p), append(edges, nil)
+	g := newSearch(w.name, w.starts, keyOf)
+	for i, s := range g.all {
+		if c.done() {
+			break
 		}
-		return i
-	}
-	trace := func(i int, last string) string {
-		var words []string
-		if last != "" {
-			words = append(words, last)
-		}
-		for ; paths[i].from >= 0; i = paths[i].from {
-			words = append(words, paths[i].step.String())
-		}
-		slices.Reverse(words)
-		return fmt.Sprintf("with %s: %s", w.name, strings.Join(words, ", "))
-	}
-	for i := range w.starts {
-		add(&w.starts[i], path{-1, nil})
-	}
-	for i := 0; i < len(states) && !c.done(); i++ {
-		s := states[i]
 		for _, p := range invariants.never {
 			if p.broken(s) {
-				c.fail(p.name, trace(i, ""))
+				c.fail(p.name, g.trace(i, ""))
 			}
 		}
-		c.checkExits(s, func(what string) { c.fail(what, trace(i, "")) })
+		c.checkExits(s, func(what string) { c.fail(what, g.trace(i, "")) })
 		for n := range c.r.events {
 			info := &c.r.events[n]
 			if slices.Contains(w.skip, info.Event) {
@@ -181,35 +143,32 @@ func (c *checker) explore(w model) {
 			c.tryEvent(s, info, func(st *step) {
 				c.steps++
 				if done := postconditions[st.e]; !done(st.next, st.m) {
-					c.fail(fmt.Sprintf("%s violates its postcondition", st.e), trace(i, st.String()))
+					c.fail(fmt.Sprintf("%s violates its postcondition", st.e), g.trace(i, st.String()))
 				}
 				for _, p := range invariants.step {
 					if p.broken(st) {
-						c.fail(p.name, trace(i, st.String()))
+						c.fail(p.name, g.trace(i, st.String()))
 					}
 				}
-				c.checkHandlers(st, func(what string) { c.fail(what, trace(i, st.String())) })
-				j := add(st.next, path{i, st})
-				if !slices.Contains(edges[i], int32(j)) {
-					edges[i] = append(edges[i], int32(j))
-				}
+				c.checkHandlers(st, func(what string) { c.fail(what, g.trace(i, st.String())) })
+				g.add(i, st, st.next)
 			}, func(st *step) {
 				for _, p := range invariants.possible {
 					if p.broken(st) {
-						c.fail(p.name, trace(i, st.String()))
+						c.fail(p.name, g.trace(i, st.String()))
 					}
 				}
 			})
 		}
 	}
-	c.states += len(states)
-	c.sizes = append(c.sizes, fmt.Sprintf("%s: %d states, %d steps", w.name, len(states), c.steps-before))
+	c.states += len(g.states)
+	c.sizes = append(c.sizes, fmt.Sprintf("%s: %d states, %d steps", w.name, len(g.states), c.steps-before))
 	if c.done() || len(w.skip) > 0 {
 		return
 	}
 	for _, p := range invariants.always {
-		if i := unreachable(states, edges, p.is, p.excused); i >= 0 {
-			c.fail(p.name, trace(i, ""))
+		if i := g.unreachable(p.is, p.excused); i >= 0 {
+			c.fail(p.name, g.trace(i, ""))
 		}
 	}
 }

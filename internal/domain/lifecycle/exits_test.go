@@ -63,37 +63,3 @@ func (l *lifecycle) place(at string) *anyStateDef {
 	}
 	return nil
 }
-
-// unreachable returns the first state that cannot reach a state satisfying is, or -1.
-func unreachable(states []*State, edges [][]int32, is, excused func(*State) bool) int {
-	back := make([][]int32, len(states))
-	for i, es := range edges {
-		for _, j := range es {
-			back[j] = append(back[j], int32(i))
-		}
-	}
-	can := make([]bool, len(states))
-	var todo []int32
-	for i, s := range states {
-		if is(s) {
-			can[i] = true
-			todo = append(todo, int32(i))
-		}
-	}
-	for len(todo) > 0 {
-		j := todo[len(todo)-1]
-		todo = todo[:len(todo)-1]
-		for _, i := range back[j] {
-			if !can[i] {
-				can[i] = true
-				todo = append(todo, i)
-			}
-		}
-	}
-	for i, s := range states {
-		if !can[i] && (excused == nil || !excused(s)) {
-			return i
-		}
-	}
-	return -1
-}

@@ -119,4 +119,65 @@ func mutateEnds(l *lifecycle, yield func(string, []anyStateDef)) {
 	}
 }
 
-func (l *lifecycle) owns(e api.Event) bool { return table.info[e].Owner == l.name }
+// owns reports whether l decides if event e is allowed. The run state decides that for all its events.
+func (l *lifecycle) owns(e api.Event) bool {
+	return l.scope == perPlacement || table.info[e].Owner == l.name
+}
+
+// runMutants yields every small change to the table of the run state, and then mistakes that its callers
+// could make.
+func runMutants(yield func(what string, l *lifecycle, actions []runAction)) {
+	mutateRows(runLifecycle, func(what string, rows []anyRow) {
+		if slices.ContainsFunc(rows, func(r anyRow) bool { return r.Stay }) {
+			return // applyAlone ignores Stay; the mutant that goes to the old state has the intended effect
+		}
+		changed := *runLifecycle
+		changed.rows = rows
+		yield(what, &changed, runActions)
+	})
+	for _, m := range callerMistakes {
+		actions := slices.Clone(runActions)
+		a := &actions[slices.IndexFunc(actions, func(a runAction) bool { return a.name == m.action })]
+		if m.when != nil {
+			a.when = m.when
+		}
+		if m.do != nil {
+			a.do = m.do
+		}
+		yield(m.action+" "+m.what, runLifecycle, actions)
+	}
+}
+
+// callerMistakes replace the condition or the effect of an action in runActions.
+var callerMistakes = []struct {
+	action, what string
+	when         func(w *runMove) bool
+	do           func(w *runMove)
+}{
+	{action: "confirm", what: "before the agent has applied the declaration",
+		when: func(w *runMove) bool { return w.placement().StopPending() }},
+	{action: "start", what: "of an ended placement",
+		when: func(w *runMove) bool { return !w.placement().Declared() }},
+	{action: "start", what: "keeps the generation of the stop",
+		do: func(w *runMove) { w.hasSince, w.isApplied = true, false; w.raise(StartPlacement) }},
+	{action: "stop", what: "leaves the placement placed",
+		do: func(w *runMove) { w.newAsOf(); w.raise(StopPlacement) }},
+	{action: "stop", what: "accepts an earlier report as its confirmation",
+		do: func(w *runMove) { w.state, w.hasAsOf = api.PlacementReserved, true; w.raise(StopPlacement) }},
+	{action: "remove", what: "leaves the run state alone",
+		do: func(w *runMove) { w.state = api.PlacementRemoved; w.newAsOf() }},
+	{action: "remove", what: "writes the placement off",
+		do: func(w *runMove) { w.end(api.PlacementRemoved, true); w.raise(WriteOffPlacement) }},
+	{action: "return", what: "to a node that has left the fleet",
+		when: func(w *runMove) bool { return w.placement().HasEnded() && w.hasSince }},
+	{action: "return", what: "leaves the placement ended",
+		do: func(w *runMove) { w.isRetained = false; w.raise(ReturnPlacement) }},
+	{action: "restore as running", what: "on a decommissioned node",
+		when: func(w *runMove) bool { return true }},
+	{action: "handle the node's departure", what: "does not wait for the fence",
+		do: func(w *runMove) { w.endWithNode(); w.release() }},
+	{action: "handle the node's departure", what: "never releases the placement",
+		do: (*runMove).endWithNode},
+	{action: "fence", what: "is impossible",
+		when: func(w *runMove) bool { return false }},
+}

@@ -47,6 +47,22 @@ var runInvariants = map[string]func(s *runStep) bool{
 	"only a placement in the declaration is declared as stopped": func(s *runStep) bool {
 		return !s.old.InDeclaration() && s.next.DeclaredStopped()
 	},
+	"a start declares the placement as running": func(s *runStep) bool {
+		return s.is(StartPlacement, RestoreActive) && !s.next.Declared()
+	},
+	"a stop keeps the placement in the declaration": func(s *runStep) bool {
+		return s.is(StopPlacement) && !s.next.DeclaredStopped()
+	},
+	"a restore keeps a suspended placement in the declaration": func(s *runStep) bool {
+		return s.is(RestoreSuspended) && s.old.InDeclaration() && !s.next.InDeclaration()
+	},
+	"a confirmation, a discard and a write-off end the wait": func(s *runStep) bool {
+		return s.is(ConfirmPlacement, DiscardPlacement, WriteOffPlacement) && !s.next.StopConfirmed()
+	},
+	"no confirmation is awaited for a placement that is known to be absent": func(s *runStep) bool {
+		wasAbsent := !s.old.InDeclaration() && !s.old.StopPending()
+		return wasAbsent && s.next.StopPending()
+	},
 	"a confirmation does not change the declaration": func(s *runStep) bool {
 		return s.is(ConfirmPlacement) && s.old.InDeclaration() != s.next.InDeclaration()
 	},
