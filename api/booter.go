@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"io"
-	"maps"
 	"slices"
 	"time"
 )
@@ -277,8 +276,7 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that the booter has downloaded and can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
-	// StagingErrors says why the booter cannot download an image, by the image's manifest digest.
-	// Errors does not repeat these.
+	// StagingErrors repeats those Errors that concern an image, by the image's manifest digest.
 	StagingErrors map[string]string `json:"staging_errors,omitempty"`
 	// Networks names the networks that an admin has assigned to the booter. The control plane fills
 	// it in, and ignores the value in a booter's report.
@@ -317,13 +315,8 @@ type BooterStatus struct {
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
 }
 
-// MaxBooterErrors is the maximum length of BooterStatus.Errors, and of BooterStatus.StagingErrors.
+// MaxBooterErrors is the maximum length of BooterStatus.Errors.
 const MaxBooterErrors = 64
-
-// AllErrors returns Errors, followed by the texts of StagingErrors in sorted order.
-func (b *BooterStatus) AllErrors() []string {
-	return slices.Concat(b.Errors, slices.Sorted(maps.Values(b.StagingErrors)))
-}
 
 // Addresses returns Address, if it is known, and OtherAddresses.
 func (b *BooterStatus) Addresses() []string {

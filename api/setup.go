@@ -149,10 +149,10 @@ type SetupPlan struct {
 	// Requirements lists what the installation of a cloud image depends on, and whether each
 	// requirement is met. It is empty if the plan builds a pool.
 	Requirements Requirements `json:"requirements,omitempty"`
-	// DataWarnings are about the data that is destroyed. Show them before Warnings.
-	DataWarnings []string `json:"data_warnings,omitempty"`
-	// Warnings are about the choice of disks and the machine's hardware.
+	// Warnings are about the data that is destroyed, the choice of disks, and the machine's hardware.
 	Warnings []string `json:"warnings,omitempty"`
+	// DataWarnings is the number of Warnings that are about destroyed data. They come first.
+	DataWarnings int `json:"data_warnings,omitempty"`
 	// Hold is set if the machine must be approved individually, not in a batch. Its value is the
 	// warning that makes this necessary.
 	Hold string `json:"hold,omitempty"`

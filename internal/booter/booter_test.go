@@ -262,7 +262,7 @@ func TestStaging(t *testing.T) {
 	testbed.WaitFor(t, "the failure is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return len(p.status.AllErrors()) == 1 && strings.Contains(p.status.StagingErrors[ref.Digest], "node-1")
+		return len(p.status.Errors) == 1 && strings.Contains(p.status.Errors[0], "node-1")
 	})
 	f := newFirmware(t, b, mac(1), 7)
 	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
@@ -273,7 +273,7 @@ func TestStaging(t *testing.T) {
 	testbed.WaitFor(t, "the staged image is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return len(p.status.Staged) == 1 && p.status.Staged[0] == ref.Digest && len(p.status.AllErrors()) == 0
+		return len(p.status.Staged) == 1 && p.status.Staged[0] == ref.Digest && len(p.status.Errors) == 0
 	})
 	stop()
 

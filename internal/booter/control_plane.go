@@ -258,13 +258,12 @@ func (b *Booter) status() api.BooterStatus {
 	for _, p := range b.networkProblems(n) {
 		s.Errors = append(s.Errors, p.text)
 	}
+	staged, failed := b.stage.status() // the images that were downloaded, and the errors of the others
+	s.Staged, s.Errors = staged, append(s.Errors, slices.Sorted(maps.Values(failed))...)
 	s.Errors = s.Errors[:min(len(s.Errors), api.MaxBooterErrors)]
-	s.Staged, s.StagingErrors = b.stage.status()
-	for i, digest := range slices.Sorted(maps.Keys(s.StagingErrors)) {
-		if i >= api.MaxBooterErrors {
-			delete(s.StagingErrors, digest)
-		}
-	}
+	// Drop the download errors that did not fit into s.Errors from StagingErrors too.
+	maps.DeleteFunc(failed, func(_, text string) bool { return !slices.Contains(s.Errors, text) })
+	s.StagingErrors = failed
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s
 }

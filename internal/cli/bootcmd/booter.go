@@ -64,7 +64,7 @@ func booterLs(a *cmdutil.App) *cobra.Command {
 					strings.Join(b.Addresses(), ","), cmdutil.YesNo(b.Proxy), b.Version}
 			},
 			Notes: func(w io.Writer, b api.BooterStatus) {
-				for _, e := range b.AllErrors() {
+				for _, e := range b.Errors {
 					a.Warn(w, "%s: %s", b.Booter, e)
 				}
 				printBooterFindings(a, w, b)

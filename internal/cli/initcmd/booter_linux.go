@@ -272,5 +272,5 @@ func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
 	default:
 		return "", nil
 	}
-	return strings.Join(append([]string{pending}, booters[i].AllErrors()...), ": "), nil
+	return strings.Join(append([]string{pending}, booters[i].Errors...), ": "), nil
 }

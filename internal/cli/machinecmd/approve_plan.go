@@ -184,7 +184,7 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 	if p.Rebuild {
 		a.Warn(w, "this machine's existing pool would be replaced")
 	}
-	for _, s := range slices.Concat(display.RequirementNotes(p.Requirements), p.DataWarnings, p.Warnings, p.Differences) {
+	for _, s := range slices.Concat(display.RequirementNotes(p.Requirements), p.Warnings, p.Differences) {
 		a.Warn(w, "%s", s)
 	}
 }

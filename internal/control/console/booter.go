@@ -63,7 +63,7 @@ func booterStatus(r *request, b api.BooterStatus) string {
 // booterFindings lists what needs attention on a booter: its errors, a wrong clock, other DHCP servers
 // and machines in a boot loop.
 func booterFindings(r *request, b api.BooterStatus) (items itemList) {
-	for _, e := range b.AllErrors() {
+	for _, e := range b.Errors {
 		items = append(items, item{Tone: display.Danger, Title: text("Booter " + b.Booter), Text: sentence(e)})
 	}
 	if problem := b.ClockProblem(); problem != "" {

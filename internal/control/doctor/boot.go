@@ -48,9 +48,9 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 			}
 		}
 		switch {
-		case len(b.AllErrors()) > 0:
+		case len(b.Errors) > 0:
 			findings = append(findings, failedCheck("read them with muster boot booter ls",
-				"booter %s reports %s", b.Booter, api.Count(len(b.AllErrors()), "error")))
+				"booter %s reports %s", b.Booter, api.Count(len(b.Errors), "error")))
 		case missingImages > 0:
 			findings = append(findings, warningCheck("wait for the download, or check the booter's log",
 				"booter %s cannot serve %s yet", b.Booter, api.Count(missingImages, "image")))

@@ -87,9 +87,8 @@ func hideOtherMachines(e *explain.Evidence) {
 		e.Traces[i].Others = nil
 	}
 	for i := range e.Booters {
-		if b := &e.Booters[i]; len(b.AllErrors()) > 0 {
+		if b := &e.Booters[i]; len(b.Errors) > 0 {
 			b.Errors = []string{"an error that only operators without a selector can see"}
-			b.StagingErrors = nil
 		}
 	}
 }

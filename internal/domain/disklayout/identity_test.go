@@ -228,7 +228,7 @@ func TestPoorPlansAreWarnedOf(t *testing.T) {
 		"an excluded old part": {[]api.Disk{hdd("a", 1e12), disk("/dev/sdb", "b", 1e12, own)}, api.SetupRequest{Rebuild: true, Exclude: []string{"b"}}, "the rebuild destroys the part"},
 	} {
 		p, err := disklayout.Realize(me, "S1", c.disks, c.request)
-		if got := strings.Join(slices.Concat(p.DataWarnings, p.Warnings), "\n"); err != nil || !strings.Contains(got, c.want) || c.want == "" && got != "" {
+		if got := strings.Join(p.Warnings, "\n"); err != nil || !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: %s: got %q, want %q", name, summarize(p, err), got, c.want)
 		}
 	}

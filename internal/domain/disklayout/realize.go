@@ -51,7 +51,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 	}
 	p.Unused = sortUnused(unused)
 	p.Warnings = planWarnings(p, candidates)
-	p.DataWarnings = dataWarnings(p)
+	p.DataWarnings = len(dataWarnings(p))
 	return p, nil
 }
 

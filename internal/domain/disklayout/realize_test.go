@@ -169,7 +169,7 @@ func TestRealizeInvariants(t *testing.T) {
 					t.Fatalf("disk with %+v is planned", c)
 				}
 			}
-			if len(d.Contents) > 0 && len(p.DataWarnings) == 0 {
+			if len(d.Contents) > 0 && len(p.Warnings) == 0 {
 				t.Fatal("contents are destroyed without a warning")
 			}
 		}

@@ -8,10 +8,10 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// planWarnings returns the warnings of a setup plan: disks with doubtful identifiers or health,
-// and the ways in which the pool makes poor use of the candidate disks.
+// planWarnings returns the warnings of a setup plan: the data that it destroys, disks with doubtful
+// identifiers or health, and the ways in which the pool makes poor use of the candidate disks.
 func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
-	all := slices.Concat(seedWarnings(p), identityWarnings(p), healthWarnings(p))
+	all := slices.Concat(dataWarnings(p), seedWarnings(p), identityWarnings(p), healthWarnings(p))
 	if p.Layout == "single" {
 		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
 	}
@@ -41,7 +41,8 @@ func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
 
 const selectAdvice = "to build another pool, select or exclude disks"
 
-// dataWarnings returns warnings about the data that the plan destroys.
+// dataWarnings returns warnings about the data that the plan destroys. They must come first among the
+// plan's warnings, because WarningsBesidesData skips them by their count.
 func dataWarnings(p api.SetupPlan) (all []string) {
 	for _, d := range DisksWithData(p) {
 		switch FateOf(p, d) {
@@ -63,7 +64,7 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 // WarningsBesidesData returns a plan's warnings and hardware differences, without the warnings about
 // destroyed data. It is for callers that show what happens to each disk's data separately.
 func WarningsBesidesData(p api.SetupPlan) []string {
-	return slices.Concat(p.Warnings, p.Differences)
+	return slices.Concat(p.Warnings[min(p.DataWarnings, len(p.Warnings)):], p.Differences)
 }
 
 func seedWarnings(p api.SetupPlan) (all []string) {

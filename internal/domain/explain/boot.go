@@ -183,7 +183,7 @@ func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 			site.Signed, site.Proxy = b.SignedLoaders, b.Proxy
 			// A booter reports an error for as long as the machine's network has no route to it, so a
 			// booter without errors has recovered.
-			site.Unreachable = s.Reason == boot.Unreachable.String() && len(b.AllErrors()) > 0
+			site.Unreachable = s.Reason == boot.Unreachable.String() && len(b.Errors) > 0
 		}
 	}
 	return site
@@ -214,7 +214,7 @@ func (c *diagnosis) describeBooters() []api.ExplainedBooter {
 		out = append(out, api.ExplainedBooter{
 			Booter:   b.Booter,
 			LastSeen: b.LastSeen,
-			Errors:   b.AllErrors(),
+			Errors:   b.Errors,
 			Behind:   max(0, c.Head-b.Seq),
 			Alive:    !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterDownAfter,
 			Staged:   image == nil || slices.Contains(b.Staged, image.Digest),

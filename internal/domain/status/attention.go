@@ -547,7 +547,7 @@ func (f *Fleet) checkBooters(l *itemList) {
 		if problem := b.ClockProblem(); problem != "" {
 			l.addClockSkew(booter, b.ClockSkewSeconds, problem, "boot booter ls")
 		}
-		for _, e := range b.AllErrors() {
+		for _, e := range b.Errors {
 			l.add(api.AttentionBooterError, booter, e, "boot booter ls")
 		}
 		for _, other := range b.ConflictingServers() {

@@ -203,7 +203,7 @@ func TestOpenZFSRebuildInVM(t *testing.T) {
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Compression: "zstd", Rebuild: true})
 	waitForNode(t, ctx, s, m)
 	plan := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID)).DiskLayout
-	if warnings := strings.Join(plan.DataWarnings, "\n"); !strings.Contains(warnings, "this machine's own") {
+	if warnings := strings.Join(plan.Warnings, "\n"); !strings.Contains(warnings, "this machine's own") {
 		t.Errorf("the plan does not show the unfinished pool:\n%s", warnings)
 	}
 	t.Log("the pool was built by", plan.ZFS)

@@ -98,7 +98,7 @@ func TestPlansForOddDisks(t *testing.T) {
 		for _, d := range p.Unused {
 			unused = append(unused, d.Path)
 		}
-		if got := fmt.Sprintf("%s %v unused %v %q %v", p.Layout, used, unused, append(p.DataWarnings, p.Warnings...), err); !strings.Contains(got, want) {
+		if got := fmt.Sprintf("%s %v unused %v %q %v", p.Layout, used, unused, p.Warnings, err); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}

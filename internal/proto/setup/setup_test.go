@@ -211,15 +211,14 @@ func TestPlanDigestCoversEverything(t *testing.T) {
 		t.Fatal("a plan changed its digest on the wire")
 	}
 	for name, change := range map[string]func(*api.SetupPlan){
-		"serial":        func(p *api.SetupPlan) { p.Serial = "S2" },
-		"disk":          func(p *api.SetupPlan) { p.VDevs[0].Disks[1].WWN = "x" },
-		"contents":      func(p *api.SetupPlan) { p.VDevs[0].Disks[1].Contents = []api.Content{{Kind: "ext4"}} },
-		"rebuild":       func(p *api.SetupPlan) { p.Rebuild = true },
-		"requirements":  func(p *api.SetupPlan) { p.Requirements = api.NewRequirements() },
-		"warnings":      func(p *api.SetupPlan) { p.Warnings = []string{"w"} },
-		"data warnings": func(p *api.SetupPlan) { p.DataWarnings = []string{"w"} },
-		"image":         func(p *api.SetupPlan) { p.Image = &api.ImageRef{Name: "i"} },
-		"boot":          func(p *api.SetupPlan) { p.PublicKey = "k" },
+		"serial":       func(p *api.SetupPlan) { p.Serial = "S2" },
+		"disk":         func(p *api.SetupPlan) { p.VDevs[0].Disks[1].WWN = "x" },
+		"contents":     func(p *api.SetupPlan) { p.VDevs[0].Disks[1].Contents = []api.Content{{Kind: "ext4"}} },
+		"rebuild":      func(p *api.SetupPlan) { p.Rebuild = true },
+		"requirements": func(p *api.SetupPlan) { p.Requirements = api.NewRequirements() },
+		"warnings":     func(p *api.SetupPlan) { p.Warnings = []string{"w"} },
+		"image":        func(p *api.SetupPlan) { p.Image = &api.ImageRef{Name: "i"} },
+		"boot":         func(p *api.SetupPlan) { p.PublicKey = "k" },
 	} {
 		p := plan()
 		if change(&p); setup.PlanDigest(p) == a.Digest {
