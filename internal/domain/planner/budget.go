@@ -236,6 +236,11 @@ func (p *plan) availabilityBlocker(mod *moduleState, n *node, cause stopCause, i
 		if have < need {
 			return fmt.Sprintf("%s has %d available and needs at least %d", mod.name, mod.available, minimum)
 		}
+	} else if cause.reliesOnOthers {
+		// The replica that stays may be on a node that has just died, and has not been missed yet.
+		if _, reason := p.countOthers(mod, n, cause, indexes, 1); reason != "" {
+			return reason
+		}
 	}
 	if mod.desired.Place.Minimum != nil || mod.desired.Place.Replicas > 0 || p.input.Budget.MaxUnavailable == "" {
 		return ""

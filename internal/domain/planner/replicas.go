@@ -432,7 +432,7 @@ func (s *replicaSet) replacementWait(d departingReplica, r placementRef) string 
 // removeDeparting removes a departing replica, or returns what its removal waits for. The argument
 // detail says why the replica is no longer needed, for the plan's report.
 func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
-	cause := forDeparture
+	cause := forRedundancy
 	if d.reason == oldVersion {
 		cause = forSurge
 	}

@@ -21,7 +21,7 @@ func (s *replicaSet) removeSurplus() {
 			p.reportWait(n.subjectOf(pl), surplusAwaitsDeclaration, pl.Name, n.title())
 			continue
 		}
-		cause := forDeparture
+		cause := forRedundancy
 		if s.isArriving(r) {
 			cause = forDiscard
 		}

@@ -38,6 +38,9 @@ type stopCause struct {
 	// batched means that the stop waits for the rest of its batch, so that they share one round of
 	// probes; see awaitsBatch.
 	batched bool
+	// reliesOnOthers means that the placement ends because other replicas serve in its place. If any
+	// other replica seems to be up, one must confirm that, even if the module's minimum is 0.
+	reliesOnOthers bool
 	// skipBudget skips the disruption budget. It is for stops that cannot lower a desired module's
 	// availability.
 	skipBudget bool
@@ -77,10 +80,12 @@ var (
 	// when an operator overrides the windows.
 	forUrgentReboot = stopCause{effect: reserve, wholeNode: true, skipWindow: true}
 
-	// The placement moves, its module is scaled down, or its disk is removed.
+	// The replica has moved to another node, or its module is scaled down.
+	forRedundancy = stopCause{effect: remove, dns: api.WithdrawForRemoval, reliesOnOthers: true}
+	// The placement's guest is no longer desired, or its disk is being removed.
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
 	// A replica with the new version has replaced the placement.
-	forSurge = stopCause{effect: remove, dns: api.WithdrawForRemoval, batched: true}
+	forSurge = stopCause{effect: remove, dns: api.WithdrawForRemoval, batched: true, reliesOnOthers: true}
 	// The module's labels or pins no longer select the placement's node or disk.
 	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true}
 	// The node is being removed. Its placements with an evacuate command go first, and then all the rest.

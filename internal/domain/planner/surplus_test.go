@@ -3,6 +3,7 @@ package planner_test
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 )
@@ -56,5 +57,24 @@ func TestScaleDownIsRefusedIfAnEvacuationCannotStart(t *testing.T) {
 	f.converge()
 	if len(f.where("store")) != 1 || len(f.app.forgotten) != 1 || f.lastReport() != "" {
 		t.Errorf("store runs on %v, and has forgotten %v:\n%s", f.where("store"), f.app.forgotten, f.lastReport())
+	}
+}
+
+// A single replica has a minimum of 0, so the budget alone would let every other replica go.
+func TestScaleDownKeepsAReplicaThatAnswers(t *testing.T) {
+	for _, dead := range []string{"n1", "n2", "n3"} {
+		f := appFleet(t, 3, "one", `"place":{"replicas":3}`)
+		f.node(dead).Seen.Age = time.Minute // its last report says that the replica is healthy
+		f.want(appModule(2, "one", `"place":{"replicas":1}`))
+		f.plan()
+		if !slices.ContainsFunc(f.where("app"), func(node string) bool { return node != dead }) {
+			t.Fatalf("only the replica on the silent node %s is left:\n%s", dead, f.lastReport())
+		}
+
+		f.node(dead).Disconnected = true
+		f.converge()
+		if got := f.where("app"); len(got) != 1 || got[0] == dead {
+			t.Errorf("with %s dead, app runs on %v:\n%s", dead, got, f.lastReport())
+		}
 	}
 }
