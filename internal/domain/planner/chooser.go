@@ -147,8 +147,8 @@ func (c *chooser) rejectReason(n *node, count int) rejection {
 	if reason := c.p.unmetRequirement(n, c.m); reason != nil {
 		return reason
 	}
-	// c.reject is set only when a virtual machine moves. It brings its own disks, so data that an earlier
-	// placement of the module left on the node is no risk to it.
+	// c.reject takes the place of the check for stale data. A virtual machine that moves brings its own
+	// disks, so data that an earlier placement of the module left on the node is no risk to it.
 	if c.reject != nil {
 		if reason := c.reject(n); reason != nil {
 			return reason

@@ -113,3 +113,34 @@ func TestFailureCountsOnceNodeHasRecovered(t *testing.T) {
 		f.expectRollout(want)
 	}
 }
+
+// A canary that fails on a failing node frees its slot, but only for a node that works.
+func TestSurgeTriesOnlyOneFailingNode(t *testing.T) {
+	f := appFleet(t, 2, "a", surges)
+	f.add("n3", 0, "")
+	f.add("n4", 0, "")
+	f.want(`{"module":"other","version":1,` + eachNode + `,"resources":[{"service":{"name":"other"}}]}`)
+	f.converge()
+	for range 4 {
+		f.advance(time.Minute)
+	}
+	for _, id := range []string{"n1", "n2", "n3", "n4"} {
+		f.hosts[id].unhealthy[f.on("other", id).ID] = "it crashed"
+	}
+	f.deploy()
+	f.want(appModule(2, "b", surges))
+	f.plan()
+	f.expectVersions("112-")
+
+	// The failure on n3 is excused only if the module runs on a node that works.
+	clear(f.hosts["n1"].unhealthy)
+	f.breakApp("n3")
+	f.advance(time.Minute)
+	f.advance(10 * time.Minute)
+	f.expectVersions("112-")
+	f.expectReport("failing, and the canary needs a node that works")
+
+	clear(f.hosts["n4"].unhealthy)
+	f.advance(time.Second)
+	f.expectVersions("1122")
+}

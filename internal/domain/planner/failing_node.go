@@ -132,3 +132,13 @@ func (mod *moduleState) awaitsWorkingCanary() bool {
 	awaitsProbes := mod.probes > 0 || mod.evidence != nil && mod.evidence.waiting > 0
 	return awaitsProbes || mod.progress.expectedFailures > 0
 }
+
+// surgeRejection returns why node n cannot take the replacement of an outdated replica, or nil. A canary
+// that fails on a failing node frees its slot, so without this check a defective version would reach one
+// failing node after another.
+func (mod *moduleState) surgeRejection(n *node) rejection {
+	if mod.awaitsWorkingCanary() && n.isFailing(mod.name) {
+		return unfitForCanary
+	}
+	return n.staleDataReason(mod.name)
+}

@@ -133,6 +133,7 @@ const (
 	versionDropsData
 	diskNotShareable
 	hostsSibling
+	unfitForCanary
 )
 
 // rejectionTexts holds the format of each kind. A text must read well both after a count, as in "2
@@ -195,6 +196,7 @@ var rejectionTexts = [...]string{
 	versionDropsData:   "holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
 	diskNotShareable:   "using disk %s also for %s, with which this version cannot share it",
 	hostsSibling:       "hosting another replica, which this version does not allow",
+	unfitForCanary:     "already failing, and the canary needs a node that works",
 }
 
 func (kind rejectionKind) String() string { return rejectionTexts[kind] }

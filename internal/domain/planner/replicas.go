@@ -323,7 +323,7 @@ func (s *replicaSet) stopsInPlaceForReboot(d *departingReplica) bool {
 // nodeChooser returns the chooser for new replicas, creating it on first use.
 func (s *replicaSet) nodeChooser() *chooser {
 	if s.chooser == nil && s.updating {
-		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, nil)
+		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, s.mod.surgeRejection)
 	} else if s.chooser == nil {
 		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, false, nil)
 	}
