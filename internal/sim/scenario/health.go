@@ -24,6 +24,7 @@ func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resour
 	r, err := s.Session.Apply(d, trigger)
 	s.m.onApplied(r)
 	s.m.checkMissingIgnored(d, r)
+	s.m.pullFailed = slices.ContainsFunc(r.Lines, isFailedPull)
 	s.m.stepGuests()
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()

@@ -60,6 +60,7 @@ type machine struct {
 	probing        bool                 // a probe is scheduled
 	probesLeft     int
 	stepping       bool // a step of the machine's hypervisor is scheduled
+	pullFailed     bool // the latest apply could not pull an image, so a placement has failed without having a process
 	healthChanged  bool // a placement's health has changed since the agent last reported health
 
 	shared        sharedHistory

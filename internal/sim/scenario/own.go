@@ -111,6 +111,11 @@ func isMissingContainer(ref resource.Ref) bool {
 	return ref.Kind() == resource.KindContainer && strings.HasPrefix(ref.Key(), missingModule+"-")
 }
 
+// isFailedPull reports whether l is about a container of missingModule that could not be created.
+func isFailedPull(l resource.Line) bool {
+	return l.Outcome == resource.OutcomeFailed && isMissingContainer(l.Ref)
+}
+
 // checkMissingIgnored fails if the apply with report r could not stop or remove a container of
 // missingModule. Such a container never existed, and a failure to stop it would block a drain.
 func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report) {

@@ -27,7 +27,7 @@ type process struct {
 	listensAt, caughtUpAt time.Time
 	crashed               bool
 	restarted             bool // this process replaces a serving process that muster stopped
-	onFailingNode         bool // when this process started, a process of another module had failed on the machine
+	onFailingNode         bool // when this process started, a placement of another module had failed on the machine
 
 	probedUp bool // the agent's last probe succeeded
 	reported bool // the control plane has received the result of that successful probe
@@ -46,6 +46,7 @@ func (m *machine) startProcess(c *resource.Container) *process {
 	if w.versions[p.image].module.HoldsData() {
 		p.caughtUpAt = p.listensAt.Add(w.randomDuration(0, maxCatchUpTime))
 	}
+	p.onFailingNode = m.pullFailed
 	for _, other := range m.processes {
 		if other.hasFailed() && other.module != p.module {
 			p.onFailingNode = true
