@@ -39,6 +39,11 @@ func (n *Node) isDrainedOrRemoved() bool {
 	return n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove
 }
 
+// isToDrain reports whether the node's policy asks for a drain, which may not have begun yet.
+func (n *node) isToDrain() bool {
+	return n.input != nil && n.input.Policy == api.PolicyQuiesce
+}
+
 // drainPurpose names the operation for which node n is being drained: "drain", "patch" or "reboot".
 func (p *plan) drainPurpose(n *node) string {
 	switch {

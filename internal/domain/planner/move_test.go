@@ -231,3 +231,56 @@ func TestReplicaThatStopsInPlaceBlocksNothing(t *testing.T) {
 		f.node("n1").Claims = nil
 	}
 }
+
+// A drain stops a replacement that holds data. The replica that it replaces must then stop in place, or
+// the move and the drain would wait for each other.
+func TestDrainDuringSurgeUpdate(t *testing.T) {
+	const store = `{"module":"store","version":VERSION,"place":{"replicas":1},"moves":"surge",
+		"ports":{"from":20000,"to":20003},"health":{"caught_up":"/caught-up"},"asks":{"durable_mib":1000},
+		"resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"VERSION"}}]}`
+	for _, c := range []struct {
+		name           string
+		nodes          []string
+		originalIsDown bool
+	}{
+		{"same node", []string{"n1"}, false},
+		{"two nodes", []string{"n1", "n2"}, false},
+		{"original is down", []string{"n1"}, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFleet(t)
+			f.want(strings.ReplaceAll(store, "VERSION", "1"))
+			for _, id := range c.nodes {
+				f.add(id, 2, "")
+			}
+			f.converge()
+			original := f.on("store", "n1").ID
+			if c.originalIsDown {
+				f.hosts["n1"].unhealthy[original] = "crashed"
+				f.converge()
+			}
+			f.want(strings.ReplaceAll(store, "VERSION", "2"))
+			f.plan()
+			f.wantReport("it replaces store-1")
+
+			for _, id := range c.nodes {
+				f.node(id).Policy = api.PolicyQuiesce
+			}
+			f.converge()
+			if got := f.node("n1").State; got != api.NodeQuiesced {
+				t.Fatalf("n1 is %s:\n%s", got, f.lastReport())
+			}
+			if c.originalIsDown { // either replica may have the only good copy
+				f.wantReport("it holds data and no other replica is up")
+			}
+
+			for _, id := range c.nodes {
+				f.node(id).Policy = api.PolicyInService
+			}
+			f.converge()
+			if on := f.where("store"); len(on) != 1 || f.on("store", on[0]).Version != 2 {
+				t.Errorf("store is on %v:\n%s", on, f.lastReport())
+			}
+		})
+	}
+}

@@ -383,6 +383,10 @@ func (s *replicaSet) finishMoves() {
 		if n.mustKeepPlacements() {
 			continue // the node is missing or its declaration is invalid, which is already reported
 		}
+		if n.isToDrain() && destination.isToDrain() && replacement.IsSuspended() {
+			s.yieldToDrain(d, r)
+			continue
+		}
 		if reason := s.replacementWait(d, r); reason != "" {
 			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), staysUntilReplacementUp,
@@ -394,6 +398,20 @@ func (s *replicaSet) finishMoves() {
 			p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
 		}
 	}
+}
+
+// yieldToDrain cancels the move of a replica on a draining node, whose replacement r cannot run until a
+// drain has ended. A drain does not stop a moving replica, so the two could otherwise wait for each other.
+func (s *replicaSet) yieldToDrain(d departingReplica, r placementRef) {
+	n, pl := s.p.resolve(d.placementRef)
+	_, replacement := s.p.resolve(r)
+	// The replacement of an outdated replica is now surplus, and would be discarded with its data. If the
+	// original is down, that may be the only good copy, so give it the protection of an ordinary replica.
+	mayHaveOnlyCopy := replacement.IsSuspendedAfterStart() && !n.isServing(d.at)
+	if d.reason == oldVersion && mayHaveOnlyCopy {
+		s.unlink(r, pl.Name+" stops for the drain")
+	}
+	s.cancelMove(d.placementRef)
 }
 
 // countReplaced returns how many replicas of an old version have a verified replacement, and have
