@@ -302,6 +302,16 @@ func TestWaitingDrainIsWithdrawnWhenTheWindowCloses(t *testing.T) {
 	u.expect(api.RolloutProgressing, "rebooting pending")
 }
 
+func TestForcedDrainDoesNotOpenTheWindow(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.window = api.WindowStatus{Closed: true, OpenedAt: u.now.Add(-14 * time.Hour), OpensAt: u.now.Add(10 * time.Hour)}
+	n := u.node("n1")
+	n.Policy, n.Forced = api.PolicyQuiesce, true
+	u.expect(api.RolloutProgressing, "pending pending")
+	u.openWindow()
+	u.expect(api.RolloutProgressing, "rebooting pending")
+}
+
 func TestRepairNeedsNoWindow(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.openWindow()

@@ -156,6 +156,12 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	isRolloutForced := cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
 	checksBudget := !cause.skipBudget && !n.isForced() && !isRolloutForced
 
+	// Forcing a node's drain exempts that drain from the budget. It does not allow a reboot at any hour.
+	if cause.effect == reserve && !cause.skipWindow && p.input.Window.Closed {
+		p.retryAt(p.input.Window.OpensAt)
+		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.input.Window.String() +
+			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
+	}
 	// Evacuations come first, because they may take hours and need no budget.
 	if checksData {
 		w = p.checkModules(s, p.handOverBlocker)
@@ -186,11 +192,6 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 
 // nodeBlocker returns why node s.n may not go out of service now, or the zero stopWait if it may.
 func (p *plan) nodeBlocker(s stop) stopWait {
-	if s.cause.effect == reserve && !s.cause.skipWindow && p.input.Window.Closed {
-		p.retryAt(p.input.Window.OpensAt)
-		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.input.Window.String() +
-			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
-	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its trust quorum in a later step
 		reason = p.quorumBlocker(s.n, nil)
