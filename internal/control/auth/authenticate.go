@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/x509"
 	"errors"
 	"sync"
@@ -55,7 +56,7 @@ func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpa
 	}
 	// Certificates are public. The prefix keeps a certificate that is sent as a bearer token from
 	// matching the certificate's cache entry.
-	cacheKey := "bearer " + creds.Bearer
+	cacheKey := sha256.Sum256([]byte("bearer " + creds.Bearer))
 	if caller, until, ok := s.cache.Get(ctx, now, cacheKey); ok {
 		caller.Source = source
 		return caller, until, nil
@@ -84,7 +85,7 @@ func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpa
 // identifyByCertificate returns the node that a client certificate belongs to. The
 // result is cached like an API key.
 func (s *Service) identifyByCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
-	cacheKey := "certificate " + string(cert.Raw)
+	cacheKey := sha256.Sum256(cert.Raw)
 	if caller, until, ok := s.cache.Get(ctx, now, cacheKey); ok {
 		caller.Source = source
 		return caller, until, nil

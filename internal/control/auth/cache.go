@@ -59,10 +59,9 @@ func newAuthCache(s *store.Store) *authCache {
 	return a
 }
 
-// Get returns the cached caller for a secret, and the time at which the entry expires. It reports
-// a miss if the change feed cannot be read.
-func (a *authCache) Get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
-	sum := sha256.Sum256([]byte(secret))
+// Get returns the cached caller for the digest of a secret, and the time at which the entry expires. It
+// reports a miss if the change feed cannot be read.
+func (a *authCache) Get(ctx context.Context, now time.Time, sum [sha256.Size]byte) (_ api.Caller, until time.Time, _ bool) {
 	readsAtArrival := a.ReadsStarted.Load()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -84,7 +83,7 @@ func (a *authCache) Mark() int64 {
 // put caches the caller of a secret, and returns the time at which the entry expires. expiresAt is
 // when the secret itself expires, or nil if it never does. If the cache was flushed since Mark
 // returned mark, or has not read the change feed yet, put stores nothing and returns now.
-func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, expiresAt *time.Time) (until time.Time) {
+func (a *authCache) put(now time.Time, mark int64, sum [sha256.Size]byte, c api.Caller, expiresAt *time.Time) (until time.Time) {
 	ttl := CacheTTL
 	if c.Scope == api.ScopeAgent {
 		ttl = cacheAgentTTL
@@ -101,7 +100,7 @@ func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, 
 	if len(a.Entries) >= cacheSize {
 		a.flush()
 	}
-	a.Entries[sha256.Sum256([]byte(secret))] = cacheEntry{c, until}
+	a.Entries[sum] = cacheEntry{c, until}
 	return until
 }
 

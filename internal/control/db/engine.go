@@ -13,6 +13,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -208,9 +209,20 @@ func (*sqlite) isShared() bool            { return false }
 
 // rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
 // $n binds in order of first appearance. It also removes a trailing FOR SHARE, which SQLite lacks.
+//
+// Placeholders that simply count up from $1 lose their numbers. SQLite searches a list for each numbered
+// placeholder that the driver binds, which takes quadratic time in a batch statement.
 func (*sqlite) rewritePlaceholders(text string) string {
-	return strings.ReplaceAll(strings.TrimSuffix(text, ForShare), "$", "?")
+	text = strings.TrimSuffix(text, ForShare)
+	for i, p := range placeholder.FindAllString(text, -1) {
+		if p != "$"+strconv.Itoa(i+1) {
+			return strings.ReplaceAll(text, "$", "?")
+		}
+	}
+	return placeholder.ReplaceAllLiteralString(text, "?")
 }
+
+var placeholder = regexp.MustCompile(`\$\d+`)
 
 func (*sqlite) classifyError(err error) errorClass {
 	var e *modernc.Error

@@ -315,6 +315,10 @@ type PendingUpdates struct {
 	// Target is the ID of the target blueprint, which holds the DNS zone and the overlay's peers. That
 	// blueprint is at least as new as Declaration.
 	Target string
+
+	// hasWork is set if the node has a newer declaration, a command, an erasure or a burn-in, even one that
+	// is not due yet.
+	hasWork bool
 }
 
 var pendingSummaryQuery = db.Define("polls/summary", `
@@ -343,7 +347,7 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 	}
 
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target}
+		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target, hasWork: true}
 		if hasErasures {
 			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
 				return err

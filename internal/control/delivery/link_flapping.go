@@ -21,6 +21,9 @@ var flapRate = ratelimit.Rate{Interval: 10 * time.Minute, Burst: 60}
 type flapTracker struct {
 	mu    sync.Mutex
 	Nodes map[string]*flapState
+
+	anySuppressed bool      // false only if no node has suppressed changes
+	scannedAt     time.Time // when takeDue last looked at the nodes
 }
 
 type flapState struct {
@@ -66,6 +69,7 @@ func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emi
 		n.Since = now
 	}
 	n.suppressed += changes
+	f.anySuppressed = true
 }
 
 // takeDue returns the state of each node that has suppressed health changes and whose rate limit now
@@ -74,6 +78,11 @@ func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emi
 func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	// After a rollout, most nodes are in the map. Forgetting them is not urgent.
+	if !f.anySuppressed && now.Sub(f.scannedAt).Abs() < time.Minute {
+		return nil
+	}
+	f.anySuppressed, f.scannedAt = false, now
 	all := map[string]flapState{}
 	for node, n := range f.Nodes {
 		switch {
@@ -84,6 +93,7 @@ func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 		case n.suppressed == 0 && !n.emitting && !n.arrival.After(now):
 			delete(f.Nodes, node)
 		}
+		f.anySuppressed = f.anySuppressed || n.suppressed > 0
 	}
 	return all
 }
@@ -98,6 +108,7 @@ func (f *flapTracker) finishSummary(node string, n flapState, err error) {
 	if err != nil {
 		state.suppressed += n.suppressed
 		state.Since = n.Since
+		f.anySuppressed = true
 	}
 }
 

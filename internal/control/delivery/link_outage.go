@@ -24,6 +24,9 @@ WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged') contacts`
 var (
 	outageChangesQuery = db.Define("outages/changes", `SELECT node_id, contact, disconnected_since FROM `+contactsTable+`
 WHERE disconnected_since IS NULL AND contact <= $1 OR contact > disconnected_since OR contact > $2 ORDER BY contact, node_id`)
+	oldestContactQuery = db.Define("outages/oldest-contact", `SELECT min(contact) FROM `+contactsTable+` WHERE disconnected_since IS NULL`)
+	anyReturnQuery     = db.Define("outages/any-return", `SELECT EXISTS (SELECT 1 FROM `+contactsTable+`
+WHERE disconnected_since IS NOT NULL AND contact > disconnected_since)`)
 	setOutageQuery       = db.Define("outages/set", `UPDATE nodes SET disconnected_since = $2 WHERE node_id = $1`)
 	resetFutureLinkQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $2 WHERE node_id = $1 AND linked_at > $2`)
 	resetFutureSeenQuery = db.Define("nodes/set-back", `UPDATE nodes SET last_seen = $2 WHERE node_id = $1 AND COALESCE(last_seen, created_at) > $2`)
@@ -144,11 +147,53 @@ func (s *Service) flushContacts(ctx context.Context) error {
 // pause between connection attempts, so they have time to reconnect.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
+		if s.outageLull.Load().includes(now) {
+			anyReturn, err := db.Load(ctx, s.Read, "finding returned nodes", func(r *db.ReadTx) (found bool, err error) {
+				_, err = r.Get(anyReturnQuery, nil, &found)
+				return found, err
+			})
+			if err != nil {
+				return err
+			}
+			if !anyReturn {
+				return nil
+			}
+		}
 		threshold := s.outageAfter
 		if now.Sub(s.History.ServingSince()) < api.NodeSilence {
 			threshold = 0 // report only the nodes that have returned
 		}
-		_, err := s.EmitOutages(ctx, now, threshold)
-		return err
+		if _, err := s.EmitOutages(ctx, now, threshold); err != nil {
+			return err
+		}
+		return s.findLull(ctx, now)
 	})
+}
+
+// A lull is a period in which no outage can begin, because every node without one was heard too recently.
+// During a lull, emitOutages reads only the nodes that are in an outage, instead of the whole fleet.
+type lull struct{ from, until time.Time }
+
+// maxLull bounds the time until a last contact that lies in the future is corrected.
+const maxLull = time.Minute
+
+// includes reports whether t is within l, which may be nil.
+func (l *lull) includes(t time.Time) bool { return l != nil && !t.Before(l.from) && t.Before(l.until) }
+
+// findLull records the lull that begins now. It is empty if an outage is already due.
+func (s *Service) findLull(ctx context.Context, now time.Time) error {
+	oldest, err := db.Load(ctx, s.Read, "finding the longest silence", func(r *db.ReadTx) (oldest *time.Time, err error) {
+		_, err = r.Get(oldestContactQuery, nil, &oldest)
+		return oldest, err
+	})
+	if err != nil {
+		return err
+	}
+	length := maxLull
+	if oldest != nil {
+		length = min(length, oldest.Add(s.outageAfter).Sub(now))
+	}
+	now = now.Round(0) // compare by the wall clock, as the stored times do
+	s.outageLull.Store(&lull{now, now.Add(length)})
+	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // mustWithholdRetire reports whether the command to retire must not be delivered yet. A retiring agent removes
@@ -80,7 +81,7 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 		}
 	}
 	if err == nil {
-		a.Checkpoint, err = op.checkpointFor(ctx, a)
+		a.Checkpoint, err = q.checkpointFor(ctx, a)
 	}
 	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
 		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
@@ -106,13 +107,23 @@ func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err err
 }
 
 // checkpointFor returns the signed checkpoint of the audit log to send with a response. If the response tells
-// the node to change something, the checkpoint must include the latest audit entry. If the database is later
+// the node to change something, the checkpoint must include that change's audit entry. If the database is later
 // restored from a backup that lacks the change, the node's checkpoint then reveals the loss.
-func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.HasNews() {
-		return s.History.Checkpoint(ctx)
+func (q *Poll) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
+	switch history := q.service.History; {
+	case hasOwnNews(a):
+		return history.Checkpoint(ctx)
+	case len(a.Shared) > 0: // the whole fleet gets this update, and shares one read
+		return history.CheckpointSince(ctx, q.service.shared.view.Load().loadedAt)
+	default:
+		return history.RecentCheckpoint(ctx)
 	}
-	return s.History.RecentCheckpoint(ctx)
+}
+
+// hasOwnNews reports whether a response has news other than updates of the DNS zone or the overlay's peers.
+func hasOwnNews(a api.LinkResponse) bool {
+	a.Shared = nil
+	return a.HasNews()
 }
 
 // withTime adds the control plane's time to a response that has log requests. Each request carries a ticket
@@ -132,7 +143,7 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		return api.LinkResponse{}, err
 	}
 	defer unsubscribe()
-	wait := linkWait + rand.N(10*time.Second)
+	wait := ctxtime.Align(linkWait + time.Second + rand.N(9*time.Second))
 	if q.request.Shared.Error != "" {
 		wait = sharedRetryWait
 	}
@@ -156,23 +167,28 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 			recheck = time.After(waitingRebootInterval)
 		}
 
-		// Wait for a reason to check again. A new DNS zone or list of peers wakes every poll of the fleet,
-		// so that case is answered from memory if possible.
+		// Wait for a reason to check again. A timeout or a new DNS zone or list of peers is answered from
+		// memory, and the agent's next poll fetches any other updates. A response that repeats commands needs
+		// another check, because they may have been completed during the wait.
+		hasCommands := len(a.Commands) > 0 || a.Patch != nil
 		for waiting := true; waiting; {
 			waiting = false
 			select {
 			case <-q.sharedOutdated:
-				if len(a.Commands) > 0 || a.Patch != nil {
-					break // query again, because the response's commands may have been completed during the wait
+				if hasCommands {
+					break
 				}
 				a.Shared = q.sharedUpdates()
 				if len(a.Shared) > 0 {
-					return a, nil // the agent's next poll fetches any other updates
+					return a, nil
 				}
 				waiting = true // the change does not concern this node
 			case <-updates:
 			case <-recheck:
 			case <-timeout.C:
+				if !hasCommands {
+					return a, nil
+				}
 				ended = true
 			case <-addressAdded: // the response tells the agent of the new replica
 				ended = true
@@ -191,6 +207,7 @@ type Poll struct {
 	handle  *presence.Poll
 
 	wasChecked     bool            // Check has run before, so the agent's state as given in the request may be outdated
+	isIdle         bool            // the last Check found nothing, and only an audited change can alter that; see idleCache
 	rebootWaits    bool            // the last Check withheld the command to reboot after a drain
 	sharedOutdated <-chan struct{} // closed once the DNS zone or the overlay's peer list has changed since the last Check
 	missedTurn     bool            // the last checkInTurn got no turn in the queue, and so did not call Check
@@ -288,6 +305,10 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			return a, false, err
 		}
 	}
+
+	// A node with a quorum assignment is never idle, because not every change of an assignment is audited.
+	mayChange := n.hasWork || n.LogsRequested || n.QuorumVersion != ""
+	q.isIdle = !mayChange && !hasOwnNews(a)
 
 	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
 	unseen := a

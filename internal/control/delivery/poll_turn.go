@@ -20,6 +20,9 @@ const (
 // wake the long polls of many agents, and without the queue their database queries would crowd out
 // operators and the planner. returnAt is the time at which the poll should return.
 //
+// The caller must have subscribed to the node's updates, because the poll of a node that is known to be idle
+// is answered from memory, without a turn.
+//
 // A poll that gets no turn receives only updates of the DNS zone and the overlay's peers, which need no query,
 // and its node stays connected. A poll that must ask its agent for a health probe skips the queue, because the
 // planner can use the probe's result only within seconds of having asked for it.
@@ -33,6 +36,11 @@ func (q *Poll) checkInTurn(ctx context.Context, returnAt time.Time) (a api.LinkR
 	q.missedTurn = false
 	if !q.handle.IsProbeWanted() {
 		queue, node := q.service.FleetQueue, q.by.NodeID
+		if generation, isIdle := q.service.idle.find(node, &q.request); isIdle {
+			q.wasChecked = true
+			a = api.LinkResponse{Generation: generation, Shared: q.sharedUpdates(), NextSeconds: nextPollSeconds()}
+			return a, len(a.Shared) > 0, nil
+		}
 		if queue.Acquire(ctx, node, min(ratelimit.TurnTimeout, time.Until(returnAt)+maxTurnOvertime)) != nil {
 			q.missedTurn = true
 			a = api.LinkResponse{Shared: q.sharedUpdates(), NextSeconds: nextPollSeconds()}
@@ -40,7 +48,12 @@ func (q *Poll) checkInTurn(ctx context.Context, returnAt time.Time) (a api.LinkR
 		}
 		defer queue.Release(node)
 	}
-	return q.Check(ctx)
+	check := q.service.idle.begin(q.by, &q.request)
+	a, hasUpdate, err = q.Check(ctx)
+	if err == nil && q.isIdle {
+		q.service.idle.confirm(check, a.Generation)
+	}
+	return a, hasUpdate, err
 }
 
 // saveProbeAnswer saves the node's connection state at once if the poll says that the agent has made a

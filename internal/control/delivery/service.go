@@ -4,6 +4,7 @@ package delivery
 
 import (
 	"cmp"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -39,7 +40,9 @@ type Service struct {
 	outageAfter time.Duration
 	flaps       *flapTracker // limits health events per node
 	generations generationCache
+	idle        idleCache
 	shared      *sharedCache
+	outageLull  atomic.Pointer[lull] // see emitOutages
 }
 
 // New returns the service, and adds its background tasks to c. outageAfter is how long a node may be
@@ -56,6 +59,8 @@ func New(
 	s.outageAfter = cmp.Or(outageAfter, DefaultOutageAfter)
 	s.flaps = newFlapTracker()
 	s.History.OnChange(s.generations.clear)
+	s.History.OnChange(s.idle.AllChanged)
+	s.Watcher.Listen(&s.idle)
 	s.shared = newSharedCache(c.Metrics)
 	s.Watcher.Observe(s.wakePolls)
 	s.Watcher.Observe(s.followTarget)

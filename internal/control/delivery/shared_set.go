@@ -31,9 +31,10 @@ type sharedCache struct {
 
 // A sharedView is the content of a sharedCache for one blueprint. It is immutable.
 type sharedView struct {
-	target  string // the blueprint's ID
-	logs    map[string]shared.Log
-	readers blueprint.SharedReaders
+	target   string    // the blueprint's ID
+	loadedAt time.Time // a time after the blueprint was committed
+	logs     map[string]shared.Log
+	readers  blueprint.SharedReaders
 	// withdrawing is set while a DNS record has been removed from the zone, and the planner waits for the
 	// DNS servers to load the zone without it.
 	withdrawing bool
@@ -83,6 +84,7 @@ func (s *Service) loadShared(ctx context.Context, target string) error {
 
 	next := &sharedView{
 		target:   b.ID,
+		loadedAt: time.Now(),
 		logs:     map[string]shared.Log{},
 		readers:  blueprint.NewSharedReaders(b),
 		outdated: was.outdated,

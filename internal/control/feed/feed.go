@@ -24,6 +24,7 @@ type Watcher struct {
 	db        *db.DB
 	log       *slog.Logger
 	observers []func(context.Context, []api.AuditEntry)
+	listeners []Listener
 
 	mu      sync.Mutex
 	users   int
@@ -44,6 +45,19 @@ func (w *Watcher) Observe(f func(context.Context, []api.AuditEntry)) {
 	w.observers = append(w.observers, f)
 }
 
+// A Listener keeps something that stays true until its subject changes. It hears of every wake-up before
+// the subscribers do, and also if there is no subscriber. Its methods must not block or call the Watcher.
+type Listener interface {
+	// Changed is called for each call of Wake, and so with the subject of each audit entry.
+	Changed(subject string)
+	// AllChanged is called by WakeAll, and whenever the Watcher starts, because it skips the entries that
+	// were added while it was stopped.
+	AllChanged()
+}
+
+// Listen adds a listener. Listeners must all be added before w is used.
+func (w *Watcher) Listen(l Listener) { w.listeners = append(w.listeners, l) }
+
 // Retain keeps the change feed watcher running until release is called.
 func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 	w.mu.Lock()
@@ -52,6 +66,9 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 		pos, err := w.db.Head(ctx)
 		if err != nil {
 			return nil, err
+		}
+		for _, l := range w.listeners {
+			l.AllChanged()
 		}
 		var running context.Context
 		running, w.stop = context.WithCancel(context.Background())
@@ -179,6 +196,9 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 
 // WakeAll wakes every subscriber.
 func (w *Watcher) WakeAll() {
+	for _, l := range w.listeners {
+		l.AllChanged()
+	}
 	w.mu.Lock()
 	subjects := slices.Collect(maps.Keys(w.waiting))
 	w.mu.Unlock()
@@ -189,6 +209,9 @@ func (w *Watcher) WakeAll() {
 
 // Wake wakes the subscribers of a subject or node ID.
 func (w *Watcher) Wake(subject string) {
+	for _, l := range w.listeners {
+		l.Changed(subject)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for ch := range w.waiting[subject] {

@@ -164,6 +164,15 @@ func (h *Cache) Checkpoint(ctx context.Context) (string, error) {
 	return signedView(h.Current(ctx))
 }
 
+// CheckpointSince is like RecentCheckpoint, but covers every change that was committed before t, which must
+// come from time.Now.
+func (h *Cache) CheckpointSince(ctx context.Context, t time.Time) (string, error) {
+	if v := h.latest.Load(); v != nil && v.readAt.After(t) {
+		return h.RecentCheckpoint(ctx)
+	}
+	return h.Checkpoint(ctx)
+}
+
 // RecentCheckpoint is like Checkpoint, but may omit the changes of the last MaxLag.
 func (h *Cache) RecentCheckpoint(ctx context.Context) (string, error) {
 	return signedView(h.Recent(ctx))

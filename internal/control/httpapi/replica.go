@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/safego"
 )
 
@@ -67,12 +68,12 @@ func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration) *keepaliv
 	k := &keepaliveWriter{ResponseWriter: w, header: http.Header{}}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.timer = safego.After(interval, func() {
+	k.timer = safego.After(ctxtime.Align(interval), func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if k.timer != nil {
 			w.WriteHeader(http.StatusProcessing)
-			k.timer.Reset(interval)
+			k.timer.Reset(ctxtime.Align(interval))
 		}
 	})
 	return k

@@ -2,7 +2,6 @@ package status
 
 import (
 	"context"
-	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/blueprint"
@@ -63,8 +62,11 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 	d.Stopped = stoppedPlacements(planned)
 	d.PlacementNames = placementNames(planned)
 	d.SharedVersions = sharedVersions(target, nodeID)
-	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
-		return d, err
+	if planned != nil && hasHandOver(*planned) {
+		d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID })
+		if err != nil {
+			return d, err
+		}
 	}
 	h, err := s.delivery.LoadHealth(ctx, nodeID)
 	if err != nil {
@@ -124,8 +126,8 @@ func (s *Service) overlayMember(ctx context.Context, nodeID string) (*api.Overla
 	if target == nil || target.LastOverlayAddress == "" {
 		return nil, nil // the fleet has no overlay
 	}
-	if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID }); i >= 0 {
-		return target.Nodes[i].Overlay, nil
+	if n := blueprint.FindNode(target, nodeID); n != nil {
+		return n.Overlay, nil
 	}
 	return nil, nil
 }

@@ -196,7 +196,7 @@ func TestPasswordGuesses(t *testing.T) {
 // After a flush, every waiting poll authenticates again.
 func TestAnonymousClientsCannotFlushCache(t *testing.T) {
 	c, _ := OpenControl(t)
-	c.Auth.CacheForTest().Get(t.Context(), c.Core.Now(), "")
+	c.Auth.CacheForTest().Get(t.Context(), c.Core.Now(), [32]byte{})
 	before := c.Auth.CacheForTest().Mark()
 	const uuid = "4c4c4544-0000-4000-8000-000000000001"
 	for serial, conflict := range []bool{false, true} {

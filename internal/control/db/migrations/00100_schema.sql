@@ -620,6 +620,7 @@ CREATE INDEX nodes_by_state ON nodes (state, created_at, node_id);
 CREATE INDEX nodes_by_change ON nodes (seq);
 CREATE INDEX nodes_hostname ON nodes (lower(hostname));
 CREATE INDEX nodes_taken_over ON nodes (taken_over_at) WHERE takeovers > 0;
+CREATE INDEX nodes_disconnected ON nodes (disconnected_since) WHERE disconnected_since IS NOT NULL;
 CREATE INDEX nodes_unfenced ON nodes (server_uuid) WHERE fence = 'pending';
 
 -- The disks that nodes have adopted.
@@ -960,7 +961,6 @@ CREATE TABLE node_links (
     peers_version      bigint NOT NULL DEFAULT 0,
     shared_error       text NOT NULL DEFAULT ''   -- why it cannot load a newer one
 );
-CREATE INDEX node_links_by_time ON node_links (linked_at);
 CREATE INDEX node_links_boot_id ON node_links (boot_id);
 
 -- Commands for an agent, until it has carried them out.

@@ -1,0 +1,124 @@
+package workloads_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/proto/checkpoint"
+	"muster.internal/internal/testbed"
+)
+
+func TestIdleNodeIsAnsweredFromMemoryUntilItsNextChange(t *testing.T) {
+	ForEachServerWithReplicas(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		agent := p.NewAgent(1)
+		p.Declare(agent.Node, "first")
+		testbed.WaitFor(p, "the declaration is published", func() bool { return agent.MustPoll(p, 0).Generation == 1 })
+		c, by := p.Control, api.Caller{NodeID: agent.Node, ServerUUID: "machine"}
+		release := Must[func()](p)(c.Core.Watcher.Retain(ctx))
+		defer func() { release() }()
+		check := func(poll api.LinkPoll) api.LinkResponse {
+			p.Advance(time.Second) // stays within the rate limit of polls
+			poll.Capability = api.Capability
+			q, err := c.Delivery.BeginPoll(ctx, by, poll)
+			p.OK(err)
+			defer q.End()
+			a, _, err := q.CheckInTurnForTest(ctx, time.Now().Add(-time.Minute))
+			p.OK(err)
+			return a
+		}
+		// A poll that needs a query gets no turn in a full queue, and so learns no generation.
+		needsQuery := func(poll api.LinkPoll) bool {
+			for i := range ratelimit.FleetSlots {
+				p.OK(c.Core.FleetQueue.Acquire(ctx, fmt.Sprint(i), time.Minute))
+				defer c.Core.FleetQueue.Release(fmt.Sprint(i))
+			}
+			return check(poll).Generation == 0
+		}
+		idle := api.LinkPoll{CurrentGeneration: 1}
+		becomeIdle := func() {
+			testbed.WaitFor(p, "the node is idle", func() bool { return check(idle).Generation == 1 && !needsQuery(idle) })
+		}
+
+		for _, poll := range []api.LinkPoll{
+			{CurrentGeneration: 0},
+			{CurrentGeneration: 1, Missed: true},
+			{CurrentGeneration: 1, BurnIn: "other"},
+			{CurrentGeneration: 1, Quorum: "other"},
+			{CurrentGeneration: 1, SSHKeysDigest: "other"},
+		} {
+			becomeIdle()
+			if !needsQuery(poll) {
+				p.Errorf("answered from memory: %+v", poll)
+			}
+		}
+
+		// Each change is made by another replica, between two polls.
+		other := p.OtherReplica().Core
+		for _, subject := range []string{
+			store.NodeSubject(agent.Node), store.RegistrationSubject(by.ServerUUID), "disk/any", store.BootPolicySubject(),
+		} {
+			becomeIdle()
+			p.OK(other.Write(ctx, "test", p.Clock(), AdminCaller, func(t *store.Tx) error {
+				_, err := t.Audit("rename", subject, nil)
+				return err
+			}))
+			testbed.WaitFor(p, "a change of "+subject+" causes a query", func() bool { return needsQuery(idle) })
+		}
+
+		// The feed skips the entries that are added while nothing uses it.
+		becomeIdle()
+		release()
+		p.Declare(agent.Node, "second")
+		release = Must[func()](p)(c.Core.Watcher.Retain(ctx))
+		testbed.WaitFor(p, "the new declaration is delivered", func() bool { return check(idle).Declaration != nil })
+		if check(idle).Declaration == nil {
+			p.Error("the declaration was not repeated for an agent that lacks it")
+		}
+	})
+}
+
+func TestCheckpointSinceCoversEarlierCommits(t *testing.T) {
+	f := NewReplicaPair(t)
+	ctx, history := t.Context(), f.A.Core.History
+	Must[string](t)(history.Checkpoint(ctx))
+	f.ImportMachine("new")
+	head := Must[int64](t)(f.A.Core.Head(ctx))
+	signed := Must[string](t)(history.CheckpointSince(ctx, time.Now()))
+	if got := Must[checkpoint.Checkpoint](t)(checkpoint.Parse(signed)); got.Seq != head {
+		t.Errorf("the checkpoint is at entry %d, want %d", got.Seq, head)
+	}
+}
+
+// Most runs of SaveLinks do not read the whole fleet. That must delay neither event.
+func TestOutageBeginsAndEndsOnTime(t *testing.T) {
+	f := NewReplicaPair(t)
+	expect := func(when string, want int) {
+		t.Helper()
+		f.OK(f.A.Delivery.SaveLinks(t.Context()))
+		got := 0
+		for _, e := range Must[[]api.AuditEntry](t)(f.A.Core.AuditAfter(t.Context(), 0, store.NodeSubject(f.Node.NodeID), 100)) {
+			if e.Action == "outage_began" || e.Action == "outage_ended" {
+				got++
+			}
+		}
+		if got != want {
+			t.Errorf("%s: %d events, want %d", when, got, want)
+		}
+	}
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability}).End()
+	expect("after a poll", 0)
+	f.Advance(5*time.Minute - time.Second)
+	expect("a second before the outage", 0)
+	f.Advance(time.Second)
+	expect("when the outage is due", 1)
+	f.Poll(f.B, api.LinkPoll{Capability: api.Capability, Missed: true}).End()
+	f.OK(f.B.Delivery.WriteLinks(t.Context(), f.Now(), f.B.Core.Presence.UnsavedNodes(f.Now())))
+	expect("after a poll of another replica", 2)
+}

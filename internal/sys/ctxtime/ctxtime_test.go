@@ -1,0 +1,22 @@
+package ctxtime
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestAlignEndsOnAWholeSecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // the clock starts on a whole second
+		time.Sleep(300 * time.Millisecond)
+		for d, want := range map[time.Duration]time.Duration{
+			4 * time.Second:         3700 * time.Millisecond,
+			1700 * time.Millisecond: 1700 * time.Millisecond,
+			time.Millisecond:        time.Millisecond,
+		} {
+			if got := Align(d); got != want {
+				t.Errorf("Align(%v) = %v, want %v", d, got, want)
+			}
+		}
+	})
+}
