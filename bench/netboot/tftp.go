@@ -5,28 +5,22 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"muster.internal/internal/proto/tftp"
 )
 
 const (
 	tftpSize  = 1 << 20
 	tftpBlock = 1468 // fills an Ethernet frame, and is the size that firmware requests
-)
-
-// These are the opcodes of the TFTP packets that a server sends.
-const (
-	tftpData      = 3
-	tftpError     = 5
-	tftpOptionAck = 6
 )
 
 // benchTFTP compares the booter with other TFTP servers on downloads of a 1 MiB boot loader, at each
@@ -127,95 +121,58 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 		return err
 	}
 	defer conn.Close()
-	end := time.Now().Add(timeout)
-	ask := []byte("\x00\x01" + name + "\x00octet\x00blksize\x00" + strconv.Itoa(tftpBlock) + "\x00tsize\x000\x00")
-	if window > 0 {
-		ask = append(ask, "windowsize\x00"+strconv.Itoa(window)+"\x00"...)
+	request := tftp.Request{Name: name, Mode: "octet", BlkSize: tftpBlock, Window: window, TSize: true}
+	server := netip.AddrPortFrom(netip.MustParseAddr(serverIP), 69)
+	got, err := receiveTFTP(conn, server, request, timeout, len(want))
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
 	}
-	to := &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 69}
-	last := ask              // the packet to send again after a timeout
-	block, granted := 512, 1 // the block size and window size, unless the server acknowledges others
-	unacked := 0             // blocks received since the last acknowledgment
-	got := make([]byte, 0, len(want))
+	if !bytes.Equal(got, want) {
+		return fmt.Errorf("%s: wrong content", name)
+	}
+	return nil
+}
+
+// receiveTFTP sends a request to a server, and returns the file, which may have up to size bytes.
+func receiveTFTP(conn *net.UDPConn, server netip.AddrPort, request tftp.Request, timeout time.Duration, size int) ([]byte, error) {
+	receiver := tftp.NewReceiver(request, int64(size))
+	receiver.Data = make([]byte, 0, size)   // a growing buffer would take CPU time from the server
+	out := tftp.AppendRequest(nil, request) // the next packet to send, if any
 	in := make([]byte, 4+tftpBlock)
-	expect := uint16(1)
-	send := func(p []byte) error {
-		last = p
-		_, err := conn.WriteToUDP(p, to)
-		return err
-	}
-	ack := func(n uint16) error {
-		unacked = 0
-		return send(binary.BigEndian.AppendUint16([]byte{0, 4}, n))
-	}
-	if err := send(ask); err != nil {
-		return err
-	}
-	for time.Now().Before(end) {
-		conn.SetReadDeadline(time.Now().Add(min(time.Second, timeout)))
-		n, from, err := conn.ReadFromUDP(in)
-		if err != nil {
-			var timeout net.Error
-			if errors.As(err, &timeout) && timeout.Timeout() {
-				if err := send(last); err != nil {
-					return err
-				}
-				continue
+	answered := false
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
+		if len(out) > 0 {
+			if _, err := conn.WriteToUDPAddrPort(out, server); err != nil {
+				return nil, err
 			}
-			return err
 		}
-		// The server answers from a new port, which then identifies the transfer.
-		isFromOtherTransfer := to.Port != 69 && from.Port != to.Port
-		if n < 4 || isFromOtherTransfer {
+		if receiver.Done {
+			return receiver.Data, nil
+		}
+		conn.SetReadDeadline(time.Now().Add(min(time.Second, timeout)))
+		n, from, err := conn.ReadFromUDPAddrPort(in)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			if answered { // otherwise out still holds the request
+				out = receiver.Timeout(out[:0])
+			}
 			continue
 		}
-		switch in[1] {
-		case tftpOptionAck:
-			to = from
-			for f := strings.Split(string(in[2:n]), "\x00"); len(f) > 1; f = f[2:] {
-				v, _ := strconv.Atoi(f[1])
-				switch f[0] {
-				case "blksize":
-					block = v
-				case "windowsize":
-					granted = v
-				}
-			}
-			if err := ack(0); err != nil {
-				return err
-			}
-		case tftpData:
-			to = from
-			if binary.BigEndian.Uint16(in[2:]) != expect {
-				// A block was lost or repeated. At the start of a window, ask for the expected block by
-				// repeating the last acknowledgment. Within a window, a timeout leads to the repetition.
-				if unacked == 0 {
-					if err := ack(expect - 1); err != nil {
-						return err
-					}
-				}
-				continue
-			}
-			got = append(got, in[4:n]...)
-			expect++
-			unacked++
-			if n-4 < block { // a short block ends the file
-				if err := ack(expect - 1); err != nil {
-					return err
-				}
-				if !bytes.Equal(got, want) {
-					return fmt.Errorf("%s: wrong content", name)
-				}
-				return nil
-			}
-			if unacked >= granted {
-				if err := ack(expect - 1); err != nil {
-					return err
-				}
-			}
-		case tftpError:
-			return fmt.Errorf("%s: server error: %s", name, in[4:n])
+		if err != nil {
+			return nil, err
+		}
+		out = out[:0]
+		// The server answers from a new port, which then identifies the transfer.
+		if answered && from != server {
+			continue
+		}
+		server, answered = from, true
+		packet, err := tftp.Parse(in[:n])
+		if err != nil {
+			return nil, err
+		}
+		if out, err = receiver.Receive(out, packet); err != nil {
+			return nil, err
 		}
 	}
-	return fmt.Errorf("%s: timed out after %v with %d bytes", name, timeout, len(got))
+	return nil, fmt.Errorf("timed out after %v with %d bytes", timeout, len(receiver.Data))
 }
