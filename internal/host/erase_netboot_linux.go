@@ -30,7 +30,7 @@ func (e *env) rebootWhenAsked(ctx context.Context) {
 		return
 	}
 	for {
-		reason, err := newNetboot(args.ModeURL()).AwaitMode(ctx, e.standing.HasLeft.Load, e.standing.WhyEnroll)
+		reason, err := newNetboot(args.ModeURL()).AwaitMode(ctx, &e.standing.HasLeft, e.standing.WhyEnroll)
 		if err != nil {
 			return
 		}

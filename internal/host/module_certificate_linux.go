@@ -64,6 +64,7 @@ func certificateCommand(ctx context.Context, e *env) error {
 		c, _ := credential.Load(credentialFile(state)) // if this fails, refreshFrom fails too and reports it
 		return c.CA
 	}
+	defer beginQuiet()()
 	for failures := 0; ; {
 		ca := readCA()
 		wait, err := dir.refreshFrom(ctx, state, request)

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/driver/systemd"
+	"muster.internal/internal/sys/quiet"
 )
 
 // A savedPatch is the state record of the latest installation of package updates.
@@ -32,6 +33,7 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 			Unsupported: true,
 		}
 	}
+	defer quiet.Suspend()()
 	defer debug.FreeOSMemory()      // the next instruction may be hours away
 	defer l.packages.Request(false) // report the packages as they are afterward
 	carryOut := func() api.PatchResult { return packages.New().Patch(i, d, api.ParseImageRef(l.image).Name) }

@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/quiet"
 )
 
 // stateDir is the state directory of a machine that was not booted from an image.
@@ -26,6 +27,10 @@ const stateDir = "/var/lib/muster-host"
 // shortRunsFile is where the unit muster-host.service counts how often the agent has exited soon after
 // starting. The unit uses the count to delay the next start.
 const shortRunsFile = "/run/muster-host.starts"
+
+// beginQuiet affects the whole process, so tests that run many agents and control planes in one process
+// replace it.
+var beginQuiet = quiet.Begin
 
 // A stateRecoverer is a machine on which the agent can move its state directory off a disk that is
 // being removed.
@@ -64,6 +69,7 @@ func runAgent(ctx context.Context, e *env) (err error) {
 			return err
 		}
 	}
+	defer beginQuiet()()
 	go e.rebootWhenAsked(ctx)
 	go e.rebootWhenNetbootIsDue(ctx, state)
 
@@ -135,6 +141,7 @@ func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential,
 		return err
 	}
 	defer remote.Close()
+	defer beginQuiet()()
 	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, attempt: c.Attempt}, stopIfRefused)
 }
 

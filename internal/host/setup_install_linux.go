@@ -274,7 +274,7 @@ func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 	}
 	for {
 		// Wait until the control plane rejects the node, and the booter would erase or enroll the machine.
-		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.standing.HasLeft.Load, whyEnroll)
+		reason, err := newNetboot(string(url)).AwaitMode(ctx, &e.standing.HasLeft, whyEnroll)
 		if err != nil {
 			return
 		}

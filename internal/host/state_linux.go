@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/quiet"
 )
 
 const (
@@ -93,6 +94,7 @@ func (s *store) loadState() (h agent.PersistedState, err error) {
 // apply applies the declaration in w to this machine, and saves the report unless w is a dry run. It first
 // fills in the fields of w that come from the state directory or from the machine.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
+	defer quiet.Suspend()()
 	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
 	if err != nil {
 		return resource.Report{}, err

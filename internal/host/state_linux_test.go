@@ -43,9 +43,10 @@ func TestBriefingAtLogin(t *testing.T) {
 const asHost = "MUSTER_TEST_AS_HOST"
 
 // The main test process runs many agents and control planes, so it must not limit its
-// memory.
+// memory or its threads.
 func init() {
 	if os.Getenv(asHost) == "" {
 		limitMemory = func(*resource.Declaration) func() { return func() {} }
+		beginQuiet = func() func() { return func() {} }
 	}
 }

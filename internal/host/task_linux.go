@@ -20,7 +20,7 @@ const (
 )
 
 // A taskRunner runs the evacuate, cancel, forget and ok_to_stop commands of modules in the
-// background. It sets no timer while the declaration has no such commands.
+// background. It sets no timer while no such command is waiting to run.
 type taskRunner struct {
 	monitor *monitor
 	wake    chan struct{}
@@ -48,7 +48,8 @@ func (r *taskRunner) start(ctx context.Context) (stop func()) {
 	work.Go(func() {
 		for ctx.Err() == nil {
 			var tick <-chan time.Time
-			if idle := r.startDue(ctx, &work); !idle {
+			hasPending := r.startDue(ctx, &work)
+			if hasPending {
 				tick = time.After(taskTick)
 			}
 			select {
@@ -62,8 +63,8 @@ func (r *taskRunner) start(ctx context.Context) (stop func()) {
 }
 
 // startDue wakes the main loop if a task's result has changed, and starts each task that is due in a
-// goroutine of the given wait group. It reports whether the declaration has no tasks at all.
-func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (idle bool) {
+// goroutine of the given wait group. It reports whether it must be called again after taskTick.
+func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (hasPending bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if results := r.tracker.Results(uptime()); !slices.Equal(results, r.reported) {
@@ -78,7 +79,7 @@ func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (idle b
 			r.finish(task, r.monitor.runCommand(ctx, task.Command, task.Environment, task.Timeout()))
 		})
 	}
-	return r.tracker.Idle()
+	return r.tracker.HasPending()
 }
 
 func (r *taskRunner) finish(task *agent.Task, o agent.TaskOutcome) {

@@ -125,6 +125,11 @@ func (t *TaskTracker) Polled(response api.LinkResponse, err error) {
 // Idle reports whether there is no task.
 func (t *TaskTracker) Idle() bool { return len(t.tasks) == 0 }
 
+// HasPending reports whether the mere passing of time can make a task due, or make a result expire.
+func (t *TaskTracker) HasPending() bool {
+	return t.current && slices.ContainsFunc(t.tasks, func(task *Task) bool { return !task.isDone() })
+}
+
 // Start returns the tasks that are due. The caller must run each and call Finish.
 func (t *TaskTracker) Start(now time.Duration) (due []*Task) {
 	for _, task := range t.tasks {

@@ -15,6 +15,27 @@ func declareTask(kind resource.TaskKind, request int64) *resource.Declaration {
 	return &resource.Declaration{Generation: request, Commands: []resource.PlacementCommands{{ID: "p", Tasks: []resource.Task{task}}}}
 }
 
+// The agent keeps a timer for its tasks only while one of them can become due.
+func TestTasksArePendingOnlyWhileTheyCanRun(t *testing.T) {
+	for kind, repeats := range map[resource.TaskKind]bool{resource.TaskEvacuate: true, resource.TaskCancel: false} {
+		var tasks TaskTracker
+		check := func(when string, want bool) {
+			t.Helper()
+			if got := tasks.HasPending(); got != want {
+				t.Errorf("%s, %s: pending is %v, want %v", kind, when, got, want)
+			}
+		}
+		tasks.Applied(declareTask(kind, 1), triggerDeclaration, 0)
+		check("after the apply", true)
+		tasks.Polled(api.LinkResponse{}, errors.New("no route"))
+		check("without the control plane", false)
+		tasks.Polled(api.LinkResponse{Generation: 1}, nil)
+		check("after reconnecting", true)
+		tasks.Finish(tasks.Start(0)[0], TaskOutcome{OK: true}, 0)
+		check("after a success", repeats)
+	}
+}
+
 func TestEvacuationResultAges(t *testing.T) {
 	var tasks TaskTracker
 	tasks.Applied(declareTask(resource.TaskEvacuate, 1), triggerDeclaration, 0)

@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/quiet"
 )
 
 // A Machine carries out the tests, which run concurrently. A test returns soon after its context ends.
@@ -195,6 +196,7 @@ func (j *job) report() api.BurnInReport {
 
 // run tests the memory and all disks concurrently, and returns when every test has ended.
 func (j *job) run(ctx context.Context, m Machine) {
+	defer quiet.Suspend()()
 	disks, release, err := m.Prepare(ctx)
 	if err != nil {
 		j.mu.Lock()

@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/quiet"
 )
 
 // Run erases the disk that req names. It may take hours, and calls progress on the caller's
@@ -31,6 +32,7 @@ import (
 // returns the same result for that ID from then on, and never touches the disk again. After an
 // error, such as the end of ctx, call Run again to resume.
 func Run(ctx context.Context, stateDir string, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
+	defer quiet.Suspend()()
 	return newEraser().run(ctx, stateDir, req, progress)
 }
 

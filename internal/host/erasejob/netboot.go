@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -73,11 +74,15 @@ const (
 // that reason. The mode "erase" is always a reason. The mode "enroll" is a reason only if the
 // function whyEnroll returns one, so a factory reset alone never restarts a machine.
 //
-// The booter's answer is not authenticated. AwaitMode therefore asks only while the function hasLeft
-// reports that the control plane rejects the node.
-func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll func() string) (reason string, _ error) {
-	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
-		if !hasLeft() {
+// The booter's answer is not authenticated. AwaitMode therefore asks only while hasLeft says that the
+// control plane rejects the node.
+func (n Netboot) AwaitMode(ctx context.Context, hasLeft *Flag, whyEnroll func() string) (reason string, _ error) {
+	for {
+		hasLeft.await(ctx)
+		if err := ctxtime.Sleep(ctx, 2*n.Interval); err != nil {
+			return "", err
+		}
+		if !hasLeft.Load() {
 			continue
 		}
 		mode, _ := n.askBooter(ctx, "") // after an error, the next round asks again
@@ -90,14 +95,56 @@ func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll f
 			}
 		}
 	}
-	return "", ctx.Err()
+}
+
+// A Flag is like an atomic.Bool, but a goroutine can wait for it to be set without polling.
+type Flag struct {
+	mu     sync.Mutex
+	isSet  bool
+	wasSet chan struct{} // closed when the flag is next set; nil if nothing waits for that
+}
+
+// Load reports whether the flag is set.
+func (f *Flag) Load() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.isSet
+}
+
+// Store sets or clears the flag.
+func (f *Flag) Store(isSet bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.isSet = isSet
+	if isSet && f.wasSet != nil {
+		close(f.wasSet)
+		f.wasSet = nil
+	}
+}
+
+// await blocks until the flag is set or ctx ends.
+func (f *Flag) await(ctx context.Context) {
+	f.mu.Lock()
+	if f.isSet {
+		f.mu.Unlock()
+		return
+	}
+	if f.wasSet == nil {
+		f.wasSet = make(chan struct{})
+	}
+	wasSet := f.wasSet
+	f.mu.Unlock()
+	select {
+	case <-wasSet:
+	case <-ctx.Done():
+	}
 }
 
 // A Standing tracks whether the control plane accepts the node's credential, whether it has done so
 // since the agent started, and whether it has told the machine to restart. It is safe for concurrent use.
 type Standing struct {
 	// HasLeft is set while the machine has no credential that the control plane accepts.
-	HasLeft atomic.Bool
+	HasLeft Flag
 
 	wasAccepted, toldToRestart atomic.Bool
 }

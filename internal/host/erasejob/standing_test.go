@@ -1,11 +1,52 @@
 package erasejob
 
 import (
+	"context"
 	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"muster.internal/api"
 )
+
+// An erasingBooter answers every request with the mode "erase".
+type erasingBooter struct{ requests atomic.Int64 }
+
+func (b *erasingBooter) RoundTrip(*http.Request) (*http.Response, error) {
+	b.requests.Add(1)
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("erase"))}, nil
+}
+
+func TestBooterIsAskedOnlyAfterRejection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Standing
+		booter := new(erasingBooter)
+		n := Netboot{HTTP: &http.Client{Transport: booter}, URL: "http://booter/mode", Interval: DefaultInterval}
+		rejected := api.Problemf(api.CodeUnauthenticated, "revoked")
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go n.AwaitMode(ctx, &s.HasLeft, s.WhyEnroll)
+		for _, step := range []struct {
+			name     string
+			answers  []error
+			requests int64
+		}{{"accepted", []error{nil}, 0}, {"rejected briefly", []error{rejected, nil}, 0}, {"rejected", []error{rejected}, 1}} {
+			for _, err := range step.answers {
+				s.Note(err)
+				synctest.Wait()
+			}
+			time.Sleep(time.Hour) // the clock is simulated
+			if got := booter.requests.Load(); got != step.requests {
+				t.Errorf("%s: %d requests, want %d", step.name, got, step.requests)
+			}
+		}
+	})
+}
 
 func TestWhyEnroll(t *testing.T) {
 	rejected, restart := api.Problemf(api.CodeUnauthenticated, "revoked"), api.Problemf(api.CodeUnauthenticated, "reset")

@@ -26,8 +26,8 @@ const (
 	// neighborHold is the least time between two changes of a NIC's LLDP neighbor, because each change
 	// causes a report to the control plane.
 	neighborHold = 30 * time.Second
-	// framePause is the delay between reading two LLDP frames. If they arrive faster, the kernel drops
-	// the excess, so a flood costs the agent little.
+	// framePause is the delay after an LLDP frame that closely follows another. The kernel drops what
+	// its buffer cannot hold in that time, so a flood costs the agent little.
 	framePause = 100 * time.Millisecond
 )
 
@@ -126,8 +126,14 @@ func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) 
 	context.AfterFunc(ctx, func() { socket.Close() })
 	go func() {
 		frame := make([]byte, 1514) // the largest ordinary Ethernet frame
-		for ctxtime.Sleep(ctx, framePause) == nil {
+		var lastFrame time.Time
+		for ctx.Err() == nil {
 			size, _ := socket.Read(frame) // ignore errors: a read fails once whenever the link goes down, and later reads work again
+			// Pause only in a flood, because the end of each pause is a wake-up.
+			if time.Since(lastFrame) < framePause {
+				ctxtime.Sleep(ctx, framePause)
+			}
+			lastFrame = time.Now()
 			n, ttl, err := lldp.Parse(frame[:size])
 			if err != nil {
 				continue

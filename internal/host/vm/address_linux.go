@@ -2,6 +2,7 @@ package vm
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -44,6 +45,7 @@ func (h *Host) watchAddresses(v *resource.VM, r *record) {
 	if g.mac == nil { // this process has not watched the guest yet
 		g.addresses = r.Addresses
 	}
+	isNew := !slices.Equal(g.mac, mac)
 	g.mac = mac
 	seen := g.addresses
 	g.mu.Unlock()
@@ -51,6 +53,41 @@ func (h *Host) watchAddresses(v *resource.VM, r *record) {
 		_, _ = h.update(v.Name, func(r *record) { r.Addresses = seen }) // if this fails, the next probe tries again
 	}
 	h.server.watching.Do(h.server.listenForARP)
+	if isNew && h.server.arp != nil {
+		h.admitOnlyGuests(h.server.arp)
+	}
+}
+
+// admitOnlyGuests makes the kernel drop the ARP packets of other senders than the guests. Each broadcast on the
+// network would otherwise wake the agent.
+func (h *Host) admitOnlyGuests(socket *os.File) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	// The filter compares the last four bytes of the sender's MAC address. noteARP compares all six.
+	const offset, wholePacket = 10, 0xffff
+	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset}}
+	for _, g := range h.guests {
+		g.mu.Lock()
+		if g.mac != nil {
+			filter = append(filter,
+				unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: binary.BigEndian.Uint32(g.mac[2:]), Jf: 1},
+				unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: wholePacket})
+		}
+		g.mu.Unlock()
+	}
+	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 0})
+
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) { // fails only once the server has stopped
+		program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+		if err := unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &program); err != nil {
+			// The previous filter would hide the new guest, so admit every packet.
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
+		}
+	})
 }
 
 // listenForARP passes the ARP packets of all interfaces to noteARP, in the background until the server stops.
@@ -61,6 +98,7 @@ func (s *server) listenForARP() {
 		return
 	}
 	socket := os.NewFile(uintptr(fd), "arp")
+	s.arp = socket
 	context.AfterFunc(s.ctx, func() { socket.Close() })
 	s.running.Go(func() {
 		packet := make([]byte, 64)

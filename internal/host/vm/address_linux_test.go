@@ -1,10 +1,48 @@
 package vm
 
 import (
+	"os"
 	"slices"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
+
+func TestOnlyTheGuestsARPWakesTheAgent(t *testing.T) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	network, socket := os.NewFile(uintptr(pair[0]), "network"), os.NewFile(uintptr(pair[1]), "arp")
+	defer network.Close()
+	defer socket.Close()
+	const first, second, stranger = "\x52\x00\x00\x00\x00\x01", "\x52\x00\x01\x00\x00\x02", "\x52\x00\x00\x00\x00\x02"
+	admitted := func() (senders []string) {
+		packet := make([]byte, 64)
+		for _, mac := range []string{first, stranger, second} {
+			if _, err := network.WriteString("\x00\x01\x08\x00\x06\x04\x00\x01" + mac + "\x0a\x00\x00\x01"); err != nil {
+				t.Fatal(err)
+			}
+			if n, _ := unix.Read(pair[1], packet); n == 18 {
+				senders = append(senders, string(packet[8:14]))
+			}
+		}
+		return senders
+	}
+
+	h := NewHost(t.TempDir(), nil)
+	h.guest("not bridged")
+	var want []string
+	for _, mac := range []string{first, second} {
+		h.guest(mac).mac = []byte(mac)
+		want = append(want, mac)
+		h.admitOnlyGuests(socket)
+		if got := admitted(); !slices.Equal(got, want) {
+			t.Errorf("admitted %x, want %x", got, want)
+		}
+	}
+}
 
 func TestAddressesComeFromTheGuestsARP(t *testing.T) {
 	h := NewHost(t.TempDir(), nil)

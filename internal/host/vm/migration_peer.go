@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/sys/quiet"
 )
 
 const (
@@ -204,6 +205,7 @@ func (p *peer) ask(ctx context.Context, m message, answer string) (message, erro
 
 // tunnel copies between QEMU and the other agent, until both have finished or ctx ends.
 func tunnel(ctx context.Context, local *net.UnixConn, remote *tls.Conn) {
+	defer quiet.Suspend()()
 	closeBoth := func() { local.Close(); remote.NetConn().Close() }
 	defer closeBoth()
 	defer context.AfterFunc(ctx, closeBoth)()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -38,6 +39,7 @@ type server struct {
 	ctx      context.Context
 	running  sync.WaitGroup
 	watching sync.Once // see watchAddresses
+	arp      *os.File  // the socket of listenForARP; nil if it could not be opened
 
 	listening sync.Mutex
 	listener  net.Listener                  // nil unless a guest is migrating to this node

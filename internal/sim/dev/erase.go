@@ -89,7 +89,7 @@ func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEn
 	m.standing.Clear() // forget whether the control plane accepted the credential in the previous boot
 	watching.Go(func() {
 		booter := erasejob.Netboot{HTTP: m.wire.http, URL: modeURL, Interval: eraseStep}
-		if reason, err := booter.AwaitMode(ctx, m.standing.HasLeft.Load, whyEnroll); err == nil {
+		if reason, err := booter.AwaitMode(ctx, &m.standing.HasLeft, whyEnroll); err == nil {
 			m.emitf(StageNode, "rebooting, because %s", reason)
 			stop(busclient.ErrReboot)
 		}

@@ -1,0 +1,58 @@
+package quiet
+
+import (
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+func TestSuspensionsOverlap(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to set the timer slack of other threads")
+	}
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(3))
+	usualSlack := slackOfChild(t)
+	check := func(when string, wantThreads int, wantSlack string) {
+		t.Helper()
+		if got := runtime.GOMAXPROCS(0); got != wantThreads {
+			t.Errorf("%s: GOMAXPROCS is %d, want %d", when, got, wantThreads)
+		}
+		if got := slackOfChild(t); got != wantSlack {
+			t.Errorf("%s: a child process has a slack of %s, want %s", when, got, wantSlack)
+		}
+		threads, err := os.ReadDir("/proc/self/task")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, thread := range threads {
+			got, _ := os.ReadFile("/proc/" + thread.Name() + "/timerslack_ns")
+			if strings.TrimSpace(string(got)) != wantSlack {
+				t.Errorf("%s: thread %s has a slack of %q, want %s", when, thread.Name(), got, wantSlack)
+			}
+		}
+	}
+
+	Suspend()()
+	check("before Begin", 3, usualSlack)
+	end := Begin()
+	check("after Begin", 1, timerSlack)
+	resumeFirst, resumeSecond := Suspend(), Suspend()
+	check("during two suspensions", 3, usualSlack)
+	resumeFirst()
+	check("during the second suspension", 3, usualSlack)
+	resumeSecond()
+	check("after both suspensions", 1, timerSlack)
+	end()
+	check("after the end", 3, usualSlack)
+}
+
+func slackOfChild(t *testing.T) string {
+	t.Helper()
+	out, err := exec.Command("cat", "/proc/self/timerslack_ns").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(out))
+}
