@@ -5,12 +5,14 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -18,31 +20,35 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/bench/measure"
 	"muster.internal/bench/plane"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Limits for a connected, idle agent.
 const (
 	maxIdleMemory = 20e6 // proportional set size, in bytes
-	maxWakeUps    = 1.0  // per second
+	maxWakeUps    = 1.0  // per second, apart from the periodic apply and inventory
 )
 
-// settleTime is how long the agent gets after its first report to finish its work and release memory.
-const settleTime = 15 * time.Second
+// defaultIdle is long enough for one periodic apply and one inventory. The apply is due after 9 to 11
+// minutes, and then waits for the end of a poll, which takes up to a minute.
+const defaultIdle = 12 * time.Minute
+
+// startupTimeout limits all the steps before and after the measurement, which include a download of the
+// package lists.
+const startupTimeout = 5 * time.Minute
 
 // An idleUsage is the resource consumption of a connected, idle agent.
 type idleUsage struct {
-	pss     int64   // bytes
-	wakeUps float64 // per second
-	cpu     time.Duration
+	pss     int64 // bytes
+	costs   map[activity]cost
 	watched time.Duration // how long the measurement lasted
 }
 
 // measureIdle enrolls an agent with a new musterd, applies a declaration, and measures
 // the agent while it is idle.
 func measureIdle(s settings, dir, program string) (usage idleUsage, err error) {
-	ctx, stop := context.WithTimeout(context.Background(), s.idle+2*time.Minute)
+	ctx, stop := context.WithTimeout(context.Background(), s.idle+startupTimeout)
 	defer stop()
 	m, err := plane.Start(ctx, s.musterd)
 	if err != nil {
@@ -75,26 +81,28 @@ func measureIdle(s settings, dir, program string) (usage idleUsage, err error) {
 			err = fmt.Errorf("%w; agent output: %.2000s", err, &output)
 		}
 	}()
-	file := filepath.Join(dir, "idle")
-	if err := declareOne(ctx, m, file, "before"); err != nil {
+	nodes, err := api.All(ctx, m.Admin.Nodes, api.NodeFilter{})
+	if err != nil {
 		return usage, err
 	}
-	time.Sleep(settleTime)
+	if len(nodes) != 1 {
+		return usage, fmt.Errorf("%d nodes are enrolled", len(nodes))
+	}
+	node, file := nodes[0].ID, filepath.Join(dir, "idle")
+	if err := declareOne(ctx, m, node, file, "before"); err != nil {
+		return usage, err
+	}
+	if err := finishStartup(ctx, m, node, run.Process.Pid); err != nil {
+		return usage, err
+	}
 
-	before, err := contextSwitches(run.Process.Pid)
+	began := time.Now()
+	samples, err := watchAgent(run.Process.Pid, state, began.Add(s.idle))
 	if err != nil {
 		return usage, err
 	}
-	used := measure.CPU(run.Process.Pid)
-	began := time.Now()
-	time.Sleep(s.idle)
 	usage.watched = time.Since(began)
-	after, err := contextSwitches(run.Process.Pid)
-	if err != nil {
-		return usage, fmt.Errorf("the agent has exited: %w", err)
-	}
-	usage.cpu = measure.CPU(run.Process.Pid) - used
-	usage.wakeUps = float64(after-before) / usage.watched.Seconds()
+	usage.costs = attribute(samples)
 	pssKiB, err := readProcField(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
 	if err != nil {
 		return usage, err
@@ -102,50 +110,74 @@ func measureIdle(s settings, dir, program string) (usage idleUsage, err error) {
 	usage.pss = pssKiB * 1024
 
 	// A disconnected agent is also quiet, so check that this agent still receives declarations.
-	return usage, declareOne(ctx, m, file, "after")
+	return usage, declareOne(ctx, m, node, file, "after")
 }
 
-// declareOne declares one file on the only node and waits for its report.
-func declareOne(ctx context.Context, m *plane.Musterd, path, content string) error {
-	nodes, err := api.All(ctx, m.Admin.Nodes, api.NodeFilter{})
-	if err != nil {
-		return err
-	}
-	if len(nodes) != 1 {
-		return fmt.Errorf("%d nodes are enrolled", len(nodes))
-	}
+// declareOne declares one file on a node and waits for its report.
+func declareOne(ctx context.Context, m *plane.Musterd, node, path, content string) error {
 	d := resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: path, Content: content}}}}
-	declared, err := m.Admin.Declare(ctx, nodes[0].ID, d)
+	declared, err := m.Admin.Declare(ctx, node, d)
 	if err != nil {
 		return err
 	}
+	return waitUntil(ctx, "the agent reports the declaration", 100*time.Millisecond, func() (bool, error) {
+		r, err := m.Admin.NodeReport(ctx, node)
+		return r.Report.Generation == declared.Generation, err
+	})
+}
+
+// finishStartup waits until the agent has done the work that follows its start. The first download of the
+// package lists would come at a random time within half an hour, and the next only a day later, so
+// finishStartup requests it now.
+func finishStartup(ctx context.Context, m *plane.Musterd, node string, pid int) error {
+	if _, err := m.Admin.SendCommand(ctx, node, api.CommandReportNow); err != nil {
+		return err
+	}
+	err := waitUntil(ctx, "the agent answers a request for a report", 100*time.Millisecond, func() (bool, error) {
+		r, err := m.Admin.NodeReport(ctx, node)
+		return r.Report.Trigger == resource.TriggerRequested, err
+	})
+	if err != nil {
+		return err
+	}
+	err = waitUntil(ctx, "the agent reports its packages", time.Second, func() (bool, error) {
+		software, err := m.Admin.NodeSoftware(ctx, node)
+		return !software.ReportedAt.IsZero(), err
+	})
+	if err != nil {
+		return err
+	}
+	// A tool, such as one that checks a disk, may still be running. An agent that never sleeps for a second
+	// fails here, because it cannot meet the goal either.
+	var previous cost
+	return waitUntil(ctx, "the agent runs no tool and sleeps for a second", time.Second, func() (bool, error) {
+		total, err := totalCost(pid)
+		slept := total == previous
+		previous = total
+		return slept && !hasChildren(pid), err
+	})
+}
+
+// waitUntil calls isDone at the given interval, until that returns true without an error, or ctx ends.
+func waitUntil(ctx context.Context, what string, interval time.Duration, isDone func() (bool, error)) error {
 	for {
-		r, err := m.Admin.NodeReport(ctx, nodes[0].ID)
-		if err == nil && r.Report.Generation == declared.Generation {
+		done, err := isDone()
+		if err == nil && done {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("the agent did not report the declaration: %w", err)
-		case <-time.After(100 * time.Millisecond):
+		if stopped := ctxtime.Sleep(ctx, interval); stopped != nil {
+			return fmt.Errorf("gave up waiting until %s: %w", what, cmp.Or(err, stopped))
 		}
 	}
 }
 
-// contextSwitches returns the total context switches of a process's threads. Each
-// wake-up causes one.
-func contextSwitches(pid int) (n int64, err error) {
-	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
-	for _, t := range tasks {
-		for _, kind := range []string{"voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"} {
-			k, err := readProcField(t, kind)
-			if err != nil {
-				return 0, err
-			}
-			n += k
-		}
-	}
-	return n, err
+// hasChildren reports whether a process has a child process.
+func hasChildren(pid int) bool {
+	all, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
+	return slices.ContainsFunc(all, func(status string) bool {
+		parent, _ := readProcField(status, "PPid:") // the process may have exited
+		return parent == int64(pid)
+	})
 }
 
 // readProcField returns the number that follows name at the start of a line in file.
@@ -165,8 +197,18 @@ func readProcField(file, name string) (int64, error) {
 
 // checkIdleGoals prints the measurements and checks them against the limits.
 func checkIdleGoals(out io.Writer, usage idleUsage, v *verdict) {
-	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.2f ms of CPU per second\n",
-		usage.watched.Seconds(), float64(usage.pss)/1e6, usage.wakeUps, usage.cpu.Seconds()*1e3/usage.watched.Seconds())
+	seconds, rest := usage.watched.Seconds(), usage.costs[resting]
+	wakeUps := float64(rest.wakeUps) / seconds
+	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.3f ms of CPU per second\n",
+		seconds, float64(usage.pss)/1e6, wakeUps, rest.cpu.Seconds()*1e3/seconds)
+	for _, a := range []activity{applying, takingInventory} {
+		c, happened := usage.costs[a]
+		if !happened {
+			fmt.Fprintf(out, "apart from that, %s: none in this time\n", a)
+			continue
+		}
+		fmt.Fprintf(out, "apart from that, %s: %d wake-ups and %.1f ms of CPU in all\n", a, c.wakeUps, c.cpu.Seconds()*1e3)
+	}
 	v.record(usage.pss <= maxIdleMemory, "connected and idle: %.1f MB, at most %.0f", float64(usage.pss)/1e6, maxIdleMemory/1e6)
-	v.record(usage.wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", usage.wakeUps, maxWakeUps)
+	v.record(wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", wakeUps, maxWakeUps)
 }

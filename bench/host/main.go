@@ -35,7 +35,7 @@ func main() {
 	flag.IntVar(&s.files, "files", 1000, "files")
 	flag.IntVar(&s.directories, "directories", 100, "number of directories")
 	flag.StringVar(&s.host, "host", "bin/muster-host", "`path` of muster-host")
-	flag.DurationVar(&s.idle, "idle", time.Minute, "how long to measure the idle agent; 0 skips it")
+	flag.DurationVar(&s.idle, "idle", defaultIdle, "how long to measure the idle agent; 0 skips it")
 	flag.StringVar(&s.musterd, "musterd", "bin/musterd", "`path` of musterd")
 	flag.StringVar(&s.floor, "floor", "", "run as the baseline tool with this `list` of files")
 	flag.Parse()
