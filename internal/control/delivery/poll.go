@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
-	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
@@ -54,40 +52,6 @@ const (
 // nextPollSeconds returns the jittered delay before an agent's next poll.
 func nextPollSeconds() int { return 1 + rand.IntN(3) }
 
-// LinkNext waits until there is a newer declaration or a command for the node, or the
-// poll times out.
-func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
-	q, err := op.BeginPoll(ctx, op.by, p)
-	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
-		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
-	}
-	if err != nil {
-		return api.LinkResponse{}, err
-	}
-	defer q.End()
-	// Mark the poll as broken if the agent stops acknowledging TCP segments. The callback outlives this
-	// request, so it captures only the handle, and the rest of q can be freed.
-	handle := q.handle
-	ratelimit.WatchPeer(ctx, func() { handle.MarkBroken() })
-	if p.Busy {
-		return q.answerKeepalive(ctx)
-	}
-
-	a, err := q.awaitUpdate(ctx)
-	if errors.Is(context.Cause(ctx), context.Canceled) && !op.Stopping.Load() { // the agent closed the connection
-		if err := q.MarkBroken(context.WithoutCancel(ctx)); err != nil {
-			op.Log.Warn("cannot save an agent's connection state; will retry", "node", op.by.NodeID, "error", err)
-		}
-	}
-	if err == nil {
-		a.Checkpoint, err = op.checkpointFor(ctx, a)
-	}
-	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
-		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
-	}
-	return op.withTime(a), err
-}
-
 // answerKeepalive answers the poll of an agent that is busy applying a declaration. The response has only
 // log requests, and whether the node's quorum assignment has changed.
 func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err error) {
@@ -122,64 +86,6 @@ func (s *Service) withTime(a api.LinkResponse) api.LinkResponse {
 		a.Time = s.Now().UTC()
 	}
 	return a
-}
-
-// awaitUpdate checks for updates, and checks again whenever the poll is woken. It returns once there is an
-// update, the poll's time is up, or ctx ends.
-func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
-	updates, unsubscribe, err := q.service.Watcher.Subscribe(ctx, q.by.NodeID)
-	if err != nil {
-		return api.LinkResponse{}, err
-	}
-	defer unsubscribe()
-	wait := linkWait + rand.N(10*time.Second)
-	if q.request.Shared.Error != "" {
-		wait = sharedRetryWait
-	}
-	ends, timeout := time.Now().Add(wait), time.NewTimer(wait)
-	defer timeout.Stop()
-	addressAdded := q.service.replicas.AddressAdded()
-
-	ended := false
-	for {
-		a, hasUpdate, err := q.checkInTurn(ctx, ends)
-		if err != nil {
-			return a, err
-		}
-		if hasUpdate || ended || ctx.Err() != nil {
-			return a, nil
-		}
-		var recheck <-chan time.Time
-		if q.missedTurn {
-			recheck = time.After(missedTurnPause)
-		} else if q.rebootWaits {
-			recheck = time.After(waitingRebootInterval)
-		}
-
-		// Wait for a reason to check again. A new DNS zone or list of peers wakes every poll of the fleet,
-		// so that case is answered from memory if possible.
-		for waiting := true; waiting; {
-			waiting = false
-			select {
-			case <-q.sharedOutdated:
-				if len(a.Commands) > 0 || a.Patch != nil {
-					break // query again, because the response's commands may have been completed during the wait
-				}
-				a.Shared = q.sharedUpdates()
-				if len(a.Shared) > 0 {
-					return a, nil // the agent's next poll fetches any other updates
-				}
-				waiting = true // the change does not concern this node
-			case <-updates:
-			case <-recheck:
-			case <-timeout.C:
-				ended = true
-			case <-addressAdded: // the response tells the agent of the new replica
-				ended = true
-			case <-ctx.Done():
-			}
-		}
-	}
 }
 
 // A Poll is an agent's request for updates. The node counts as connected until End is

@@ -69,6 +69,7 @@ type Session interface {
 	api.OperatorService
 	api.SSOService
 	OwnedJSONService
+	LongPollService
 	Admitter
 }
 
@@ -236,11 +237,19 @@ type requestInfo struct {
 	reason string
 	ticket queueTicket
 
+	pattern string    // of the route; empty if there is none
+	session Session   // set once the request is authorized
+	poll    *openPoll // nil unless the request is an agent's long poll
+
 	credentials Credentials // of a rejected request, for Refusal.Rejected; never logged
 	isRehearsal bool        // the request came in the body of another request; see Rehearse
 }
 
 type requestInfoKey struct{}
+
+func requestInfoOf(ctx context.Context) *requestInfo {
+	return ctx.Value(requestInfoKey{}).(*requestInfo)
+}
 
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	start := time.Now()
@@ -263,9 +272,24 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		},
 	}
 	defer func() { q.ticket.finish(out.written) }()
-	var pattern string
-	defer func() {
-		if v := recover(); v != nil {
+	a.serveStep(out, r, func() { a.dispatch(out, r, q) })
+	if q.poll != nil {
+		a.awaitPoll(out, r, q.poll)
+	}
+	a.logRequest(r, q, out.status, time.Since(start))
+	a.observeRefusal(r, q, q.pattern)
+	a.observeRequest(q.pattern, out.status, time.Since(start))
+}
+
+// serveStep runs a part of the work for a request, and responds with an error if that panics. It uses a
+// stack of its own, for the reason that is given in poll.go.
+func (a *API) serveStep(out *statusRecorder, r *http.Request, step func()) {
+	safego.OnOwnStack(func() {
+		defer func() {
+			v := recover()
+			if v == nil {
+				return
+			}
 			if v == http.ErrAbortHandler {
 				panic(v)
 			}
@@ -278,16 +302,17 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if out.status == 0 {
 				writeProblem(out, api.Problemf(api.CodeInternal, "internal error; see the musterd log for the stack trace"))
 			}
-		}
-		a.logRequest(r, q, out.status, time.Since(start))
-		a.observeRefusal(r, q, pattern)
-		a.observeRequest(pattern, out.status, time.Since(start))
-	}()
+		}()
+		step()
+	})
+}
 
+// dispatch checks a request's URL and calls the handler of its route.
+func (a *API) dispatch(out *statusRecorder, r *http.Request, q *requestInfo) {
 	// Every request with a body needs a deadline, because net/http waits even for a body that the handler
 	// does not read. The error is ignored: a request from this process has no connection, and so no deadline.
 	if r.ContentLength != 0 {
-		_ = http.NewResponseController(w).SetReadDeadline(start.Add(ratelimit.BodyTimeout))
+		_ = http.NewResponseController(out).SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout))
 	}
 	h := out.Header()
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -312,6 +337,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.serveNoRoute(out, r, handler)
 		return
 	}
+	q.pattern = pattern
 	a.mux.ServeHTTP(out, r)
 }
 

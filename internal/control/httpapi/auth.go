@@ -13,42 +13,38 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-type sessionKey struct{}
-
-func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Session) }
+func sessionOf(ctx context.Context) Session { return requestInfoOf(ctx).session }
 
 // authorize is the only place where access is decided. It runs before the body is read.
 // Routes that allow anonymous callers ignore credentials.
 func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
-	session, release, p := a.openSession(ctx)
+	session, p := a.openSession(ctx)
 	if p != nil {
 		a.rejectRequest(ctx, p)
 		return
 	}
-	defer release()
 	next(session)
 }
 
 // openSession authenticates and authorizes a request, and applies the route's limits. It returns the
-// context in which the request runs, and a function to call when the request has ended. It is separate
-// from authorize so that its large stack frame is freed before a long poll starts to wait; see poll.go.
-func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *api.Problem) {
+// context in which the request runs.
+func (a *API) openSession(ctx huma.Context) (huma.Context, *api.Problem) {
 	o := routeOf(ctx).Operation
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
 	// A request may carry a signed position in the audit log, which reveals whether the database has lost changes.
 	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
-		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
+		return nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
 	// The caller is still anonymous here. Credentials are checked only if the operation needs them.
 	if !o.Permits(caller) {
 		credentials, ok := credentialsOf(ctx)
 		if !ok {
-			return nil, nil, api.Problemf(api.CodeUnauthenticated,
+			return nil, api.Problemf(api.CodeUnauthenticated,
 				"authentication required: send an operator's token or an API key (Authorization: Bearer …), or a node certificate")
 		}
 		c, err := a.svc.Authenticate(ctx.Context(), credentials, caller.Source)
 		if err != nil {
-			return nil, nil, notStarted(a.toProblem(ctx.Context(), err))
+			return nil, notStarted(a.toProblem(ctx.Context(), err))
 		}
 		c.Source = caller.Source
 		caller = c
@@ -62,20 +58,21 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 			operation:   o,
 		})
 	}
-	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
-		q.caller = caller
-	}
+	q := requestInfoOf(ctx.Context())
+	q.caller = caller
 	if !o.Permits(caller) {
-		return nil, nil, forbidden(caller, o)
+		return nil, forbidden(caller, o)
 	}
 	if err := a.checkRecoveryMode(ctx, caller, o.Actions); err != nil {
-		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
+		return nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
 	release, p := a.enforceLimits(ctx, caller)
 	if p != nil {
-		return nil, nil, p
+		return nil, p
 	}
-	return huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)), release, nil
+	q.ticket.releaseSlot = release
+	q.session = a.svc.As(caller)
+	return ctx, nil
 }
 
 // forbidden returns the error for a caller who may not call an operation, either because the caller is

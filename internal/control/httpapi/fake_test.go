@@ -208,6 +208,22 @@ func (s session) LinkOwnedJSON(c ctx) (json.RawMessage, error) {
 	return list, err
 }
 
+func (s session) NewLongPoll(p api.LinkPoll) httpapi.LongPoll { return oneStepPoll{s, p} }
+
+// A oneStepPoll is a LongPoll that calls LinkNext in its first step.
+type oneStepPoll struct {
+	session session
+	request api.LinkPoll
+}
+
+func (p oneStepPoll) Advance(c ctx) (api.LinkResponse, bool, error) {
+	a, err := p.session.LinkNext(c, p.request)
+	return a, true, err
+}
+
+func (oneStepPoll) Wait(ctx) {}
+func (oneStepPoll) End()     {}
+
 func (f *fake) WatchTrust(ctx, httpapi.Credentials, string, func(api.Caller) error, func(error)) func() {
 	return func() {}
 }

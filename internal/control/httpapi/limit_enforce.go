@@ -64,6 +64,8 @@ type queueTicket struct {
 	bytes    int               // size of the body or response that the slots are held for
 	response *ratelimit.Budget // set by reserveResponse
 	reading  *ratelimit.Queue  // held until the response has been written; see documentReads
+
+	releaseSlot func() // the result of acquireSlot, or nil
 }
 
 // await waits for a slot in q, but does not record it in the ticket. The caller must arrange its release.
@@ -107,6 +109,9 @@ func reclaimBody(ctx context.Context) {
 // finish frees everything that the ticket still holds. It is called once the response has been written,
 // with the response's size in bytes.
 func (t *queueTicket) finish(written int) {
+	if t.releaseSlot != nil {
+		t.releaseSlot()
+	}
 	if t.reading != nil {
 		ratelimit.Reclaim(written)
 		t.reading.Release(t.key)
@@ -124,7 +129,7 @@ func (a *API) reserveResponse(ctx context.Context, size int) error {
 		// The limit on each node's connections already bounds the memory of smaller responses.
 		return nil
 	}
-	t := &ctx.Value(requestInfoKey{}).(*requestInfo).ticket
+	t := &requestInfoOf(ctx).ticket
 	t.bytes = size
 	if !a.admission.hugeResponses.Take(t.key, 1) {
 		return busyProblem("too many large responses are in progress (the limit is %s)",
@@ -161,7 +166,7 @@ var documentReads = []*api.Operation{
 // client that sends slowly holds no slot in them.
 func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
 	route := routeOf(ctx)
-	ticket := &ctx.Context().Value(requestInfoKey{}).(*requestInfo).ticket
+	ticket := &requestInfoOf(ctx.Context()).ticket
 	ticket.key = queueKey(caller)
 	r, w := humago.Unwrap(ctx)
 	if q := a.admission.documentReads; slices.Contains(documentReads, route.Operation) {
@@ -383,7 +388,7 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 	var semaphore chan struct{}
 	var callers string
 	switch {
-	case ctx.Context().Value(requestInfoKey{}).(*requestInfo).isRehearsal:
+	case requestInfoOf(ctx.Context()).isRehearsal:
 		// This is a dry run that came in the body of another request, which already holds a slot for
 		// that body. If that is the last slot, waiting for another would never end.
 		return func() {}, nil

@@ -12,12 +12,6 @@ type healthList struct {
 	Health []api.PlacementHealth `json:"health" nullable:"false"`
 }
 
-func bindLinkNext(a *API, o *api.Operation) {
-	handlePoll(a, o, func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
-		return s.LinkNext(ctx, in.Body)
-	})
-}
-
 func bindSetLinkOwned(a *API, o *api.Operation) {
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *body[ownedRequest]) error {
 		return s.SetLinkOwnedJSON(ctx, in.Body.list, in.Body.count)

@@ -9,16 +9,41 @@ import (
 	"muster.internal/api"
 )
 
-// Every agent keeps a poll waiting, so the stacks of those requests are a large part of the
-// control plane's memory. Waiting inside huma's handler takes a stack of 32 KiB. So huma only
-// decodes a poll, and the poll waits in runPoll after huma has returned, which takes 16 KiB.
-// The runtime shrinks a stack to that size only if less than about 7 KiB of it is in use.
+// Every agent keeps a poll waiting on the goroutine of its connection, so the stacks of those goroutines are
+// a large part of the control plane's memory. Decoding a request or querying the database grows a stack to
+// 32 KiB, and the runtime is slow to shrink it again. So all such work runs in short-lived goroutines (see
+// serveStep), and the connection's goroutine only waits. That takes 8 KiB, provided that the frames from
+// net/http down to LongPoll.Wait stay below 3 KiB.
+
+// A LongPollService divides LinkNext into steps.
+type LongPollService interface {
+	NewLongPoll(p api.LinkPoll) LongPoll
+}
+
+// A LongPoll is one call of LinkNext. Call Advance and Wait in turn until Advance is done, and then End.
+type LongPoll interface {
+	// Advance does the work that is due. If done is true, a and err are the result of LinkNext.
+	Advance(ctx context.Context) (a api.LinkResponse, done bool, err error)
+	// Wait blocks until there is a reason to call Advance again.
+	Wait(ctx context.Context)
+	// End frees what the poll holds. It may be called again.
+	End()
+}
+
+// An openPoll is a LongPoll with the request that it answers.
+type openPoll struct {
+	LongPoll
+	request huma.Context
+	ctx     context.Context // also ends at a shutdown, or when the caller's credentials expire or are revoked
+	stop    func()          // frees ctx
+	waits   bool            // the last step has ended normally, without a response
+}
 
 // A decodedPoll wraps the huma.Context of an agent's long poll while huma, the HTTP framework, decodes
-// the request. It carries the rest of the work out of huma's handler to runPoll.
+// the request. It carries the poll out of huma's handler to runPoll.
 type decodedPoll struct {
 	humaContext
-	respond func(huma.Context) // waits for the poll's result and sends it; nil if huma rejected the request
+	poll LongPoll // nil if huma rejected the request
 }
 
 type (
@@ -32,65 +57,74 @@ func (p *decodedPoll) Unwrap() huma.Context { return p.humaContext }
 // SetStatus passes on the status of a rejected request. Once a poll has been decoded, huma sets a status
 // for the handler's empty result. That status is ignored, because the real response comes later.
 func (p *decodedPoll) SetStatus(status int) {
-	if p.respond == nil {
+	if p.poll == nil {
 		p.humaContext.SetStatus(status)
 	}
 }
 
-// runPoll is the middleware that runs the operations registered by handlePoll.
-func (a *API) runPoll(ctx huma.Context, next func(huma.Context)) {
-	if !routeOf(ctx).polls {
-		next(ctx)
-		return
-	}
-	p := new(decodedPoll)
-	p.humaContext = huma.WithValue(ctx, decodedPollKey{}, p)
-	next(p)
-	if p.respond != nil {
-		p.respond(ctx)
-	}
-}
-
-// handlePoll is like handleJSON, for a long poll that every agent makes. The handler that it registers
-// does not call f, but leaves a function in the decodedPoll, with which runPoll calls f later.
-func handlePoll[I, O any](a *API, o *api.Operation, f func(context.Context, Session, *I) (O, error)) {
-	r := newRoute(o)
-	r.polls = true
-	register(a, r, func(ctx context.Context, in *I) (*reply[O], error) {
-		ctx.Value(decodedPollKey{}).(*decodedPoll).respond = func(hc huma.Context) {
-			out := new(O)
-			a.respondToPoll(hc, out, func(ctx context.Context) (err error) {
-				*out, err = f(ctx, sessionOf(ctx), in)
-				return err
-			})
-		}
+// bindLinkNext registers a handler that only leaves the poll in the decodedPoll.
+func bindLinkNext(a *API, o *api.Operation) {
+	register(a, newRoute(o), func(ctx context.Context, in *body[api.LinkPoll]) (*reply[api.LinkResponse], error) {
+		ctx.Value(decodedPollKey{}).(*decodedPoll).poll = sessionOf(ctx).NewLongPoll(in.Body)
 		return nil, nil
 	})
 }
 
-// respondToPoll calls wait, which fills in the response that out points to. It then sends that response,
-// or the error.
-func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context) error) {
-	// Stop waiting when the server shuts down, or when the caller's credentials expire or are revoked.
-	ctx, end := a.untilDrained(hc.Context())
-	defer end()
-	ctx, end = a.whileTrusted(ctx)
-	defer end()
-	err := wait(ctx)
-	if revoked := revocationCause(ctx); revoked != nil {
+// runPoll is the middleware that takes the first step of an agent's long poll. It leaves the poll in the
+// requestInfo, so that ServeHTTP takes the other steps.
+func (a *API) runPoll(hc huma.Context, next func(huma.Context)) {
+	if routeOf(hc).Operation != api.OpLinkNext {
+		next(hc)
+		return
+	}
+	decoded := new(decodedPoll)
+	decoded.humaContext = huma.WithValue(hc, decodedPollKey{}, decoded)
+	next(decoded)
+	if decoded.poll == nil {
+		return
+	}
+	ctx, stopDrain := a.untilDrained(hc.Context())
+	ctx, stopTrust := a.whileTrusted(ctx)
+	q := requestInfoOf(ctx)
+	q.session = nil // it is too large to keep for every node
+	q.poll = &openPoll{LongPoll: decoded.poll, request: hc, ctx: ctx, stop: func() { stopTrust(); stopDrain() }}
+	a.advancePoll(q.poll)
+}
+
+// awaitPoll takes the remaining steps of a poll, and ends it.
+func (a *API) awaitPoll(out *statusRecorder, r *http.Request, p *openPoll) {
+	defer p.stop()
+	defer p.End()
+	for p.waits {
+		p.waits = false
+		p.Wait(p.ctx)
+		a.serveStep(out, r, func() { a.advancePoll(p) })
+	}
+}
+
+// advancePoll takes one step of a poll. If that is the last, it sends the response or the error.
+func (a *API) advancePoll(p *openPoll) {
+	response, done, err := p.Advance(p.ctx)
+	if !done {
+		p.waits = true
+		return
+	}
+	p.End()
+	if revoked := revocationCause(p.ctx); revoked != nil {
 		err = revoked
 	}
+	hc := p.request
 	if err != nil {
-		a.rejectRequest(hc, (*api.Problem)(a.toProblem(ctx, err)))
+		a.rejectRequest(hc, (*api.Problem)(a.toProblem(p.ctx, err)))
 		return
 	}
 	hc.SetHeader("Content-Type", "application/json")
 	hc.SetStatus(http.StatusOK)
 	// Updates that many agents receive, such as those of the DNS zone, are already encoded. Write them
 	// from that one copy, to save memory.
-	if r, ok := out.(*api.LinkResponse); ok && len(r.Shared) > 0 {
-		_ = writeLinkResponse(hc.BodyWriter(), *r) // the client may have disconnected
+	if len(response.Shared) > 0 {
+		_ = writeLinkResponse(hc.BodyWriter(), response) // the client may have disconnected
 		return
 	}
-	_ = a.huma.Marshal(hc.BodyWriter(), "application/json", out) // the client may have disconnected
+	_ = a.huma.Marshal(hc.BodyWriter(), "application/json", response) // the client may have disconnected
 }

@@ -20,7 +20,6 @@ type route struct {
 	*api.Operation
 	limits  api.Limits // with the defaults filled in
 	streams bool       // set by handleStream
-	polls   bool       // set by handlePoll
 }
 
 func newRoute(o *api.Operation) *route {

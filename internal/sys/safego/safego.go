@@ -7,6 +7,7 @@ package safego
 import (
 	"context"
 	"fmt"
+	"iter"
 	"log/slog"
 	"os"
 	"path"
@@ -33,6 +34,15 @@ func After(d time.Duration, f func()) *time.Timer { return time.AfterFunc(d, gua
 // OnDone is like context.AfterFunc, but recovers from a panic in f.
 func OnDone(ctx context.Context, f func()) (stop func() bool) {
 	return context.AfterFunc(ctx, guarded(f))
+}
+
+// OnOwnStack calls f in a new goroutine and waits for it, so that f does not enlarge the stack of a caller
+// that lives long. Otherwise it is like a plain call: a panic in f continues in the caller.
+func OnOwnStack(f func()) {
+	// Pull switches to the goroutine and back directly, which is cheaper than waking another thread.
+	next, stop := iter.Pull(func(func(struct{}) bool) { f() })
+	defer stop()
+	next()
 }
 
 // Do calls f, and returns an error only if f panics. The panic has then been logged and counted, so
